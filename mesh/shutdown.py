@@ -41,7 +41,7 @@ class Shutdown:
     """Limits shutdown to `timeout` seconds, plus the time for distant peers and `wait=True` messages.
 
     Attributes:
-        missed: the names of the subscribing peers that were waited for in vain; known once the node has left.
+        missed: the names of the subscribing peers that did not appear in time; known once the node has left.
     """
 
     def __init__(self, timeout: float) -> None:
@@ -112,7 +112,7 @@ class Shutdown:
             self._warn_of_unconnected(connections)
         if is_reliable:
             discovery.warn_of_missing(includes_overdue=True)
-            # Neighbours behind a full queue cannot be told from an empty network.
+            # Neighbours behind a full queue cannot be distinguished from an empty network.
             is_unheard = not self._last_peer_at and not topics.counters().published_to
             if is_unheard and connections.config.settle and not self._is_cancelled:
                 discovery.warn_of_solitude()

@@ -79,9 +79,10 @@ def writable_system_store(group: str | None = None) -> Store:
 def report_access(store: Store, mesh: str) -> None:
     """Say who can use a new membership, and which other membership of that mesh it hides or is hidden by."""
     folder = store.folder(mesh)
+    is_for_root = store.scope == "user" and own_uid() == 0
     if store.scope == "machine" and is_shared_folder(status := os.stat(folder)):
         write_notice(printable(f"{folder}: {_readers(folder, status.st_gid)}"))
-    elif store.scope == "user" and own_uid() == 0 and invoking_account() and os.stat(folder).st_uid == 0:
+    elif is_for_root and invoking_account() and os.stat(folder).st_uid == 0:
         write_notice(
             "only root is a member; for your own account omit sudo, and for all accounts add --system"
         )

@@ -40,7 +40,8 @@ _UNANSWERED = 10.0
 """Seconds during which an unresponsive node is queried again only if it announces itself."""
 _FOREIGN = 30.0
 """Seconds for which a node of another open mesh is ignored."""
-_HANDSHAKE_TIME, _HUB_HANDSHAKE_TIME = 5.0, 30.0
+_HANDSHAKE_TIME = 5.0
+_HUB_HANDSHAKE_TIME = 30.0
 """Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us."""
 _TIMED_TOKENS = 3
 _SLOW_REPLY = 0.5
@@ -91,7 +92,8 @@ class Announcer:
         self.on_off_ring: Callable[[float], None] = lambda _now: None
         self.forward: Callable[[UUID, bytes, UUID], None] = lambda _uuid, _datagram, _hub: None
         self.handlers: dict[int, Callable[[Notice, float], None]] = {}
-        self._returned, self._dropped_by = Quorum(), Quorum()
+        self._returned = Quorum()
+        self._dropped_by = Quorum()
         self.topics = TopicsListener()
         self._meeting: UUID | None = None
         self._unsent_answer = b""
@@ -106,7 +108,8 @@ class Announcer:
         self.listener = listener
         self._sequence = first_sequence
         self._tokens = Tokens(random)
-        self._query_limit, self._reply_limit = TokenBucket(*wire.QUERY_LIMIT), TokenBucket(*wire.QUERY_LIMIT)
+        self._query_limit = TokenBucket(*wire.QUERY_LIMIT)
+        self._reply_limit = TokenBucket(*wire.QUERY_LIMIT)
         self._known: dict[UUID, ProvenNode] = {}
         self._raw_known: dict[bytes, ProvenNode] = {}
         self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
@@ -124,7 +127,8 @@ class Announcer:
 
     def attach(self, transmit: Callable[[], None] | None, repeat: Callable[[], None] | None) -> None:
         """Set or remove the callbacks: `transmit` sends queued datagrams, `repeat` announces a change."""
-        self._transmit, self._repeat = transmit, repeat
+        self._transmit = transmit
+        self._repeat = repeat
 
     def transmit(self) -> None:
         """Send the datagrams that other methods have queued."""
@@ -298,7 +302,8 @@ class Announcer:
 
     def reports_to_broadcast(self, copies: int, now: float) -> list[list[bytes]]:
         """Return `copies` datagrams for each queued report, and clear the queue. None looks like a replay."""
-        reports, self.reports = self.reports, []
+        reports = self.reports
+        self.reports = []
         return [[self.sealed_report(*report, now) for _ in range(copies)] for report in reports]
 
     def sealed_report(self, uuid: UUID, suspicion: Suspicion, now: float) -> bytes:
@@ -327,7 +332,8 @@ class Announcer:
 
     def datagrams_to_send(self) -> list[tuple[Place, bytes]]:
         """Return the queued datagrams with their destinations, and clear the queue."""
-        outgoing, self._outgoing = self._outgoing, []
+        outgoing = self._outgoing
+        self._outgoing = []
         return outgoing
 
     def next_timeout(self) -> float:
@@ -370,7 +376,8 @@ class Announcer:
             self._off_link.pop(uuid, None)
         challenge = self._challenges.get(uuid)
         # A lost node may be back on its direct path long before a query through a hub times out.
-        if challenge is None or ((challenge.has_failed or challenge.is_left_to_hub) and self.has_met(uuid)):
+        is_stalled = challenge is not None and (challenge.has_failed or challenge.is_left_to_hub)
+        if challenge is None or (is_stalled and self.has_met(uuid)):
             self._send_challenge(uuid, place, NO_TOKEN, now)
             return True
         # A node whose announcements arrive will receive ours sooner or later; connecting does not help.
@@ -496,9 +503,11 @@ class Announcer:
         is_opening = notice.flags & WANTS_REPLY or uuid in self.retries.meet
         if is_past and place.relay is None and self.replayed is not None:
             self.replayed(place)
-        elif known and notice.kind == wire.KIND_GOODBYE:  # It is final, so its order does not matter.
+        elif known is None:
+            return
+        elif notice.kind == wire.KIND_GOODBYE:  # It is final, so its order does not matter.
             self.listener.said_goodbye(uuid)
-        elif known and not is_past and is_opening and self._is_new_hub_path(known, place):
+        elif is_opening and not is_past and self._is_new_hub_path(known, place):
             # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded ones may look stale.
             known.forwarded_at = now
             self._reroute(known, place)
@@ -554,7 +563,8 @@ class Announcer:
         return True
 
     def _meet(self, notice: Notice, place: Place, now: float) -> None:
-        advertisement, uuid = wire.decode_advertisement(notice.content), notice.uuid
+        advertisement = wire.decode_advertisement(notice.content)
+        uuid = notice.uuid
         if len(self._known) >= _MAX_KNOWN or self._is_foreign(notice, now):
             return
         challenge = self._challenges.pop(uuid, None)
@@ -615,14 +625,16 @@ class Announcer:
                 notice.flags &= ~WANTS_REPLY  # A second reply through the hub would move the node back there.
 
     def _reroute(self, known: ProvenNode, place: Place) -> None:
-        former, known.place = known.place, place
+        former = known.place
+        known.place = place
         if place.relay is None:
             known.direct = place
         if place.relay != former.relay:
             self.listener.rerouted(known.uuid, place.relay)
 
     def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
-        listener, uuid = self.listener, notice.uuid
+        listener = self.listener
+        uuid = notice.uuid
         if notice.kind == wire.KIND_ADVERTISEMENT:
             advertisement = None
             if notice.content != known.content:
@@ -696,14 +708,16 @@ class Announcer:
         return known is not None
 
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
-        flags, content = flags | self._flags, self._content
+        flags |= self._flags
+        content = self._content
         if flags & WANTS_REPLY:
             self._time_query(uuid, now)
         if echo != NO_TOKEN and (frames := self._handshake_frames(uuid)):
             flags |= wire.HAS_TOPICS
             content += frames
         if echo != NO_TOKEN and (census := self.census.census_for(uuid, place, self._census_room, now)):
-            flags, content = flags | wire.HAS_CENSUS, content + wire.encode_census(census)
+            flags |= wire.HAS_CENSUS
+            content += wire.encode_census(census)
         self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))
 
     def _handshake_frames(self, uuid: UUID) -> bytes:

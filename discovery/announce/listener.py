@@ -52,7 +52,7 @@ class AnnouncementListener:
         """Handle a known node that has dropped this one, and is meeting it again."""
 
     def distrusted_by(self, uuid: UUID) -> None:
-        """Handle a known node that queries this one as it would query a stranger."""
+        """Handle a known node that queries this one as it would query an unknown node."""
 
     def rejoined(self) -> None:
         """Handle a return after several nodes dropped this one. It may have missed reports meanwhile."""

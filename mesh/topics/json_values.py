@@ -207,7 +207,7 @@ def _measure_msgpack(data: bytes) -> tuple[int, int]:
     position = items = overhead = 0
     while position < len(data) and items <= MAX_ITEMS:
         kind = data[position]
-        items = items + 1
+        items += 1
         start = position = position + 1
         if 0xA0 <= kind < 0xC0:
             position += kind - 0xA0

@@ -97,7 +97,7 @@ class Topics:
         self._first_subscribers: asyncio.Task[None] | None = None
         """Shared by all callers, so that cancelling one of them does not restart the timeout."""
         self._unreachable: set[UUID] = set()
-        """The subscribers that last words have waited for in vain, and that have not connected since."""
+        """The subscribers that last words have waited for without success, and that have not connected since."""
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
         self.publisher = TopicPublisher(

@@ -141,10 +141,10 @@ class StripedReceiver(GroupReceiver):
                 arrivals.append(arrival := receive(sockets[turn]))
             except OSError:
                 turn = (turn + 1) % count
-                empty = empty + 1
+                empty += 1
             else:
                 self._turn = turn
-                size = size + len(arrival[0])
+                size += len(arrival[0])
                 empty = 0
         if count > 1:
             arrivals.sort(key=lambda arrival: arrival[0][self._number])

@@ -261,7 +261,7 @@ class FrameDecoder:
                 if used == size:
                     return
                 data = data[used:]
-                size = size - used
+                size -= used
         if self._position >= len(self._data):
             self._data = data
             self._position = 0

@@ -10,9 +10,11 @@ from ..wire import published_in
 from .replay_buffer import ReplayEntry
 from .topic import Topic
 
-_MAX_FRAMES, _MAX_BYTES = 10_000, 256 << 20
+_MAX_FRAMES = 10_000
+_MAX_BYTES = 256 << 20
 """The limits of a connected subscriber's queue. The replay buffer comes on top."""
-_RELIABLE_BYTES, _FROZEN_AFTER = 16 << 20, 1.0
+_RELIABLE_BYTES = 16 << 20
+_FROZEN_AFTER = 1.0
 """`wait=True` blocks at this many bytes for this many seconds. A later subscriber may be waiting for this program."""
 _MAX_TOMBSTONES = 10_000
 

@@ -19,7 +19,8 @@ ReplayEntry = tuple[int, Topic, Message, int, bool]
 """The timestamp of the frame's last message, its topic, the frame, its approximate size, and whether it was kept."""
 
 _MAX_FRAMES = 10_000
-_MAX_BYTES, _MAX_EXPANDED_BYTES = 2 << 20, 32 << 20
+_MAX_BYTES = 2 << 20
+_MAX_EXPANDED_BYTES = 32 << 20
 """The usual size limit, and the limit while a subscriber is expected. The usual one fits into the CPU cache; the
 larger one makes each message a fifth slower."""
 _INDEX_LIFETIME = 1.0
@@ -51,7 +52,8 @@ class ReplayBuffer:
         self._is_held = False
         self._loop = asyncio.get_running_loop()
         self._release: asyncio.TimerHandle | None = None
-        self._bytes, self._max_bytes = 0, _MAX_BYTES
+        self._bytes = 0
+        self._max_bytes = _MAX_BYTES
         self._by_topic: dict[Topic, list[ReplayEntry]] = {}
         self._indexed_until = 0
         self._index_expiry: asyncio.TimerHandle | None = None
@@ -60,7 +62,8 @@ class ReplayBuffer:
     def frames(self) -> deque[ReplayEntry]:
         """The entries, oldest first. Most are never read, so only now do bundled messages get frames."""
         if self._bundled:
-            self._entries, self._bundled = deque(chain.from_iterable(map(_unbundle, self._entries))), 0
+            self._entries = deque(chain.from_iterable(map(_unbundle, self._entries)))
+            self._bundled = 0
             self._bytes = sum(map(itemgetter(3), self._entries))
         return self._entries
 
@@ -75,7 +78,8 @@ class ReplayBuffer:
 
     def add(self, frames: Iterable[Any], size: int) -> None:
         """Append frames whose total size is `size`, and evict the oldest ones that no longer fit."""
-        held, size = self._entries, self._bytes + size
+        held = self._entries
+        size = self._bytes + size
         held.extend(frames)
         while size > self._max_bytes or len(held) + self._bundled > _MAX_FRAMES:
             if self.on_evict is not None:
@@ -101,7 +105,8 @@ class ReplayBuffer:
         new = [*takewhile(lambda entry: entry[0] > self._indexed_until, reversed(self.frames))]
         for entry in reversed(new):
             self._by_topic.setdefault(entry[1], []).append(entry)
-        oldest, self._indexed_until = self.frames[0][0], self.frames[-1][0]
+        oldest = self.frames[0][0]
+        self._indexed_until = self.frames[-1][0]
         if self._index_expiry is None:
             self._index_expiry = self._loop.call_later(_INDEX_LIFETIME, self._drop_index)
         found = (entry for topic in topics for entry in self._by_topic.get(topic, ()) if entry[0] >= oldest)
@@ -137,7 +142,8 @@ class ReplayBuffer:
         if self._is_held:
             return
         self._max_bytes = _MAX_BYTES
-        held, old = self.frames, self._now() - int(_MAX_AGE * 1e9)
+        held = self.frames
+        old = self._now() - int(_MAX_AGE * 1e9)
         while held and (held[0][0] < old or self._bytes > self._max_bytes):
             self._pass_on(held[0])
             self._bytes -= held.popleft()[3]

@@ -20,7 +20,8 @@ from .traffic import TrafficWatch
 _FIRST_RETRY = 0.25
 _MAX_RETRIES = 2
 """A publisher that answers none of these gets a connection instead."""
-_FRAME_OVERHEAD, _PATTERN_OVERHEAD = 14, 5
+_FRAME_OVERHEAD = 14
+_PATTERN_OVERHEAD = 5
 """The most bytes that an INTEREST frame needs besides its patterns, and for each besides its text."""
 _MAX_OFFERS = 1024
 _REMOVAL_DELAY = 0.02
@@ -114,7 +115,9 @@ class Interests:
 
     def offer(self, uuid: UUID, room: int) -> bytes:
         """Return the frame for a node that is being met, which replaces the first question; empty for none."""
-        if not self._patterns or not self._is_expressible() or self._size > room or uuid in self._offered:
+        if not self._patterns or not self._is_expressible():
+            return b""
+        if self._size > room or uuid in self._offered:
             return b""
         self._offered[uuid] = self.version
         return self.frame()
@@ -136,7 +139,8 @@ class Interests:
         self.forget_offer(uuid)
 
     def _send_unsent(self) -> None:
-        unsent, self._unsent = self._unsent, {}
+        unsent = self._unsent
+        self._unsent = {}
         for uuid in unsent:
             self._retries.start(uuid)
             is_on_its_way = self._offered.pop(uuid, 0) == self.version
