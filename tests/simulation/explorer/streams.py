@@ -40,6 +40,7 @@ class Stream:
         """The same for last words on a topic of their own."""
         self.current = self.newest = None
         """The last message on the shared topic, and the newest one by `sent`."""
+        self._unexplained_repeats = 0
         self.longest_delay = 0.0
         self._skipped, self._live_count, self._timestamps = 0, 0, {}
         self.run, self._scenario = run, run.scenario
@@ -137,7 +138,12 @@ class Stream:
                 "current", f"{self} got an older value of {message.publisher.name}"
             )
         is_same = newest is not None and is_update and message.published == newest.published
-        return is_same and message.kept and previous is not newest
+        if not (is_same and message.kept):
+            return False
+        if previous is newest:  # The older value may have expired in the subscription's queue.
+            self._unexplained_repeats += 1
+            return self._unexplained_repeats <= self.subscription.expired
+        return True
 
     def _check_last_words(self, message, publisher):
         run, invariants = self.run, self._scenario.invariants
