@@ -14,7 +14,7 @@ _TARGET_DELAY = 0.02
 """Seconds that the pieces in flight may add to the round-trip time."""
 _TARGET_SHARE = 0.5
 """On a long path they may add this fraction of it instead. With less, the window would grow far slower than TCP's."""
-_JITTER_FACTOR = 7
+_JITTER_FACTOR = 5
 _MAX_JITTER_DELAY = 0.09
 """On a path with jitter, such as Wi-Fi, they may add this multiple of it, up to this many seconds. With less, the
 window would take jitter for a queue, and leave the link idle."""
@@ -25,7 +25,7 @@ _BURSTS_PER_WINDOW = 4
 """A loop that is blocked again and again reads an acknowledgement up to three iterations after its piece."""
 _MIN_STALL = 0.06
 _STALL_INTERVAL = 1.5
-"""On a slow link, the window grows only for a stall that ends within this multiple of its length after the last one.
+"""The window grows only for a stall that ends within this multiple of its length after the last one.
 After a single stall, a larger window would only delay other messages."""
 _MIN_WINDOW = 32 << 10
 _FIRST_WINDOW = 64 << 10
@@ -128,7 +128,7 @@ class Window:
         if burst.time > self._stalled_at:
             self._is_often_stalled = burst.time - self._stalled_at < _STALL_INTERVAL * burst.silence
             self._stalled_at = burst.time
-        if piece.may_grow and (self._is_often_stalled or not self.has_seen_queue):
+        if piece.may_grow and self._is_often_stalled:
             # On a slow link, each piece follows a silence, so a single one counts for less.
             self.size = max(self.size, min(needed - piece.size, _MAX_WINDOW))
 

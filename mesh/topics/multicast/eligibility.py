@@ -27,6 +27,7 @@ class _Candidate:
 
     Attributes:
         keeps_up: whether its connection has delivered, within a review interval, what it had been given.
+        was_admitted: whether it has ever been in a feed.
         logged: the reasons that were logged since it was last in a feed.
     """
 
@@ -35,6 +36,7 @@ class _Candidate:
         self.retry_at = -inf
         self.retry_delay = 0.0
         self.keeps_up = True
+        self.was_admitted = False
         self.logged: set[str] = set()
         self._written = 0
         self._skipped: int | None = None
@@ -86,7 +88,9 @@ class Eligibility:
             is_link_full = 2 * slow_on_link[link] > on_link[link]
             if now < self._candidates[subscriber].retry_at:
                 continue
-            if _is_admitted(subscriber) or subscriber not in slow or is_link_full:
+            # Entering a feed puts its whole backlog ahead of its light subscriptions, so it gets only one such try.
+            would_block_turns = subscriber.lanes is not None and self._candidates[subscriber].was_admitted
+            if _is_admitted(subscriber) or subscriber not in slow or (is_link_full and not would_block_turns):
                 eligible[subscriber] = link
             elif not self.has_failed(subscriber):
                 self.explain(subscriber, Failure.SLOW.value)
@@ -161,6 +165,7 @@ class Eligibility:
         """Log that a subscriber has entered a feed."""
         candidate = self._candidates[subscriber]
         candidate.logged.clear()
+        candidate.was_admitted = True
         candidate.keeps_up = True
         _log.debug("subscriber %s enters a feed on %s", self._describe(subscriber), link.name)
 

@@ -118,6 +118,8 @@ class Lanes:
         """The bytes written since the last PROBE."""
         self._is_sending = False
         self._ignores_window = False
+        self._has_history = False
+        """Whether a catch-up or stored messages were queued since the lanes were last empty."""
         self._send_behind_feed: Callable[[Message], None] | None = None
         """Set while the subscriber is in a feed (`feed_bypass.py`)."""
 
@@ -201,7 +203,8 @@ class Lanes:
         for lane in accepting:
             if topic in lane.lost:  # The report must precede the message that follows the gap.
                 self._add_report(lane, topic, lane.lost.pop(topic))
-        self._add_live(entry, accepting, is_for_all=len(accepting) == len(lanes))
+        self._add(entry, accepting, is_for_all=len(accepting) == len(lanes))
+        self.send()
         return len(accepting) == len(lanes)
 
     def _accepts(self, lane: Lane, topic: Topic, entry: Entry, flags: int) -> bool:
@@ -233,10 +236,9 @@ class Lanes:
 
     def add_bundles(self, bundles: Mapping[tuple[Lane, ...], Batch], *, waits: bool) -> None:
         """Queue the parts of a batch, each for the lanes of its topics. None is sent before all are queued."""
-        was_idle = not self._busy
         for lanes, batch in bundles.items():
             self._add(Entry(batch.bundle(), len(batch), waits=waits), lanes, is_for_all=True)
-        self.send(is_eager=was_idle)
+        self.send()
 
     def add_newest(self, topic: Topic, frame: Message, skipped: int, flags: int) -> None:
         """Queue a MESSAGE for `latest` subscriptions, in place of an unsent one. It follows `skipped` others."""
@@ -245,7 +247,8 @@ class Lanes:
             entry = Entry(frame, 1, topic, topic.last_time_in(frame), waits=flags >= WAITED)
             entry.skipped = skipped
             self._replaceable[topic] = entry
-            self._add_live(entry, self.of_topic(topic.encoded), is_for_all=True)
+            self._add(entry, self.of_topic(topic.encoded), is_for_all=True)
+            self.send()
             return
         if not entry.is_announced:
             entry.is_announced = True
@@ -327,14 +330,10 @@ class Lanes:
         frame = WITH_LONG_NUMBER.pack(Kind.MISSED, messages) + (b"" if topic is None else topic.encoded)
         self._add(Entry(frame), (lane,), is_for_all=False)
 
-    def _add_live(self, entry: Entry, lanes: Collection[Lane], *, is_for_all: bool) -> None:
-        was_idle = not self._busy
-        self._add(entry, lanes, is_for_all=is_for_all)
-        self.send(is_eager=was_idle)
-
     def _add(self, entry: Entry, lanes: Collection[Lane], *, is_for_all: bool) -> None:
         if not lanes:
             return
+        self._has_history = entry.is_addressed or (self._has_history and bool(self._busy))
         entry.lanes = [*lanes]
         entry.generation = self._generation if is_for_all and not self._send_behind_feed else -1
         self.messages += entry.messages
@@ -360,12 +359,13 @@ class Lanes:
             return _MAX_BYTES
         return min(self.window.size // _PIECES_PER_WINDOW, MAX_PIECE_BYTES)
 
-    def _has_room(self, *, is_eager: bool = False) -> bool:
+    def _has_room(self) -> bool:
         in_flight = self.window.in_flight + self._unprobed
         if in_flight < self.window.size and not self._ignores_window:
             return self._connection.has_room()
         may_be_fast = not self.window.has_seen_queue and in_flight < _MAX_UNMEASURED_BYTES
-        if self._ignores_window or (is_eager and may_be_fast):
+        # Only the kernel goes on sending if the program blocks its event loop next, so it gets what it takes.
+        if self._ignores_window or (may_be_fast and not self._has_history):
             return not self._pipe.unsent and self._connection.has_room()
         return False
 
@@ -380,20 +380,15 @@ class Lanes:
         self._ignores_window = True
         self.send()
 
-    def send(self, *, is_eager: bool = False) -> None:
-        """Give the lanes turns for as long as there is room.
-
-        Args:
-            is_eager: a message was just published, and nothing else waits. Unless the link has proved slow, the kernel
-                gets as much of it as it takes: only the kernel goes on sending if the program blocks its loop next.
-        """
+    def send(self) -> None:
+        """Give the lanes turns for as long as there is room."""
         if self._is_sending:  # A flush calls back.
             return
         self._is_sending = True
         try:
-            while self._busy and self._has_room(is_eager=is_eager):
+            while self._busy and self._has_room():
                 self._pipe.flushes_immediately = False
-                while self._busy and self._has_room(is_eager=is_eager):
+                while self._busy and self._has_room():
                     self._take_turn()
                 self._pipe.flush()
         finally:

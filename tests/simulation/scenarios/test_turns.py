@@ -104,8 +104,8 @@ async def test_an_alarm_passes_what_fills_the_link(world, load, others):
     await asyncio.sleep(0.5)
     began = world.now
     robot.run(LOADS[load](robot.node))
-    await robot.run(raise_alarms(robot.node, 31))
-    assert [message.value for message in alarms.messages] == [*range(31)]
+    await robot.run(raise_alarms(robot.node, 32))
+    assert [message.value for message in alarms.messages] == [*range(32)]
     assert max(alarms.delays[FIRST_BURST:]) < 0.12
     for listener in bulk:
         assert listener.is_in_order()
@@ -323,6 +323,27 @@ async def test_an_alarm_passes_a_full_feed(world):
         assert max(alarms.delays) < 0.3
         assert [len(one.messages) for one in (alarms, frames, recorder)] == [21, 90, 111]
         assert recorder.is_in_order()
+
+
+@simulated
+async def test_a_feed_that_is_too_fast_for_all_ports_delays_an_alarm_only_once(world):
+    robot, *stations = await start_nodes(world, stations=2, multicast=True)
+    robot.host.interface.bandwidth = None
+    alarms = await Listener.start(stations[0], "alarm")
+    for station in stations:
+        station.host.interface.bandwidth = RATE / 5
+        await Listener.start(station, "cam/")
+    await asyncio.sleep(0.5)
+
+    async def overload():
+        while True:
+            await robot.node.publish("cam/0", bytes(50_000))
+            await asyncio.sleep(0.05)
+
+    robot.run(overload())
+    await robot.run(raise_alarms(robot.node, 80))
+    assert len(alarms.messages) > 70
+    assert max(alarms.delays) < 2.5
 
 
 @pytest.mark.parametrize("seed", [11])
