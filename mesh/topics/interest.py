@@ -26,8 +26,8 @@ _ANSWER = Struct("!BQQ?")
 _MAX_RETRY_DELAY = 1.0
 
 
-class Use(enum.IntFlag):
-    """What a node does with a pattern."""
+class Use(enum.IntEnum):
+    """The flags that say what a node does with a pattern."""
 
     EXACT = 1
     """It wants one topic instead of a prefix."""

@@ -116,7 +116,7 @@ class Invitations:
             return Answer(interest.version, self._table.now(), is_invitation=True)
         prospect = self._prospect_for(uuid, interest)
         topics = set(self._matching(prospect.patterns, prospect))
-        is_needed = self._is_needed(interest, prospect)
+        is_needed = bool(topics) or self._has_other_reason(interest, prospect)
         self._wait(uuid, prospect)
         invitation = self.pending.get(uuid)
         if invitation is not None and prospect.patterns and (is_needed or invitation.tombstones):
@@ -140,7 +140,7 @@ class Invitations:
         if interest.version < self._versions.get(uuid, 0) or not self._host.knows(uuid):
             return None
         prospect = self._prospect_for(uuid, interest)
-        if self._is_needed(interest, prospect):
+        if any(self._matching(prospect.patterns, prospect)) or self._has_other_reason(interest, prospect):
             return None
         self._versions[uuid] = interest.version
         self._withdraw(uuid)
@@ -152,14 +152,15 @@ class Invitations:
         lasting = [_pattern(text, use) for text, use in interest.patterns if not use & Use.SNAPSHOT]
         return _Prospect(lasting, self._access.topics_permitted_to_key(self._host.public_key_of(uuid)))
 
-    def _is_needed(self, interest: Interest, prospect: _Prospect) -> bool:
-        """Return whether a connection would deliver anything now."""
+    def _has_other_reason(self, interest: Interest, prospect: _Prospect) -> bool:
+        """Return whether a connection would deliver anything besides the topics of the prospect's patterns."""
         if not interest.patterns:
             return False
         # Messages and last words can outlive the entry of an evicted topic.
         if self._has_keeper() or self._table.has_evicted:
             return True
-        if any(self._matching([_pattern(*pattern) for pattern in interest.patterns], prospect)):
+        snapshots = [_pattern(text, use) for text, use in interest.patterns if use & Use.SNAPSHOT]
+        if snapshots and any(self._matching(snapshots, prospect)):
             return True
         stored = [_pattern(text, use) for text, use in interest.patterns if use & Use.KEEPER]
         return any(
