@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import islice
@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timeouts, timers
+from covey.discovery.announce.census import fingerprint
 from covey.system.readers import poll_sockets
 from covey.values import Value
 
@@ -106,6 +107,8 @@ class Completeness:
         self._planned_topics: set[str] = set()
         self._prefix_queries = PrefixQueries(connections.table, connections.announcer, self._handle_prefixes)
         self._prefixes_asked_at = -inf
+        self._evasive: set[int] = set()
+        """The fingerprints of the missing members that others have found to be evasive."""
 
     # -- for callers
 
@@ -166,21 +169,25 @@ class Completeness:
         if not self._has_warned:
             _log.warning("no other node was found, so the messages with wait=True have reached nobody")
 
-    async def wait(self, timeout: float | None = None) -> None:
-        """Wait until discovery is complete, or nothing more is expected soon, or `timeout` seconds have passed."""
+    async def wait(self, timeout: float | None = None, *, spares_evasive: Callable[[], bool] = bool) -> None:
+        """Wait until discovery is complete, or nothing more is expected soon, or `timeout` seconds have passed.
+
+        Args:
+            spares_evasive: returns whether the caller can do without the members that others have found to be evasive.
+        """
         with suppress(TimeoutError):
             async with timers.timeout(timeout):
                 is_running = self._has_found_all or self._loop.time() > self._started_at + _MAX_WAIT
-                await self._wait(is_strict=False)
+                await self._wait(is_strict=False, spares_evasive=spares_evasive)
                 if is_running:
                     # A peer that has just started is probably about to publish or serve.
                     if (left := self._entered_at + self._quiet_period - self._loop.time()) > 0:
                         await asyncio.sleep(left)
                     await self._connections.arrivals.wait()
 
-    async def wait_for_anybody(self) -> None:
+    async def wait_for_anybody(self, *, spares_evasive: Callable[[], bool] = bool) -> None:
         """Like `wait`, but allow for a slow link before concluding that this node is alone."""
-        await self.wait()
+        await self.wait(spares_evasive=spares_evasive)
         if not self._connections.table.peers:
             await self.wait_for_known()
             await self.wait()
@@ -228,12 +235,12 @@ class Completeness:
             return _UNHEARD_ON_WIFI
         return min(self._settle, _MAX_WAIT)
 
-    async def _wait(self, *, is_strict: bool) -> None:
+    async def _wait(self, *, is_strict: bool, spares_evasive: Callable[[], bool] = bool) -> None:
         while not self._is_closed:
             await poll_sockets()  # An announcement may have arrived already.
             gaps = self._check(now := self._loop.time())
             ends = [end for gap in gaps if (end := gap.expires if is_strict else gap.wait_until) > now]
-            if not ends:
+            if not ends or (spares_evasive() and self._lacks_only_evasive(now)):
                 return
             pause = _POLL_INTERVAL if min(ends) < inf else _SLOW_POLL_INTERVAL
             with suppress(TimeoutError):
@@ -349,10 +356,19 @@ class Completeness:
         if now < (end := min(self._services_due, limit + timeouts.SERVICES.seconds)):
             yield _Gap("a new peer has not listed its services", end, end)
 
-    def _ask_for_prefixes(self, now: float) -> None:
-        """Ask what the last few missing members subscribe to, if only subscribers are needed."""
-        is_due = now >= max(self._started_at + _POLL_INTERVAL, self._prefixes_asked_at + _REFRESH_INTERVAL)
-        if not (is_due and self._census.wants_only_subscribers):
+    def _lacks_only_evasive(self, now: float) -> bool:
+        """Return whether all nodes that are known to be missing are evasive, and ask members which are."""
+        self._ask_about_missing(now)
+        connections = self._connections
+        missing = self._census.missing(connections.table.peers)
+        has_unlisted = self._census.count_missing(connections.table.peers) > len(missing)
+        if not missing or has_unlisted or connections.announcer.being_verified():
+            return False
+        return self._evasive.issuperset([*missing, *map(fingerprint, connections.arrivals.expected())])
+
+    def _ask_about_missing(self, now: float) -> None:
+        """Ask what the last few missing members subscribe to, and whether they are evasive."""
+        if now < max(self._started_at + _POLL_INTERVAL, self._prefixes_asked_at + _REFRESH_INTERVAL):
             return
         missing = self._census.missing(self._connections.table.peers)
         if 0 < len(missing) <= MAX_QUERIED:
@@ -360,8 +376,13 @@ class Completeness:
             for uuid in self._informants():
                 self._prefix_queries.ask(uuid, missing, now)
 
-    def _handle_prefixes(self, uuid: UUID, header: str) -> None:
+    def _handle_prefixes(self, uuid: UUID, header: str, is_evasive: bool) -> None:  # noqa: FBT001 - a callback
         if self._prefixes_asked_at == -inf or uuid in self._connections.table:
+            return
+        if is_evasive:
+            self._evasive.add(fingerprint(uuid))
+            self._wake()
+        if not self._census.wants_only_subscribers:
             return
         topics = set(self._planned_topics)
         if self._connections.is_open:
@@ -379,7 +400,8 @@ class Completeness:
         return list(islice(present, _REFRESH_FANOUT))
 
     def _refresh_census(self, now: float) -> None:
-        self._ask_for_prefixes(now)
+        if self._census.wants_only_subscribers:
+            self._ask_about_missing(now)
         if self._refreshed_at + _REFRESH_INTERVAL <= now < self._census.wanted_until:
             self._refreshed_at = now
             announcer = self._connections.announcer

@@ -2,6 +2,7 @@
 
 Each subscriber announces digests of its patterns' prefixes. A suspended one cannot tell a new node anything, so that
 node asks a member that has heard it before. A digest may match by chance, which only keeps the publisher waiting.
+The answer also says whether the member is evasive, which lets `get` do without it.
 """
 
 from __future__ import annotations
@@ -76,11 +77,11 @@ class PrefixQueries:
     """Asks members for the prefixes of other members, and answers such queries.
 
     Args:
-        on_answer: called with a member and its header.
+        on_answer: called with a member, its header or an empty one, and whether it is evasive.
     """
 
     def __init__(
-        self, table: PeerTable, announcer: Announcer, on_answer: Callable[[UUID, str], None]
+        self, table: PeerTable, announcer: Announcer, on_answer: Callable[[UUID, str, bool], None]
     ) -> None:
         self._table = table
         self._announcer = announcer
@@ -100,10 +101,12 @@ class PrefixQueries:
         for uuid, record in self._table.peers.items():
             # Beyond the link, a connected peer no longer sends the changes of its advertisement.
             may_be_outdated = record.is_off_link and record.is_connected
-            if record.announced_prefixes and not may_be_outdated and fingerprint(uuid) in wanted:
-                content = encode_reference(uuid.bytes, 0) + record.announced_prefixes.encode()
+            header = "" if may_be_outdated else record.announced_prefixes
+            if (header or record.is_evasive) and fingerprint(uuid) in wanted:
+                content = encode_reference(uuid.bytes, int(record.is_evasive)) + header.encode()
                 self._announcer.send(notice.uuid, KIND_PREFIX_ANSWER, content, now)
 
     def _handle_answer(self, notice: Notice, _now: float) -> None:
-        member, _ = decode_reference(notice.content)
-        self._on_answer(UUID(bytes=member), notice.content[_REFERENCE_SIZE:].decode(errors="replace"))
+        member, is_evasive = decode_reference(notice.content)
+        header = notice.content[_REFERENCE_SIZE:].decode(errors="replace")
+        self._on_answer(UUID(bytes=member), header, bool(is_evasive))

@@ -40,7 +40,7 @@ class NodeTopicHost(TopicHost):
         connections: Connections,
         *,
         entered_at: Callable[[], float],
-        wait_for_discovery: Callable[[], Awaitable[None]],
+        wait_for_discovery: Callable[..., Awaitable[None]],
         service_counters: Callable[[], list[ServiceCounters]],
         on_tampering: Callable[[str, str], None],
     ) -> None:
@@ -66,8 +66,8 @@ class NodeTopicHost(TopicHost):
     def entered_at(self) -> float:
         return self._entered_at()
 
-    async def wait_for_discovery(self) -> None:
-        await self._wait_for_discovery()
+    async def wait_for_discovery(self, spares_evasive: Callable[[], bool] = bool) -> None:
+        await self._wait_for_discovery(spares_evasive=spares_evasive)
 
     def subscribing_peers(self) -> Collection[UUID]:
         peers = self._connections.table.subscribers(asyncio.get_running_loop().time())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Annotated
 from uuid import UUID
 
@@ -70,8 +70,8 @@ class TopicHost:
         """Return the monotonic time at which the node entered the mesh."""
         return 0.0
 
-    async def wait_for_discovery(self) -> None:
-        """Wait until a new node has had time to find its peers."""
+    async def wait_for_discovery(self, spares_evasive: Callable[[], bool] = bool) -> None:
+        """Wait until a new node has had time to find its peers, except evasive ones once `spares_evasive()`."""
 
     def subscribing_peers(self) -> Collection[UUID]:
         """Return the peers that announce at least one subscription."""

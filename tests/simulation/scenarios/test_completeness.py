@@ -227,3 +227,32 @@ async def test_get_waits_for_a_suspended_member_only_if_that_may_have_a_value(wo
     values = await newcomer.run(newcomer.node.get("state/"))
     assert len(values) == 1 + has_value
     assert (world.now - started_at > 1) == has_value
+
+
+@pytest.mark.parametrize("getter", ["new", "running", "through a seed"])
+@pytest.mark.parametrize("topic", ["state/a", "state/b"])
+@simulated
+async def test_get_does_without_a_suspended_publisher_once_it_has_its_topic(world, caplog, getter, topic):
+    lan = world.link()
+    options = {}
+    if getter == "through a seed":
+        await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+        options["gossip_connect"] = "seed"
+
+    def start(name):
+        return world.host(name, world.link(routed=True) if options else lan).start_node(**options)
+
+    running, suspended = await start("a"), await start("b")
+    for member in (running, suspended):
+        await member.run(member.node.publish(f"state/{member.name}", 1, keep=True))
+    reader = await start("c") if getter == "running" else None
+    await asyncio.sleep(5)
+    suspended.stop()
+    await asyncio.sleep(6)
+    world.loop.call_later(2, suspended.resume)
+    reader = reader or await start("c")
+    started_at = world.now
+    assert [message.topic for message in await reader.run(reader.node.get(topic))] == [topic]
+    is_unrelated = topic == "state/a"
+    assert (world.now - started_at < 1) == is_unrelated
+    assert ("not answered" in caplog.text or "stopped answering" in caplog.text) == is_unrelated
