@@ -184,10 +184,18 @@ class Drills:
         reading = runs[0].add(programs.subscribe("k/**"))
         await self._settle()
         reading.cancel()
+        runs[0].streams[-1].closed_at = self._world.now
         await self._settle()
-        for first, second in itertools.permutations(runs, 2):
-            ends = [remote for _, remote in first.host.connections]
-            count = sum(second.host.owns(address) for address, _ in ends if not first.host.owns(address))
+        interest.check_connections(self._scenario, runs)
+        # On a slow path, members meet through their mailboxes, and those connections stay open.
+        near = [run for run in runs if run.host is not self._scenario.layout.slow_host]
+        for first, second in itertools.permutations(near, 2):
+            addresses = [
+                address
+                for (_, (address, _)), connection in first.host.connections.items()
+                if connection.is_established and not first.host.owns(address)
+            ]
+            count = sum(map(second.host.owns, addresses))
             self._expect(f"the connections of {first.name} to {second.name}", count, 0)
 
     @_drill
