@@ -50,7 +50,9 @@ class Layout:
             self.sensor_host = world.host("sensor", link)
         for host in self.hosts:
             host.interface.is_wifi = random.random() < 0.1 and not for_drills
-        if random.random() < (0.4 if for_drills else 0.3 if has_sensor else 0.15):
+        # Everything takes longer on a slow path, so a larger mesh would cost several times the usual CPU time.
+        may_be_slow = size <= 3 or for_drills
+        if random.random() < (0.4 if for_drills or has_sensor else 0.15) and may_be_slow:
             self._slow_down(random.choice([*self.hosts[:3], *[self.sensor_host] * 2 * has_sensor]))
         self.has_clock_offsets = random.random() < 0.3
         if self.has_clock_offsets:
