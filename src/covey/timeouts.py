@@ -2,7 +2,7 @@
 
 `PeerTable.round_trip` measures the path. These timeouts end only waits that fail, so they are generous. The failure
 detector has intervals of its own (`mesh/peers/ping_schedule.py`). Limits on connections that others open do not follow
-the path, because a stranger can make it as slow as it likes.
+the path, because an unauthenticated host can make it as slow as it likes.
 """
 
 from __future__ import annotations
