@@ -186,9 +186,12 @@ class Completeness:
                     await self._connections.arrivals.wait()
 
     async def wait_for_anybody(self, *, spares_evasive: Callable[[], bool] = bool) -> None:
-        """Like `wait`, but allow for a slow link before concluding that this node is alone."""
+        """Like `wait`, but allow for a slow link before giving up on a seed or a neighbour."""
         await self.wait(spares_evasive=spares_evasive)
-        if not self._connections.table.peers:
+        is_answer_pending = self._sources.is_pending or self._connections.announcer.has_unverified()
+        if not self._connections.table.peers or (
+            is_answer_pending and self._expects_answer(self._loop.time())
+        ):
             await self.wait_for_known()
             await self.wait()
 
@@ -219,11 +222,13 @@ class Completeness:
         # A node that has just been heard is making progress. With certificates, it needs another round trip.
         if self._unverified_since <= now < self._unverified_since + _MAX_WAIT:
             return True
-        if peers:
-            return now < self._neighbours_end() and self._census.count_missing(peers) > 0
-        # Without any peer, nothing shows yet how slow the link is.
+        if peers and not self._census.count_missing(peers):
+            return False
+        # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
         if has_unverified or self._sources.is_pending:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
+        if peers:
+            return now < self._neighbours_end()
         return now < self._started_at + self._listening_time
 
     @cached_property

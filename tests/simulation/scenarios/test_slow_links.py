@@ -84,6 +84,15 @@ async def test_a_short_program_delivers_through_a_queue_of_five_seconds(world, l
     assert [message.value for message in site.received] == [21.5]
 
 
+@simulated
+async def test_a_short_program_waits_for_a_slow_seed_beside_a_local_peer(world):
+    site = await Site.build(world, "public", 3.5)
+    await site.host.start_node(**site.options)
+    await asyncio.sleep(40)
+    await site.publish_and_exit()
+    assert len(site.received) == 1
+
+
 @pytest.mark.parametrize("layout", LAYOUTS)
 @simulated
 async def test_pub_succeeds_on_a_slow_path(world, layout):
