@@ -139,7 +139,9 @@ class Announcer:
         """Broadcast a changed advertisement now, and again shortly after. Off-link nodes have to be pinged."""
         self._tokens.version += 1
         self._tokens.rotate()
-        if self._repeat is not None:
+        # Most programs subscribe or publish before they have met anybody, and others learn of that when they meet.
+        may_be_known = bool(self._known or self._challenges)
+        if self._repeat is not None and may_be_known:
             self._repeat()
 
     # -- sending
