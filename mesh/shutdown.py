@@ -93,6 +93,7 @@ class Shutdown:
         topics = connections.topics
         has_published = topics.counters().published > 0
         is_reliable = topics.publisher.table.has_reliable
+        lost_before = topics.publisher.lost_receivers
 
         if not self._is_cancelled:
             started_at = self._loop.time()
@@ -120,7 +121,6 @@ class Shutdown:
         try:
             if not self._is_cancelled:
                 started_at = self._loop.time()
-                lost_before = topics.publisher.lost_receivers
                 await topics.drain()
                 if lost := topics.publisher.lost_receivers - lost_before:
                     _log.warning("subscribers that have not confirmed the messages with wait=True: %d", lost)
@@ -153,10 +153,14 @@ class Shutdown:
             await connections.arrivals.wait()
         # Peers that enter later were not running when the messages were published.
         peers = {uuid for uuid in table.peers if is_reliable or _is_distant(connections, uuid)}
-        peers.update(connections.topics.publisher.invitations.pending)
+        invitations = connections.topics.publisher.invitations.pending
+        peers.update(invitations)
+        # A subscriber that computes for a second is evasive. With a connection, its kernel would take the messages.
+        counted = {uuid for uuid, invitation in invitations.items() if invitation.count_messages()}
         while True:
             now = self._loop.time()
             subscribers = table.subscribers(now, includes_evasive=is_reliable)
+            subscribers += counted.intersection(invitations, table.peers)
             unconnected = peers.intersection(connections.topics.unconnected(subscribers))
             for uuid in self._awaited.keys() - unconnected:
                 if not _is_lost(connections, uuid):

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
@@ -302,10 +303,12 @@ class Topics:
             known.update(absence.node for absence in table.away.values())
         invitations = self.publisher.invitations
         known.difference_update(uuid.bytes for uuid in invitations.pending)
-        # Older nodes do not say who they are, so each of their connections stands for any one peer.
-        anonymous = self.publisher.listeners() - len(subscribed)
         missing = [uuid for uuid in peers if uuid.bytes not in known and not invitations.is_waiting(uuid)]
-        return missing[anonymous:]
+        # Older nodes do not say who they are, so each anonymous connection stands for any one of them.
+        anonymous = self.publisher.listeners() - len(subscribed)
+        older = (uuid for uuid in missing if not self._host.answers_interests(uuid))
+        matched = set(islice(older, max(0, anonymous))).difference(invitations.pending)
+        return [uuid for uuid in missing if uuid not in matched]
 
     # -- subscribing
 

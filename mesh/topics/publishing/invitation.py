@@ -17,13 +17,15 @@ _RELIABLE_BYTES = 16 << 20
 _FROZEN_AFTER = 1.0
 """`wait=True` blocks at this many bytes for this many seconds. A later subscriber may be waiting for this program."""
 _MAX_TOMBSTONES = 10_000
+_MAX_RETRIES = 12
+"""A responsive subscriber that ignores more repetitions is unreachable. They take about 10 s on a fast path. A clock
+would also count the time in which this program computes, and cannot accept a connection."""
 
 
 class Invitation:
     """The queue of a subscriber that is still being connected. Its newest part is the replay buffer.
 
     Args:
-        expires_at: the monotonic time from which the subscriber counts as unreachable.
         count_dropped: called with the topic and the number of messages for which there is no room.
 
     Attributes:
@@ -31,11 +33,12 @@ class Invitation:
         frames: the frames of these topics that the replay buffer has evicted, oldest first.
         tombstones: the TOMBSTONE frames that it is invited to hold.
         forbidden_until: for topics that have become permitted, the number of the last message before that.
+        was_waiting: whether the subscriber had been told that nothing matches, so that all its topics are new to it.
         has_expired: whether it is no longer counted, and nothing is held for it.
     """
 
-    def __init__(self, expires_at: float, count_dropped: Callable[[Topic, int], None]) -> None:
-        self.expires_at = expires_at
+    def __init__(self, count_dropped: Callable[[Topic, int], None]) -> None:
+        self.was_waiting = False
         self.has_expired = False
         self.topics: dict[Topic, int] = {}
         self.frames: deque[ReplayEntry] = deque()
@@ -44,6 +47,7 @@ class Invitation:
         self._count_dropped = count_dropped
         self._created_at = monotonic()
         self._bytes = 0
+        self._retries = 0
 
     def add(self, topic: Topic) -> None:
         """Count the subscriber for a topic, and hold its messages."""
@@ -59,6 +63,12 @@ class Invitation:
             topic.invited -= 1
         self.frames = deque(entry for entry in self.frames if entry[1] in topics)
         self._bytes = sum(entry[3] for entry in self.frames)
+
+    def note_retry(self, *, is_responsive: bool) -> None:
+        """Count a repetition of the invitation. Like a connected subscriber, a suspended one keeps its queue."""
+        self._retries = self._retries + 1 if is_responsive else 0
+        if self._retries > _MAX_RETRIES:
+            self.expire()
 
     def expire(self) -> None:
         """Release everything. If the subscriber connects after all, the numbers show what it has missed."""

@@ -15,11 +15,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from itertools import islice
-from time import monotonic
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
-from covey import timeouts
 from covey.bounded import BoundedTable
 from covey.errors import OptionError, ProtocolError
 
@@ -27,6 +25,7 @@ from ..host import AccessPolicy, TopicHost
 from ..interest import Answer, Interest, Retries, Use
 from ..pattern import PatternIndex, TopicPattern
 from ..tombstones import TombstoneLog
+from .catch_up import evicted_since
 from .invitation import Invitation
 from .replay_buffer import ReplayEntry
 from .subscriber import TopicSubscriber
@@ -61,7 +60,8 @@ class Invitations:
         host: carries the frames.
         access: an answer must not reveal a topic that the subscriber may not receive.
         tombstones: those of other nodes, which keepers need.
-        has_keeper: returns whether this node serves stored messages. A file may hold any topic.
+        may_be_stored: returns whether a keeper of this node may have messages for a pattern, now or later.
+        wills: returns the topics of this node's last words.
         count_dropped: called with a topic and the number of its messages that an invited subscriber misses.
 
     Attributes:
@@ -75,7 +75,8 @@ class Invitations:
         access: AccessPolicy,
         tombstones: TombstoneLog,
         *,
-        has_keeper: Callable[[], bool],
+        may_be_stored: Callable[[TopicPattern], bool],
+        wills: Callable[[], Iterable[str]],
         count_dropped: Callable[[Topic, int], None],
     ) -> None:
         self.pending: dict[UUID, Invitation] = {}
@@ -83,7 +84,8 @@ class Invitations:
         self._host = host
         self._access = access
         self._tombstones = tombstones
-        self._has_keeper = has_keeper
+        self._may_be_stored = may_be_stored
+        self._wills = wills
         self._count_dropped = count_dropped
         self._prospects: dict[UUID, _Prospect] = {}
         self._index: PatternIndex[tuple[UUID, int]] = PatternIndex()
@@ -139,6 +141,8 @@ class Invitations:
         uuid = _uuid_of(subscriber)
         if interest.version < self._versions.get(uuid, 0) or not self._host.knows(uuid):
             return None
+        if self._table.has_evicted and subscriber.had_topics:  # Its queue may hold the messages of any.
+            return None
         prospect = self._prospect_for(uuid, interest)
         if any(self._matching(prospect.patterns, prospect)) or self._has_other_reason(interest, prospect):
             return None
@@ -154,19 +158,28 @@ class Invitations:
 
     def _has_other_reason(self, interest: Interest, prospect: _Prospect) -> bool:
         """Return whether a connection would deliver anything besides the topics of the prospect's patterns."""
-        if not interest.patterns:
-            return False
-        # Messages and last words can outlive the entry of an evicted topic.
-        if self._has_keeper() or self._table.has_evicted:
-            return True
         snapshots = [_pattern(text, use) for text, use in interest.patterns if use & Use.SNAPSHOT]
         if snapshots and any(self._matching(snapshots, prospect)):
+            return True
+        if any(map(self._may_be_stored, [*prospect.patterns, *snapshots])):
+            return True
+        if self._table.has_evicted and self._wants_evicted(prospect):
             return True
         stored = [_pattern(text, use) for text, use in interest.patterns if use & Use.KEEPER]
         return any(
             pattern.matches(tombstone.topic) and prospect.may_receive(tombstone.topic)
             for pattern in stored
             for tombstone in self._tombstones.entries()
+        )
+
+    def _wants_evicted(self, prospect: _Prospect) -> bool:
+        """Return whether recent messages or last words match, which can outlive the entries of their topics."""
+        topics = [topic.encoded for topic in evicted_since(self._table, 0)]
+        topics += map(str.encode, self._wills())
+        return any(
+            pattern.matches(topic) and prospect.may_receive(topic)
+            for pattern in prospect.patterns
+            for topic in topics
         )
 
     def _matching(self, patterns: Iterable[TopicPattern], prospect: _Prospect) -> Iterator[Topic]:
@@ -204,10 +217,10 @@ class Invitations:
             if self._prospects[uuid].may_receive(topic.encoded):
                 self._invite(uuid, [topic])
 
-    def invite_all(self) -> None:
-        """Invite every subscriber, because a keeper has started."""
+    def handle_keeper(self) -> None:
+        """Invite the subscribers for which a keeper that has started may have messages."""
         for uuid, prospect in list(self._prospects.items()):
-            if prospect.patterns:
+            if any(map(self._may_be_stored, prospect.patterns)):
                 self._invite(uuid, [])
 
     def replicate(self, tombstone: bytes, topic: bytes, count: int) -> None:
@@ -240,20 +253,18 @@ class Invitations:
         is_new = uuid not in self.pending
         invitation = self._invitation_for(uuid, topics)
         if is_new:
+            invitation.was_waiting = True
             self._host.send_datagram(uuid, self._frame_for(uuid))
         return invitation
 
     def _invitation_for(self, uuid: UUID, topics: Iterable[Topic]) -> Invitation:
         if (invitation := self.pending.get(uuid)) is None:
-            self.pending[uuid] = invitation = Invitation(self._expiry(uuid), self._count_dropped)
+            self.pending[uuid] = invitation = Invitation(self._count_dropped)
             self._table.recent.on_evict = self._hold
             self._retries.start(uuid)
         for topic in topics:
             invitation.add(topic)
         return invitation
-
-    def _expiry(self, uuid: UUID) -> float:
-        return monotonic() + timeouts.FIRST_MESSAGE.at(self._host.round_trip(uuid))
 
     def _frame_for(self, uuid: UUID) -> bytes:
         version = self._versions.get(uuid, 0) if uuid in self._prospects else 0
@@ -266,11 +277,8 @@ class Invitations:
             self._forget(uuid)
             return
         is_responsive = self._host.is_responsive(uuid)
-        if invitation is not None and not is_responsive:
-            # A connected subscriber also keeps its queue while it is suspended.
-            invitation.expires_at = self._expiry(uuid)
-        elif invitation is not None and monotonic() > invitation.expires_at:
-            invitation.expire()
+        if invitation is not None:
+            invitation.note_retry(is_responsive=is_responsive)
         frame = self._frame_for(uuid)
         self._host.send_datagram(uuid, frame)
         self._host.whisper(uuid, frame, may_connect=is_responsive and number > _RETRIES_WITHOUT_MAILBOX)

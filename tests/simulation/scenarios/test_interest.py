@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 import covey
 from covey.discovery.announce.announcer import Announcer
+from covey.mesh.publishers import topics_endpoint
 from covey.security.trust.authority import Authority
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
@@ -204,7 +205,46 @@ async def test_a_node_that_knows_no_invitations_connects_and_is_connected_to(wor
     assert b.values == [1]
 
 
+@simulated
+async def test_after_evicting_topics_a_publisher_invites_only_for_what_it_still_has(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.publishing.table._MAX_TOPICS", 5)
+    a, b, c = await mesh(world, 3)
+    await a.run(a.node.last_words("will", "gone"))
+    with world.cut(a.host, b.host):
+        _, recent = await listen(b, "job/0")
+        for number in range(10):
+            await publish(a, f"job/{number}", number)
+        await asyncio.sleep(0.1)
+    await listen(c, "other")
+    await asyncio.sleep(3)
+    assert (recent, connections(world)) == ([0], 1)
+    _, words = await listen(c, "will")
+    await asyncio.sleep(1)
+    a.kill()
+    await asyncio.sleep(5)
+    assert words == ["gone"]
+
+
 # Queues
+
+
+@pytest.mark.parametrize(("seconds", "count"), [(12, 8), (40, 1)])
+@simulated
+async def test_a_publisher_that_computes_does_not_take_its_invited_subscriber_for_unreachable(
+    world, seconds, count
+):
+    a, b = await mesh(world)
+    await asyncio.sleep(31)  # The replay buffer returns to its usual size.
+
+    async def publish_and_compute():
+        for _ in range(count):
+            await a.node.publish("to/n1/x", MIB)
+        a.block(seconds)
+
+    with world.cut(a.host, b.host):
+        await a.run(publish_and_compute())
+    await asyncio.sleep(seconds + 10)
+    assert (len(b.values), b.subscription.missed) == (count, 0)
 
 
 @pytest.mark.parametrize(
@@ -321,6 +361,51 @@ async def test_a_leaving_publisher_counts_what_an_invited_subscriber_never_got(w
     assert "miss the last messages: 'n1'" in caplog.text
 
 
+@pytest.mark.parametrize("seconds", [2, 10])
+@simulated
+async def test_a_leaving_publisher_waits_for_a_busy_invited_subscriber_or_warns(world, caplog, seconds):
+    a, b = await mesh(world)
+    b.stop()
+    await publish(a, "to/n1/x")
+    asyncio.get_running_loop().call_later(seconds, b.resume)
+    await a.exit()
+    await asyncio.sleep(10)
+    is_in_time = seconds == 2
+    assert b.values == [1] * is_in_time
+    assert ("miss the last messages: 'n1'" in caplog.text) != is_in_time
+
+
+@simulated
+async def test_a_leaving_publisher_warns_if_the_invited_subscriber_of_a_reliable_message_dies(world, caplog):
+    a, b = await mesh(world)
+    b.host.crash()
+    await publish(a, "to/n1/x", wait=True)
+    await a.exit()
+    assert "have not confirmed the messages with wait=True: 1" in caplog.text
+
+
+@pytest.mark.parametrize("way", ["flush", "last words"])
+@simulated
+async def test_a_plain_socket_does_not_stand_for_an_invited_subscriber(world, way):
+    a, b = await mesh(world, trust="open")
+    (peer,) = b.node.peers()
+    outsider = neighbour(world, a, "outsider").process("plain")
+    plain = await outsider.enter(outsider.call(covey.Sub))
+    await outsider.run(plain.connect(topics_endpoint(peer)))
+    outsider.call(plain.subscribe, b"other")
+    await asyncio.sleep(1)
+    assert a.node._running.topics.publisher.listeners() == 1
+    world.delay(0.05, lambda *_: True)
+    if way == "flush":
+        await publish(a, "to/n1/x")
+        await a.run(a.node.flush(timeout=5))
+    else:
+        await a.run(a.node.last_words("to/n1/x", 1))
+    a.host.crash()
+    await asyncio.sleep(10)
+    assert b.values == [1]
+
+
 # Faults
 
 
@@ -425,6 +510,18 @@ async def test_get_and_late_subscriptions_find_kept_values_at_once(world):
     assert world.now - began < 0.1
 
 
+@pytest.mark.parametrize("small_mesh", [0, 16])
+@simulated
+async def test_a_value_that_is_only_kept_reaches_later_subscriptions_but_not_current_ones(world, small_mesh):
+    a, b = await mesh(world, small_mesh=small_mesh)
+    with world.cut(a.host, b.host, protocol=TCP):
+        await a.run(a.node.keep("to/n1/x", "quiet"))
+        await publish(a, "to/n1/y", "loud", keep=True)
+        _, later = await listen(b, "to/n1/x")
+    await asyncio.sleep(5)
+    assert (b.values, later) == (["loud"], ["quiet"])
+
+
 @simulated
 async def test_wait_subscribed_invites_the_subscribers_of_its_topic(world):
     a, *_ = await mesh(world, 3)
@@ -468,6 +565,19 @@ async def test_a_keeper_that_starts_late_serves_waiting_subscribers(world, tmp_p
     await c.enter(c.call(c.node.keeper, "state", tmp_path / "values"))
     await asyncio.sleep(1)
     assert values == ["stored"]
+
+
+@simulated
+async def test_a_keeper_invites_only_for_its_patterns_unless_its_file_has_other_topics(world, tmp_path):
+    a, b = await mesh(world)
+    host = neighbour(world, a, "store")
+    keeper = await start_keeper(host, tmp_path / "values", "status/n0")
+    assert connections(world) == 1
+    await a.exit()
+    assert len(await b.run(b.node.get("status/n0"))) == 1
+    await keeper.exit()
+    await start_keeper(host, tmp_path / "values", "other")
+    assert len(await b.run(b.node.get("status/n0"))) == 1
 
 
 @simulated
