@@ -190,6 +190,9 @@ class Drills:
         # On a slow path, members meet through their mailboxes, and those connections stay open.
         near = [run for run in runs if run.host is not self._scenario.layout.slow_host]
         for first, second in itertools.permutations(near, 2):
+            is_apart = first.host.interface.link is not second.host.interface.link
+            if is_apart and self._scenario.layout.kind == "no udp":
+                continue
             addresses = [
                 address
                 for (_, (address, _)), connection in first.host.connections.items()

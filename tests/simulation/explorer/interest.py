@@ -88,6 +88,9 @@ def check_connections(scenario, runs):
     for reader, publisher in itertools.permutations(runs, 2):
         if reader.small_mesh >= len(runs) or reader.is_keeper or publisher.is_keeper:
             continue
+        # Interests travel in datagrams, and "nodes keep permanent connections to nodes that no datagram reaches".
+        if not reader.node._running.connections.announcer.is_present(publisher.uuid):
+            continue
         topics = [*publisher.published, *publisher.unnumbered_topics]
         streams = [stream for stream in reader.all_streams if stream.closed_at > since]
         is_interested = any(stream.matches(topic) for stream in streams for topic in topics)

@@ -435,7 +435,7 @@ class Invariants:
                 what = f"{topic} of {publisher.name} up to {last}, not {number}"
                 self._fail("delivery", f"{stream} has {what}")
             online = f"k/{publisher.member.name}/online"
-            has_status = topic != SHARED_TOPIC and stream.matches(online)
+            has_status = online in publisher.unnumbered_topics and stream.matches(online)
             if has_status and (state := stream.states.get(online)) != "online":
                 self._fail("delivery", f"{stream} has {publisher.name} as {state}")
 
