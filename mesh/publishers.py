@@ -74,13 +74,11 @@ def topics_endpoint(peer: Peer) -> str | None:
     if announced.startswith("tipc://") and peer.endpoint.startswith("tipc://"):
         return announced if is_valid_endpoint(announced) else None
     address, _, port_text = announced.rpartition(":")
-    is_port = (
-        port_text.isascii() and port_text.isdigit() and len(port_text) <= 5 and 0 < int(port_text) < 1 << 16
-    )
+    is_number = port_text.isascii() and port_text.isdigit() and len(port_text) <= 5
+    is_port = is_number and 0 < int(port_text) < 1 << 16
+    # This is the usual case, and parsing would be much of the cost of meeting a publisher.
     if is_port and address == peer.endpoint.rpartition(":")[0]:
-        return (
-            announced  # This is the usual case, and parsing would be much of the cost of meeting a publisher.
-        )
+        return announced
     try:
         port = parse_tcp(announced, for_bind=False).port
         host = parse_tcp(peer.endpoint, for_bind=False).host

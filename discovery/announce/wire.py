@@ -63,7 +63,10 @@ HAS_TOPICS = 128
 BEHIND = 1 << 8
 """Not on the wire: the sender is a member without the newest revocation list, so it cannot read our datagrams."""
 
-UUID_AT, SEQUENCE_AT, TOKEN_AT, ECHO_AT = slice(2, 18), slice(18, 26), slice(26, 34), slice(34, 42)
+UUID_AT = slice(2, 18)
+SEQUENCE_AT = slice(18, 26)
+TOKEN_AT = slice(26, 34)
+ECHO_AT = slice(34, 42)
 CONTENT_AT = 42
 """Offsets in the body."""
 
@@ -85,10 +88,14 @@ _CENSUS_FLAGS = WANTS_CENSUS | USES_SEVERAL_LINKS
 _ROUTINE = tuple(bytes((KIND_ADVERTISEMENT, one)) for one in (0, WANTS_REPLY, WANTS_CENSUS, _CENSUS_FLAGS))
 _NO_KEY = bytes(32)
 _NO_HEADERS: Mapping[str, str] = MappingProxyType({})
-_BEACON, _GOODBYE = 22, bytes(2)
+_BEACON = 22
+_GOODBYE = bytes(2)
 """Bytes of a plain ZRE beacon, and the port that means goodbye."""
 _MAX_INTERVAL = 3600.0
-_SILENT, _NO_SUBSCRIPTIONS, _ON_RING, _ANSWERS_INTERESTS = 1, 2, 4, 8
+_SILENT = 1
+_NO_SUBSCRIPTIONS = 2
+_ON_RING = 4
+_ANSWERS_INTERESTS = 8
 """The flags of an advertisement; the probe interval follows if `_ON_RING` is set."""
 _CHECKSUM = 4
 

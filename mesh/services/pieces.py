@@ -132,9 +132,10 @@ class Splitter:
     def _goes_whole(self, transfer: _Transfer) -> bool:
         """Return whether a message is one piece, because a fast path would get all its pieces at once anyway."""
         window = self.window
+        if transfer.offset or window.rtt >= _FAST_ROUND_TRIP:
+            return False
         is_alone = self.queued == transfer.size and len(self.lanes) == 1
-        fits = window.in_flight + transfer.size <= window.size
-        return not transfer.offset and is_alone and fits and window.rtt < _FAST_ROUND_TRIP
+        return is_alone and window.in_flight + transfer.size <= window.size
 
     def _choose(self) -> _Transfer:
         oldest = next(iter(self.lanes.values()))[0]

@@ -24,3 +24,9 @@ def precise_time_ns() -> int:
     now = ctypes.c_uint64()
     ctypes.windll.kernel32.GetSystemTimePreciseAsFileTime(ctypes.byref(now))
     return 100 * (now.value - _UNIX_EPOCH)
+
+
+def wall_clock_offset() -> int:
+    """Return the nanoseconds that turn a reading of `time.perf_counter_ns` into Unix time."""
+    # A preemption between the two readings makes the difference too small.
+    return max(precise_time_ns() - time.perf_counter_ns() for _ in range(3))
