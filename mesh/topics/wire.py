@@ -45,6 +45,7 @@ Frames marked + require `NUMBERS_PROPERTY`. Kinds 48 to 63 belong to multicast (
     DETACHED+ 72  subscription(4) detached(1)                   whether it ignores frames that do not name it
     BEHIND+   79  subscription(4) behind(1)                     whether later frames overtake those in its lane
     BYPASS+   73  frame                                         does not wait for a multicast feed
+    PART+     60  ZMTP bytes, as a second frame                 the next part of a frame that does wait for one
     ANSWER    81  version(8) time(8) invites(1)                 answers INTEREST (`interest.py`)
     END*      36                                                everything was sent or reported
 
@@ -170,6 +171,7 @@ class Kind(enum.IntEnum):
     STOP = 57
     MUTE = 58
     MOVE = 59
+    PART = 60
     OPEN = 64
     FOR = 65
     PIECE = 66

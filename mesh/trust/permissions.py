@@ -100,9 +100,10 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     **dict.fromkeys(
         (Kind.FOR, Kind.PIECE, Kind.RECALL, Kind.RELEASE, Kind.PROBE, Kind.DETACHED, Kind.BYPASS)
     ),
+    Kind.BEHIND: None,
     # Multicast: the frames that a feed carries are checked like those of the connection.
     **dict.fromkeys((Kind.OFFER, Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE, Kind.REST, Kind.STOP)),
-    **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE, Kind.MOVE)),
+    **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE, Kind.MOVE, Kind.PART)),
     # Topics, from subscribers
     Kind.REPORT: None,
     Kind.OPEN: Action.SUBSCRIBE,

@@ -88,7 +88,7 @@ class Eligibility:
             is_link_full = 2 * slow_on_link[link] > on_link[link]
             if now < self._candidates[subscriber].retry_at:
                 continue
-            # Entering a feed puts its whole backlog ahead of its light subscriptions, so it gets only one such try.
+            # A feed that floods its port delays its light subscriptions, so it gets only one such try.
             would_block_turns = subscriber.lanes is not None and self._candidates[subscriber].was_admitted
             if _is_admitted(subscriber) or subscriber not in slow or (is_link_full and not would_block_turns):
                 eligible[subscriber] = link

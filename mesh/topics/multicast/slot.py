@@ -22,6 +22,8 @@ def can_be_offered(subscriber: TopicSubscriber) -> bool:
     """Return whether a subscriber can be offered a feed. An offer may overtake at most one STOP frame."""
     if subscriber.feed_slot is not None or subscriber.backlog.is_behind or subscriber.pipe is None:
         return False
+    if subscriber.lanes is not None and subscriber.lanes.shared is not None:
+        return False
     return subscriber.pipe.outbox.count(bytes((Kind.STOP,))) <= 1
 
 
@@ -103,7 +105,7 @@ class FeedSlot:
             pipe.full |= subscriber.backlog.is_behind
             return
         # From here on, these messages count as the connection's and not as the feed's.
-        subscriber.queue_control(frame, messages)
+        subscriber.queue_shared(frame, messages)
 
     def _count_urgent(self, frame: Message) -> None:
         """End the membership if repairs pile up, because the limits of the connection's queue do not cover them."""

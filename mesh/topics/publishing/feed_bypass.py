@@ -3,6 +3,9 @@
 Such a subscription is *detached*: it ignores the feed, and all other frames that do not name it. It keeps its lane, and
 its frames bypass the merging of feed and connection. Once these copies cost too much, it is attached instead, for as
 long as the node stays in the feed. One with `max_age` stays detached, because only a lane leaves out what has expired.
+
+What the attached subscriptions get over the connection, including the rest of a feed that the node leaves, takes turns
+with the detached ones in the shared lane (`lanes.py`).
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from typing import Protocol
 
 from covey.transports.link import Message
 
-from ..wire import DETACHED, Kind
+from ..wire import Kind
 from .lane import scope_of
 from .lanes import Lanes
 
@@ -26,7 +29,7 @@ class Member(Protocol):
     """The part of a `TopicSubscriber` that its bypass uses."""
 
     def send_in_order(self, frame: Message) -> None:
-        """Write a frame behind everything on the connection and in the feed."""
+        """Write a frame behind everything in the shared lane and in the feed."""
         ...
 
     def release_held(self) -> None:
@@ -50,15 +53,7 @@ class FeedBypass:
         self._clock = asyncio.get_running_loop().time
         self._spent = Counter[int]()
         self._period_ends_at = 0.0
-        lanes.send_all()
-        lanes.bypass_feed(member.send_in_order)
-        for number in lanes.numbers:
-            member.send_in_order(DETACHED.pack(Kind.DETACHED, number, True))
-
-    def add(self, number: int, max_age: int) -> None:
-        """Add a new subscription, detached."""
-        self._lanes.open(number, max_age)
-        self._lanes.add_frame(DETACHED.pack(Kind.DETACHED, number, True))
+        lanes.enter_feed()
 
     def charge(self, topic: bytes, size: int) -> None:
         """Account for a message that is about to be written, and attach the subscriptions that take most."""
@@ -86,9 +81,7 @@ class FeedBypass:
         # Its lane has had the messages that the feed holds back or has dropped, so it must not hear of them again.
         self._member.release_held()
         self._member.report_losses()
-        self._lanes.send_all()
-        self._lanes.close(number)
-        self._member.send_in_order(DETACHED.pack(Kind.DETACHED, number, False))
+        self._lanes.attach(number)
 
     def send_control(self, frame: Message) -> None:
         """Write a frame that is not a message to the detached subscriptions, to the others, or to both."""
@@ -104,9 +97,3 @@ class FeedBypass:
             self._lanes.add_frame(frame)
         else:
             self._member.send_in_order(frame)
-
-    def end(self) -> None:
-        """Attach the remaining subscriptions, each in its turn, because the node has left the feed."""
-        self._lanes.bypass_feed(None)
-        for number in self._lanes.numbers:
-            self._lanes.add_frame(DETACHED.pack(Kind.DETACHED, number, False))

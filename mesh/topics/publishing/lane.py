@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from covey.transports.link import Message, message_size
@@ -72,7 +72,7 @@ class Entry:
         at: the timestamp of the last of them; 0 if it is unknown.
         waits: whether they were published with `wait=True`.
         is_addressed: whether the frame itself names its subscription.
-        is_barrier: see `Scope`.
+        on_passed: set for a barrier (see `Scope`), and called when its last lane passes it.
         frames: a catch-up that takes its place.
         lanes: those that have not passed it yet.
         generation: that of the lanes when it was queued; -1 if it is no longer for all that match.
@@ -90,11 +90,11 @@ class Entry:
         "generation",
         "is_addressed",
         "is_announced",
-        "is_barrier",
         "is_held",
         "lanes",
         "messages",
         "offset",
+        "on_passed",
         "serial",
         "size",
         "skipped",
@@ -119,7 +119,7 @@ class Entry:
         self.at = at
         self.waits = waits
         self.is_addressed = is_addressed
-        self.is_barrier = False
+        self.on_passed: Callable[[], None] | None = None
         self.frames: Iterator[Message] | None = None
         self.lanes: list[Lane] = []
         self.generation = -1
@@ -151,6 +151,7 @@ class Lane:
         sent: the bytes that it was charged for. The lane with the fewest goes next.
         passed: the bytes of all entries that have left it.
         has_turn: whether it is waiting for a turn.
+        blockers: how many barriers in other lanes must be passed before it gets turns again.
         is_overtaken: whether the subscriber was told that it is behind.
         is_full: whether it drops ordinary messages. A full lane has room again when half of it is free.
         overdraft: admits messages with `wait=True` while it is long.
@@ -159,6 +160,7 @@ class Lane:
     """
 
     __slots__ = (
+        "blockers",
         "catch_ups",
         "entries",
         "has_turn",
@@ -183,6 +185,7 @@ class Lane:
         self.sent = 0
         self.passed = 0
         self.has_turn = False
+        self.blockers = 0
         self.is_full = False
         self.is_overtaken = False
         self.overdraft = Overdraft()

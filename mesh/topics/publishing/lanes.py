@@ -10,12 +10,17 @@ keeps the queue here, where the order can still change, and out of kernels, rout
 
 A frame crosses the connection once, even if subscriptions overlap. If some of its lanes have earlier frames, the
 subscriber holds it until their turn recalls it. So each subscription keeps its order, and none waits for another.
+
+While the node is in a multicast feed, everything that must stay in order with the feed has one *shared* lane
+(`feed_bypass.py`). A subscription that changes between that lane and its own keeps its order, because the lane that it
+enters is blocked until the other has sent what came before.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from functools import partial
 from heapq import heappop, heappush
 from itertools import count
 from typing import Protocol
@@ -23,11 +28,12 @@ from typing import Protocol
 from covey.errors import ProtocolError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message, message_size
+from covey.transports.zmtp.frames import encode_individually
 
 from ...window import Window
 from ..pieces import MAX_HELD_BYTES, MAX_PIECE_BYTES, MAX_UNFINISHED_BYTES, OVERHEAD, address, recall
 from ..properties import KEEP, WAITED
-from ..wire import BEHIND, SKIPPED_HEAD, WITH_LONG_NUMBER, Kind, wrap
+from ..wire import BEHIND, DETACHED, SKIPPED_HEAD, WITH_LONG_NUMBER, Kind, wrap
 from .batch import Batch
 from .lane import Entry, Lane, scope_of
 from .topic import Topic
@@ -43,6 +49,8 @@ _MAX_UNMEASURED_BYTES = 2 << 20
 _MAX_CACHED_TOPICS = 10_000
 _MAX_CATCH_UPS = 10
 """A subscriber that repeats a subscription more often without reading is disconnected."""
+_SHARED = -1
+"""The number of the shared lane."""
 
 
 class Connection(Protocol):
@@ -52,6 +60,10 @@ class Connection(Protocol):
 
     def subscriptions_to(self, topic: bytes) -> Iterable[int]:
         """Return the numbers of the subscriptions that match a topic."""
+        ...
+
+    def before_direct(self) -> None:
+        """Make the next frames of the shared lane wait for what was written to the feed."""
         ...
 
     def queue_control(self, frame: Message, messages: int = 0) -> None:
@@ -76,6 +88,7 @@ class Lanes:
     Attributes:
         messages: the live messages that are waiting.
         size: the bytes that are waiting.
+        shared: the shared lane, from the admission to a feed until the rest of that feed was sent.
     """
 
     def __init__(
@@ -120,16 +133,22 @@ class Lanes:
         self._ignores_window = False
         self._has_history = False
         """Whether a catch-up or stored messages were queued since the lanes were last empty."""
-        self._send_behind_feed: Callable[[Message], None] | None = None
-        """Set while the subscriber is in a feed (`feed_bypass.py`)."""
+        self.shared: Lane | None = None
+        self._unsent_part = memoryview(b"")
+        """The encoded remainder of the shared lane's first frame, if that goes in parts."""
+        self._returning: list[Lane] | None = None
+        """After the node has left its feed: the lanes that wait for the end of the shared one."""
 
     # -- subscriptions
 
     def open(self, number: int, max_age: int) -> None:
         """Give a subscription a lane, unless it has one. `max_age` is in nanoseconds; 0 for no limit."""
-        if number not in self._lanes:
+        is_new = number not in self._lanes
+        if is_new:
             self._lanes[number] = Lane(number, max_age)
         self._note_change()
+        if is_new and self.shared is not None:
+            self.add_frame(DETACHED.pack(Kind.DETACHED, number, True))
 
     def close(self, number: int) -> None:
         """Remove a subscription's lane."""
@@ -146,11 +165,6 @@ class Lanes:
     def numbers(self) -> Collection[int]:
         """The subscriptions that have a lane."""
         return self._lanes.keys()
-
-    def bypass_feed(self, send_behind_feed: Callable[[Message], None] | None) -> None:
-        """Let frames bypass a feed, or with None stop doing so. Barriers go to the given function instead."""
-        self._send_behind_feed = send_behind_feed
-        self._note_change()
 
     def _note_change(self) -> None:
         self._generation += 1
@@ -176,12 +190,88 @@ class Lanes:
         """Return whether a subscription's lane has frames."""
         return self._lanes.get(number) in self._busy
 
+    # -- feeds
+
+    def enter_feed(self) -> None:
+        """Open the shared lane, behind everything that is queued, and detach all subscriptions."""
+        self.shared = Lane(_SHARED, 0)
+        self._note_change()
+        self._block(self.shared, self._lanes.values())
+        for number in self._lanes:
+            self._add_to_feed_order(DETACHED.pack(Kind.DETACHED, number, True))
+
+    def attach(self, number: int) -> None:
+        """Move a subscription to the feed and the shared lane. Its own lane still sends what it has."""
+        assert self.shared is not None
+        lane = self._lanes.pop(number)
+        self._note_change()
+        self._block(self.shared, [lane])
+        self._add_to_feed_order(DETACHED.pack(Kind.DETACHED, number, False))
+
+    def leave_feed(self, max_ages: Mapping[int, int]) -> None:
+        """Give these subscriptions their own lanes again, behind the shared lane, which has the rest of the feed."""
+        self._returning = [Lane(number, age) for number, age in max_ages.items() if number not in self._lanes]
+        for lane in self._returning:
+            lane.blockers = 1
+            self._lanes[lane.number] = lane
+        self._note_change()
+        self._close_shared_if_done()
+        self.send()
+
+    def _close_shared_if_done(self) -> None:
+        if self._returning is None or self.shared is None or self.shared.entries:
+            return
+        returning = self._returning
+        detached = [number for number, lane in self._lanes.items() if not lane.blockers]
+        self._returning = None
+        self.shared = None
+        self._note_change()
+        for number in detached:
+            entry = Entry(DETACHED.pack(Kind.DETACHED, number, False), is_addressed=True)
+            self._add(entry, [self._lanes[number]], is_for_all=True)
+        for lane in returning:
+            self._unblock(lane)
+
+    def _block(self, lane: Lane, others: Iterable[Lane]) -> None:
+        """Give a lane no turns until others have sent what they have now."""
+        lane.blockers += 1
+        self._after(others, b"", partial(self._unblock, lane))
+
+    def _unblock(self, lane: Lane) -> None:
+        lane.blockers -= 1
+        self._wake(lane)
+
+    def add_shared(self, frame: Message, messages: int = 0) -> None:
+        """Queue a frame in the shared lane, regardless of limits. This never flushes, or calls back."""
+        lane = self.shared
+        assert lane is not None
+        size = message_size(frame)
+        is_next = not (lane.entries or lane.blockers)
+        if is_next and size <= self._piece_size and (not messages or self._has_room()):
+            self._write_control(frame, messages, bypasses=False)
+            return
+        self._add(Entry(frame, messages), (lane,), is_for_all=True)
+        if is_next:
+            asyncio.get_running_loop().call_soon(self.send)
+
+    def add_shared_message(self, topic: Topic, frame: Message, messages: int, flags: int) -> bool:
+        """Queue a MESSAGE or BLOCK in the shared lane, and return whether it had room."""
+        assert self.shared is not None
+        if not self._admit(self.shared, topic, Entry(frame, messages), flags):
+            return False
+        self.add_shared(frame, messages)
+        return True
+
+    def _add_to_feed_order(self, frame: Message) -> None:
+        self._connection.before_direct()
+        self.add_shared(frame)
+
     # -- taking frames
 
     def pass_through(self, frame: Message, messages: int, *, at_once: bool) -> bool:
         """Write a frame to the connection if nothing waits and it fits into the window, and return whether it did."""
         size = len(frame) if type(frame) is bytes else message_size(frame)
-        if self._busy or self._send_behind_feed:
+        if self._busy or self.shared is not None:
             return False
         fits = size <= self.window.size - self.window.in_flight - self._unprobed or size <= self._piece_size
         if not (fits and self._has_room()):
@@ -194,18 +284,19 @@ class Lanes:
         """Queue a MESSAGE or BLOCK, and return whether all its lanes had room. The others report it as missed."""
         entry = Entry(frame, messages, topic, topic.last_time_in(frame), waits=flags >= WAITED)
         lanes = self.of_topic(topic.encoded)
-        accepting = []
-        for lane in lanes:
-            if self._accepts(lane, topic, entry, flags):
-                accepting.append(lane)
-            else:
-                lane.lost[topic] = lane.lost.get(topic, 0) + messages
-        for lane in accepting:
-            if topic in lane.lost:  # The report must precede the message that follows the gap.
-                self._add_report(lane, topic, lane.lost.pop(topic))
+        accepting = [lane for lane in lanes if self._admit(lane, topic, entry, flags)]
         self._add(entry, accepting, is_for_all=len(accepting) == len(lanes))
         self.send()
         return len(accepting) == len(lanes)
+
+    def _admit(self, lane: Lane, topic: Topic, entry: Entry, flags: int) -> bool:
+        """Return whether a lane takes an entry next. If not, it counts its messages as lost."""
+        if not self._accepts(lane, topic, entry, flags):
+            lane.lost[topic] = lane.lost.get(topic, 0) + entry.messages
+            return False
+        if topic in lane.lost:  # The report must precede the message that follows the gap.
+            self._add_report(lane, topic, lane.lost.pop(topic))
+        return True
 
     def _accepts(self, lane: Lane, topic: Topic, entry: Entry, flags: int) -> bool:
         if lane.max_age and lane.entries:
@@ -223,7 +314,8 @@ class Lanes:
         max_bytes = share * _MAX_BYTES
         in_total = self.size + _ENTRY_BYTES * self._entries
         in_lane = lane.size + _ENTRY_BYTES * len(lane.entries)
-        has_its_share = in_total >= max_bytes and in_lane * len(self._lanes) >= max_bytes
+        lanes = len(self._lanes) + (self.shared is not None)
+        has_its_share = in_total >= max_bytes and in_lane * lanes >= max_bytes
         return has_its_share or len(lane.entries) >= share * max_frames
 
     def takes_bundle(self, lanes: Iterable[Lane], messages: int) -> bool:
@@ -264,7 +356,8 @@ class Lanes:
 
     def add_catch_up(self, number: int, frames: Iterator[Message]) -> None:
         """Queue frames that are generated when their turn comes."""
-        lane = self._lanes[number]
+        lane = self._lanes.get(number, self.shared)
+        assert lane is not None
         lane.catch_ups += 1
         if lane.catch_ups > _MAX_CATCH_UPS:
             raise ProtocolError("a subscriber sends requests without reading the replies")
@@ -298,12 +391,16 @@ class Lanes:
         self._add_barrier(frame, self._lanes.values())
 
     def _add_barrier(self, frame: Message, lanes: Iterable[Lane]) -> None:
+        self._after(lanes, frame, partial(self._write_barrier, frame, self.shared))
+
+    def _after(self, lanes: Iterable[Lane], frame: Message, action: Callable[[], None]) -> None:
+        """Call a function when these lanes have sent what they have now. `frame` is what it writes, or empty."""
         busy = [lane for lane in lanes if lane.entries]
         if not busy:
-            self._write_barrier(frame)
+            action()
             return
         entry = Entry(frame)
-        entry.is_barrier = True
+        entry.on_passed = action
         self._add(entry, busy, is_for_all=True)
 
     def report_losses(self) -> None:
@@ -314,6 +411,8 @@ class Lanes:
     def forget_topic(self, topic: Topic) -> bool:
         """Forget an evicted topic. Return whether it has lanes, and they have dropped all its messages."""
         self._replaceable.pop(topic, None)
+        if self.shared is not None:
+            self.shared.lost.pop(topic, None)
         lanes = self.of_topic(topic.encoded)
         is_unknown = bool(lanes) and all(lane.lost.get(topic) == topic.messages for lane in lanes)
         for lane in lanes:
@@ -335,7 +434,7 @@ class Lanes:
             return
         self._has_history = entry.is_addressed or (self._has_history and bool(self._busy))
         entry.lanes = [*lanes]
-        entry.generation = self._generation if is_for_all and not self._send_behind_feed else -1
+        entry.generation = self._generation if is_for_all and self.shared is None else -1
         self.messages += entry.messages
         self.size += entry.size
         self._entries += 1
@@ -343,9 +442,12 @@ class Lanes:
             lane.entries.append(entry)
             lane.size += entry.size
             self._busy[lane] = None
-            if not lane.has_turn:
-                lane.sent = max(lane.sent, self._served)
-                self._schedule(lane)
+            self._wake(lane)
+
+    def _wake(self, lane: Lane) -> None:
+        if lane.entries and not (lane.has_turn or lane.blockers):
+            lane.sent = max(lane.sent, self._served)
+            self._schedule(lane)
 
     def _schedule(self, lane: Lane) -> None:
         lane.has_turn = True
@@ -386,40 +488,39 @@ class Lanes:
             return
         self._is_sending = True
         try:
-            while self._busy and self._has_room():
+            while self._turns and self._has_room():
                 self._pipe.flushes_immediately = False
-                while self._busy and self._has_room():
+                while self._turns and self._has_room():
                     self._take_turn()
                 self._pipe.flush()
         finally:
             self._is_sending = False
 
-    def send_all(self) -> None:
-        """Move everything to the connection's own queue."""
-        was_sending, self._is_sending = self._is_sending, True
-        self._pipe.flushes_immediately = False
-        while self._busy:
-            self._take_turn()
-        self._is_sending = was_sending
-
     def discard(self) -> list[Message]:
         """Empty the lanes, and return their frames. Those with messages lack their address, and must not be sent."""
         frames: list[Message] = []
-        for lane in self._busy:
+        shared = [lane for lane in self._busy if lane is self.shared]
+        returning = self._returning or []
+        others = [lane for lane in self._busy if lane not in shared and lane not in returning]
+        for lane in (*others, *shared, *returning):
             for entry in lane.entries:
                 entry.lanes.remove(lane)
+                is_for_lane = not (entry.messages or entry.on_passed or entry.is_addressed)
                 if entry.frames is not None:
                     frames += entry.frames
-                elif not (entry.messages or entry.is_barrier or entry.is_addressed):
+                elif is_for_lane and lane is not self.shared:
                     frames.append(address([lane.number], entry.frame, waits=False, is_for_all=False))
-                elif not entry.lanes:
+                elif entry.frame and not entry.lanes:
                     frames.append(entry.frame)
+            lane.blockers = 0
             lane.entries.clear()
             lane.size = 0
             lane.is_full = False
             lane.lost.clear()
         self._busy.clear()
         self._full.clear()
+        self.shared = None
+        self._returning = None
         self._replaceable.clear()
         self.messages = 0
         self.size = 0
@@ -430,11 +531,12 @@ class Lanes:
         self._served, _, lane = heappop(self._turns)
         if lane.max_age:
             self._expire(lane)
-        if lane.entries:
+        if lane.entries and not lane.blockers:
             lane.sent += self._send_first(lane)
         lane.has_turn = False
-        if lane.entries:
+        if lane.entries and not lane.blockers:
             self._schedule(lane)
+        self._close_shared_if_done()
 
     def _send_first(self, lane: Lane) -> int:
         """Send the first entry of a lane, or its next piece, and return the bytes to charge for that."""
@@ -442,12 +544,14 @@ class Lanes:
         if entry.frames is not None:
             self._generate(lane, entry.frames)
             return 0
-        if entry.is_barrier:
+        if entry.on_passed is not None:
             self._pass_over(lane)
             return 0
+        if lane is self.shared:
+            return self._send_shared(lane, entry)
         if entry.topic is not None and self._replaceable.get(entry.topic) is entry:
             del self._replaceable[entry.topic]
-        ready = [other for other in entry.lanes if other.entries[0] is entry]
+        ready = [other for other in entry.lanes if other.entries[0] is entry and not other.blockers]
         is_needed_later = len(ready) < len(entry.lanes)
         may_be_held = is_needed_later and self._held + entry.size + OVERHEAD <= MAX_HELD_BYTES
         goes_in_pieces = entry.offset > 0 or may_be_held or entry.size > self._piece_size
@@ -478,6 +582,22 @@ class Lanes:
         lane.size += entry.size
         self.size += entry.size
         self._entries += 1
+
+    def _send_shared(self, lane: Lane, entry: Entry) -> int:
+        """Send a frame of the shared lane, or its next part. Unlike pieces, parts are joined before the merging."""
+        frame = entry.frame
+        if not self._unsent_part and entry.size > self._piece_size:
+            self._unsent_part = memoryview(b"".join(encode_individually([frame])))
+        if self._unsent_part:
+            part = bytes(self._unsent_part[: self._piece_size])
+            self._unsent_part = self._unsent_part[len(part) :] or memoryview(b"")
+            frame = [bytes((Kind.PART,)), part]
+        size = message_size(frame)
+        is_complete = not self._unsent_part
+        self._write(frame, size, entry.messages if is_complete else 0, bypasses=False)
+        if is_complete:
+            self._remove_first(lane)
+        return size
 
     def _send_piece(self, entry: Entry) -> int:
         if not entry.serial:
@@ -535,8 +655,8 @@ class Lanes:
     def _pass_over(self, lane: Lane) -> None:
         """Remove the first entry of a lane without delivering it there. The last lane to pass a barrier sends it."""
         entry = lane.entries[0]
-        if len(entry.lanes) == 1 and entry.is_barrier:
-            self._write_barrier(entry.frame)
+        if len(entry.lanes) == 1 and entry.on_passed is not None:
+            entry.on_passed()
         if entry.serial and (len(entry.lanes) == 1 or not entry.is_held):
             self._write_control(WITH_LONG_NUMBER.pack(Kind.RELEASE, entry.serial))
             self._release(entry)
@@ -587,19 +707,23 @@ class Lanes:
         windows = 0 if entry.is_held else entry.size * len(self._busy) / self.window.size
         return int(1e9 * self.window.rtt * (1 + 1.5 * windows))
 
-    def _write_barrier(self, frame: Message) -> None:
-        (self._send_behind_feed or self._write_control)(frame)
+    def _write_barrier(self, frame: Message, shared: Lane | None) -> None:
+        """Write a barrier, behind the shared lane if that existed when it was queued. An earlier one precedes it."""
+        if shared is not None and shared is self.shared:
+            self._add_to_feed_order(frame)
+        else:
+            self._write_control(frame)
 
-    def _write_control(self, frame: Message) -> None:
+    def _write_control(self, frame: Message, messages: int = 0, *, bypasses: bool = True) -> None:
         """Write a frame at once. It may flush the connection, but that starts no turn."""
         was_sending, self._is_sending = self._is_sending, True
         self._pipe.flushes_immediately = False
-        self._write(frame, message_size(frame), 0)
+        self._write(frame, message_size(frame), messages, bypasses=bypasses)
         self._is_sending = was_sending
 
-    def _write(self, frame: Message, size: int, messages: int) -> None:
+    def _write(self, frame: Message, size: int, messages: int, *, bypasses: bool = True) -> None:
         self._unprobed += size
-        self._queue(frame, messages)
+        self._connection.queue_control(self._bypassing(frame) if bypasses else frame, messages)
         self._probe_if_due(size)
 
     def _probe_if_due(self, frame_size: int = 0) -> None:
@@ -613,9 +737,7 @@ class Lanes:
         serial = self._now()
         self.window.add(serial, self._unprobed, self._clock(), may_grow=may_grow)
         self._unprobed = 0
-        self._queue(WITH_LONG_NUMBER.pack(Kind.PROBE, serial), 0)
+        self._connection.queue_control(self._bypassing(WITH_LONG_NUMBER.pack(Kind.PROBE, serial)))
 
-    def _queue(self, frame: Message, messages: int) -> None:
-        if self._send_behind_feed:
-            frame = wrap(Kind.BYPASS, b"", frame)
-        self._connection.queue_control(frame, messages)
+    def _bypassing(self, frame: Message) -> Message:
+        return frame if self.shared is None else wrap(Kind.BYPASS, b"", frame)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from covey.errors import ProtocolError, ResourceError
 from covey.messaging.pipe import Pipe
@@ -14,7 +15,7 @@ from covey.system.interfaces import interface_addresses
 from covey.transports.link import Message
 from covey.transports.multicast.stripes import StripedReceiver
 
-from ..feed_frames import kind_of
+from ..feed_frames import kind_of, new_decoder
 from ..host import TopicHost
 from ..multicast import network, tuning
 from ..multicast.receiver import FeedReceiver
@@ -61,6 +62,7 @@ class FeedReader:
         self._receiver: FeedReceiver | None = None
         self._previous: FeedReceiver | None = None
         """The previous feed, if the new offer arrived before its end. It gets all frames that are not urgent."""
+        self._parts = new_decoder()
         self._socket: StripedReceiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.received = 0
@@ -87,7 +89,7 @@ class FeedReader:
         while self._reads_due:
             self._reads_due -= 1
             self._is_trickling = self._read_socket()
-        for frame in frames:
+        for frame in self._join_parts(frames):
             kind = kind_of(frame)
             if kind == Kind.OFFER and isinstance(frame, bytes):
                 ready += [] if self._receiver is None else self._take(self._receiver)
@@ -110,6 +112,16 @@ class FeedReader:
                     ready += self._take(self._receiver)
                     self._receiver = None
         return ready if self._receiver is None else ready + self._take(self._receiver)
+
+    def _join_parts(self, frames: list[Message]) -> Iterator[Message]:
+        """Yield the frames, with PART frames replaced by those that they complete."""
+        for frame in frames:
+            if isinstance(frame, bytes) or kind_of(frame) != Kind.PART:
+                yield frame
+                continue
+            completed: list[Message] = []
+            self._parts.feed(frame[1], completed, sys.maxsize)
+            yield from completed
 
     def _take(self, receiver: FeedReceiver) -> list[Message]:
         frames = receiver.take_frames()

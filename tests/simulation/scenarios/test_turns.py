@@ -325,25 +325,63 @@ async def test_an_alarm_passes_a_full_feed(world):
         assert recorder.is_in_order()
 
 
+@pytest.mark.parametrize("ending", ["waiting", "leaving"])
 @simulated
-async def test_a_feed_that_is_too_fast_for_all_ports_delays_an_alarm_only_once(world):
+async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_ports(world, ending):
     robot, *stations = await start_nodes(world, stations=2, multicast=True)
     robot.host.interface.bandwidth = None
-    alarms = await Listener.start(stations[0], "alarm")
+    alarms, recorder = [await Listener.start(stations[0], topic) for topic in ("alarm", "")]
     for station in stations:
         station.host.interface.bandwidth = RATE / 5
-        await Listener.start(station, "cam/")
+    frames = await Listener.start(stations[1], "cam/")
+    await robot.run(robot.node.last_words("alarm", "offline", always=True))
     await asyncio.sleep(0.5)
+    robot.run(film(robot.node, 100_000, frames=30))
+    await robot.run(raise_alarms(robot.node, 3))
+    assert robot.node.statistics().multicast_subscribers == 2
+    await robot.run(raise_alarms(robot.node, 17))
+    assert robot.node.statistics().multicast_subscribers == 0
+    assert len(alarms.messages) == 20
+    assert max(alarms.delays) < 0.5  # The first datagrams flood its port.
+    await asyncio.sleep(6 if ending == "waiting" else 1)
+    await robot.exit()
+    await asyncio.sleep(5)
+    assert (recorder.accounted, recorder.is_in_order(), recorder.messages[-1].value) == (51, True, "offline")
+    assert (frames.accounted, alarms.accounted) == (30, 21)
+    assert (recorder.subscription.missed > 0) == (ending == "leaving")
 
-    async def overload():
-        while True:
-            await robot.node.publish("cam/0", bytes(50_000))
-            await asyncio.sleep(0.05)
 
-    robot.run(overload())
-    await robot.run(raise_alarms(robot.node, 80))
-    assert len(alarms.messages) > 70
-    assert max(alarms.delays) < 2.5
+@simulated
+async def test_an_alarm_passes_the_backlog_with_which_its_node_enters_a_feed(world):
+    robot, first, second = await start_nodes(world, stations=2, multicast=True)
+    alarms, recorder = [await Listener.start(first, topic) for topic in ("alarm", "")]
+    await asyncio.sleep(0.5)
+    robot.run(film(robot.node, frames=40))
+    await asyncio.sleep(1)
+    await Listener.start(second, "cam/")
+    await robot.run(raise_alarms(robot.node))
+    assert robot.node.statistics().multicast_subscribers == 2
+    assert (len(alarms.messages), max(alarms.delays) < 0.3) == (20, True)
+    await asyncio.sleep(3)
+    assert (len(recorder.messages), recorder.is_in_order()) == (60, True)
+
+
+@simulated
+async def test_an_alarm_passes_frames_that_its_feed_does_not_carry(world):
+    robot, *stations = await start_nodes(world, stations=2, multicast=True)
+    for station in stations:
+        await Listener.start(station, "map")
+    alarms, frames = [await Listener.start(stations[0], topic) for topic in ("alarm", "cam/")]
+    await asyncio.sleep(0.5)
+    for _ in range(3):
+        await robot.run(robot.node.publish("map", bytes(20_000)))
+        await asyncio.sleep(0.1)
+    robot.run(film(robot.node, frames=30))
+    await robot.run(raise_alarms(robot.node))
+    assert robot.node.statistics().multicast_subscribers == 2
+    assert (len(alarms.messages), max(alarms.delays[FIRST_BURST:]) < 0.15) == (20, True)
+    await asyncio.sleep(1)
+    assert (len(frames.messages), frames.is_in_order()) == (30, True)
 
 
 @pytest.mark.parametrize("seed", [11])

@@ -281,6 +281,7 @@ async def test_nobody_waits_for_a_subscriber_that_is_gone(
         source._requests.pipe.link.pause_reading()  # like a stopped process
         while not next(iter(publisher.table.subscribers)).full:
             publisher.publish("t", bytes(4 << 20))
+        await publisher.wait_for_room("t")  # Even a full queue has credit for one such message.
         waiting = asyncio.create_task(publisher.wait_for_room("t"))
         await asyncio.sleep(0)
         assert not waiting.done()
