@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from covey.mesh.services.jobs import JobResult as JobResult, Jobs as Jobs
     from covey.mesh.services.server import Call as Call, Serving as Serving
     from covey.mesh.services.stream_reader import AnswerStream as AnswerStream
+    from covey.mesh.topics.message import TopicMessage as TopicMessage
     from covey.mesh.topics.storage.keeper import Keeper as Keeper
     from covey.mesh.topics.subscription import Subscription as Subscription
     from covey.mesh.events import Refused as Refused
@@ -146,6 +147,7 @@ else:
             ".mesh.services.jobs": "JobResult Jobs",
             ".mesh.services.server": "Call Serving",
             ".mesh.services.stream_reader": "AnswerStream",
+            ".mesh.topics.message": "TopicMessage",
             ".mesh.topics.storage.keeper": "Keeper",
             ".mesh.topics.subscription": "Subscription",
             ".messaging": """
