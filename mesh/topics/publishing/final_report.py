@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 
-from ..feed_frames import rest_as_missed
+from ..feed_frames import messages_in, rest_as_missed
 from ..numbers import Reason, numbered, numbers_frames, reason_of
 from ..pieces import content_of
 from ..wire import WITH_LONG_NUMBER, WITH_NUMBER, Kind, published_in, wrap
@@ -29,6 +29,8 @@ def replace_queue(table: TopicTable, pipe: Pipe, subscriber: TopicSubscriber, la
 
     Each subscription compares those numbers with its own, so it does not matter which messages were in the queue.
     """
+    # What is discarded here must not count again as being in transit.
+    subscriber.queued -= sum(map(messages_in, pipe.outbox)) + subscriber.backlog.messages
     frames = [*pipe.outbox, *subscriber.backlog.take_all()]
     if subscriber.lanes is not None:
         frames += subscriber.lanes.discard()

@@ -289,6 +289,9 @@ async def test_a_frozen_reader_finds_the_loss_report_with_the_usual_socket_buffe
 ):
     monkeypatch.setattr("covey.transports.stream_sender._MAX_SEND_BUFFER", 208 << 10)
     monkeypatch.setattr("covey.transports.ipc._SEND_BUFFER", 208 << 10)
+    # On a busy machine, the kernel may acknowledge so late that the reader seems to be cut off as well.
+    monkeypatch.setattr("covey.transports.stream_sender.is_retransmitting", lambda _: False)
+    monkeypatch.setattr("covey.transports.stream_sender.is_unacknowledged", lambda _: False)
     reader.peer_entered(PEER, await publisher.bind(endpoint))
     heard, count, link = await subscribe("t"), 20_000_000 // size, link_of(reader)
     link.pause_reading()
@@ -300,6 +303,19 @@ async def test_a_frozen_reader_finds_the_loss_report_with_the_usual_socket_buffe
     link.resume_reading()
     await until(lambda: reader.received() + heard.missed == count)
     assert 0 < heard.missed == publisher.statistics().dropped
+
+
+async def test_a_reader_that_is_both_slow_and_cut_off_loses_no_message_twice(
+    subscribe, reader, publisher, monkeypatch
+):
+    monkeypatch.setattr("covey.transports.stream_sender.is_retransmitting", lambda _: True)
+    monkeypatch.setattr("covey.mesh.topics.publishing.draining.delivered_by", lambda _: 0)
+    reader.peer_entered(PEER, await publisher.bind("tcp://127.0.0.1:*"))
+    await subscribe("t")
+    link_of(reader).pause_reading()
+    publish_numbers(publisher, "t", 200, 100_000)
+    await publisher.close(10)
+    assert publisher.statistics().dropped == 200
 
 
 async def test_large_messages_between_small_ones_can_still_be_replaced_by_the_loss_report(
