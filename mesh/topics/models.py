@@ -53,17 +53,18 @@ def dump_pydantic(model: Any) -> Any:
     dumped = model.__pydantic_serializer__.to_python(
         model, round_trip=True, by_alias=not _validates_by_name()
     )
-    _check_complete(model, dumped)
+    _complete(model, dumped, is_in_model=False)
     return dumped
 
 
-def _check_complete(value: Any, dumped: Any) -> None:
-    """Raise a TypeError if pydantic has dumped an object within a value with only the fields of a base class.
+def _complete(value: Any, dumped: Any, *, is_in_model: bool) -> None:
+    """Correct what pydantic has dumped for a value and its parts, so that `validate_pydantic` can read all of it.
 
-    It does so wherever a field's annotation names the base class, to protect fields such as passwords. So the missing
-    fields are not simply added.
+    Raises:
+        TypeError: fields are missing.
     """
-    kind: Any = type(value)
+    kind: type = type(value)
+    is_in_model = is_in_model or hasattr(kind, "model_fields")
     pairs: Iterable[tuple[Any, Any]] = ()
     if isinstance(value, (list, tuple, deque)) and isinstance(dumped, (list, tuple, deque)):
         if not _SCALARS.issuperset(map(type, value)):
@@ -73,30 +74,66 @@ def _check_complete(value: Any, dumped: Any) -> None:
     elif getattr(kind, "__pydantic_root_model__", False):
         pairs = [(value.root, dumped)]
     elif isinstance(dumped, dict) and (fields := _dumped_fields(kind)) is not None:
+        pairs = [(getattr(value, name, None), dumped[key]) for key, name in fields.items() if key in dumped]
         extra = getattr(value, "__pydantic_extra__", None) or {}
         if len(dumped) < len(fields) + len(extra):
-            _check_not_dumped_as_base(kind, [*fields, *extra], dumped)
-        pairs = [(getattr(value, name, None), dumped[key]) for key, name in fields.items() if key in dumped]
+            _add_subclass_fields(
+                value, fields | {name: name for name in extra}, dumped, is_in_model=is_in_model
+            )
+        if not _validates_by_name():
+            _use_validation_aliases(kind, dumped)
     for part, dumped_part in pairs:
         if type(part) not in _SCALARS:
-            _check_complete(part, dumped_part)
+            _complete(part, dumped_part, is_in_model=is_in_model)
 
 
-def _check_not_dumped_as_base(kind: type, keys: list[str], dumped: dict[str, Any]) -> None:
-    for base in kind.__mro__[1:]:
-        fields = _dumped_fields(base)
-        if fields is not None and fields.keys() == dumped.keys():
-            lost = ", ".join(key for key in keys if key not in dumped)
-            raise TypeError(
-                f"a {kind.__name__} in a field of type {base.__name__} would arrive without {lost}; annotate the field "
-                f"with `SerializeAsAny[{base.__name__}]` or a union, or convert the value to {base.__name__}"
-            )
+def _add_subclass_fields(
+    value: Any, fields: dict[str, str], dumped: dict[str, Any], *, is_in_model: bool
+) -> None:
+    """Add the fields that pydantic omits if a value is of a subclass of the annotated class.
+
+    Raises:
+        TypeError: the value is part of a model. Dataclasses are always sent whole, but programs rely on a model to
+            hide such fields, for instance passwords.
+    """
+    kind = type(value)
+    base = next((base for base in kind.__mro__[1:] if _has_keys(base, dumped)), None)
+    if base is None:  # A serializer has left them out.
+        return
+    missing = {key: name for key, name in fields.items() if key not in dumped}
+    if is_in_model:
+        raise TypeError(
+            f"a {kind.__name__} in a field of type {base.__name__} would arrive without {', '.join(missing)}; "
+            f"annotate the field with `SerializeAsAny[{base.__name__}]` or a union, or convert the value to "
+            f"{base.__name__}"
+        )
+    dumped.update({key: getattr(value, name) for key, name in missing.items()})
+
+
+def _has_keys(kind: type, dumped: dict[str, Any]) -> bool:
+    fields = _dumped_fields(kind)
+    return fields is not None and fields.keys() == dumped.keys()
+
+
+def _use_validation_aliases(kind: type, dumped: dict[str, Any]) -> None:
+    """Rename the fields that pydantic before 2.11 writes under one alias, but reads only under another."""
+    renamed = {}
+    for name, field in (_pydantic_fields(kind) or {}).items():
+        written = field.serialization_alias or name
+        read = field.validation_alias or name
+        if isinstance(read, str) and read != written and written in dumped:
+            renamed[read] = dumped.pop(written)
+    dumped.update(renamed)
+
+
+def _pydantic_fields(kind: type) -> dict[str, Any] | None:
+    return getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", None)
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def _dumped_fields(kind: Any) -> dict[str, str] | None:
     """Return the names of the fields that pydantic dumps for a class, by their keys; None if it has no fields."""
-    fields = getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", None)
+    fields = _pydantic_fields(kind)
     if is_pydantic(kind) and fields is not None:
         uses_aliases = not _validates_by_name()
         return {

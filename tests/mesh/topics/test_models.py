@@ -188,6 +188,15 @@ def test_the_fields_of_a_subclass_are_not_dropped_silently(style):
         assert decode_value(*encode_value(holder(annotation)))["inner"]["a"][0]["z"] == 2
 
 
+def test_a_pydantic_dataclass_is_sent_whole_like_any_other():
+    import pydantic
+
+    base = dataclasses.make_dataclass("Base", [("x", int)])
+    sub = dataclasses.make_dataclass("Sub", [("z", int)], bases=(base,))
+    holder = pydantic.dataclasses.dataclass(type("Holder", (), {"__annotations__": {"inner": list[base]}}))
+    assert decode_value(*encode_value(holder([sub(1, 2)]))) == {"inner": [{"x": 1, "z": 2}]}
+
+
 def test_a_field_that_the_application_excludes_is_left_out():
     import pydantic
 
