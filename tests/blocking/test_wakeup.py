@@ -26,6 +26,22 @@ time.sleep(3600)
     run(OPEN + program, status=143)
 
 
+def test_c_code_that_cleans_up_after_ctrl_c_is_not_interrupted():
+    program = """
+import atexit, ctypes
+def stop_driver():
+    if ctypes.CDLL(None).usleep(700_000):
+        os._exit(1)
+node = open_node()
+atexit.register(stop_driver)
+try:
+    signal.raise_signal(signal.SIGINT)
+except KeyboardInterrupt:
+    stop_driver()
+"""
+    run(OPEN + program)
+
+
 def test_another_descriptor_stays_in_place():
     program = """
 reader, writer = socket.socketpair()

@@ -14,6 +14,7 @@ import asyncio
 import os
 import signal
 import sys
+import threading
 from contextlib import suppress
 from typing import Final
 
@@ -22,10 +23,8 @@ from covey.native import is_patched
 from .signals import signals
 
 _ENDING_SIGNALS: Final = frozenset({signal.SIGINT, signal.SIGTERM})
-_RETRY_INTERVAL: Final = 0.1
-"""Seconds between interruptions, which may be missed in the same way."""
-_MAX_ATTEMPTS: Final = 20
-"""The main thread may be in C code that never runs handlers."""
+_DELAYS: Final = (0.1, 0.4, 1.5)
+"""Seconds before each interruption. One may be missed in the same way, but each makes a system call of C code fail."""
 
 _pipe: tuple[int, int] | None = None
 """The reading and the writing end. They are never closed, because Python would write to a reused descriptor."""
@@ -68,13 +67,23 @@ def _replace_descriptor(expected: int, new: int) -> bool:
 def _read_signals(loop: asyncio.AbstractEventLoop, reader: int) -> None:
     with suppress(BlockingIOError):
         if not _ENDING_SIGNALS.isdisjoint(os.read(reader, 4096)):
-            loop.call_later(_RETRY_INTERVAL, _interrupt, loop, signals.notifications, _MAX_ATTEMPTS)
+            loop.call_later(_DELAYS[0], _interrupt, loop, signals.notifications, _DELAYS[1:])
 
 
-def _interrupt(loop: asyncio.AbstractEventLoop, notifications: int, attempts: int) -> None:
-    if attempts and signals.notifications == notifications:
-        signals.interrupt_wait()
-        loop.call_later(_RETRY_INTERVAL, _interrupt, loop, notifications, attempts - 1)
+def _interrupt(loop: asyncio.AbstractEventLoop, notifications: int, delays: tuple[float, ...]) -> None:
+    if signals.notifications != notifications or _is_cleaning_up():
+        return
+    signals.interrupt_wait()
+    if delays:
+        loop.call_later(delays[0], _interrupt, loop, notifications, delays[1:])
+
+
+def _is_cleaning_up() -> bool:
+    """Return whether the main thread is already ending. A driver that it stops may not expect to be interrupted."""
+    handled: object = sys._current_exceptions().get(signals.main or 0)
+    if isinstance(handled, tuple):  # Python 3.11 returns the form of `sys.exc_info`.
+        handled = handled[1]
+    return isinstance(handled, (KeyboardInterrupt, SystemExit)) or not threading.main_thread().is_alive()
 
 
 def _reset_after_fork() -> None:
