@@ -12,23 +12,27 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
-from covey.native import start_thread
+from covey.native import native, start_thread
 
 from .loop import NativeLoop
 from .selector import Selector
 
 T = TypeVar("T")
 _Outcome = tuple[Any, BaseException | None]
+_STOP_TIMEOUT: Final = 1.0
+"""Time limit in seconds for the application's tasks to clean up when the program ends."""
 
 
 class ApplicationLoop:
-    """An event loop in a thread that starts on first use. The methods must be called from covey's loop."""
+    """An event loop in a thread that starts on first use. `run` and `iterate` belong to covey's loop."""
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._has_stopped = False
+        self._running = native("_thread", "allocate_lock")()
+        """Held while the thread runs."""
         self._producers: set[asyncio.Task[None]] = set()
         """Keeps the tasks of `iterate` alive until the iterators that nobody reads any more are closed."""
 
@@ -104,7 +108,7 @@ class ApplicationLoop:
             await asyncio.gather(producer, return_exceptions=True)
 
     def stop(self) -> None:
-        """Let the thread cancel the remaining tasks, and end."""
+        """Cancel the remaining tasks, and wait for their cleanup. Must be called without the lock of covey's loop."""
 
         def end() -> None:
             self._has_stopped = True
@@ -112,15 +116,18 @@ class ApplicationLoop:
 
         if self._loop is not None:
             self._loop.call_soon_threadsafe(end)
+            self._running.acquire(timeout=_STOP_TIMEOUT)
 
     def _start(self) -> asyncio.AbstractEventLoop:
         if self._loop is not None:
             return self._loop
         loop = self._loop = NativeLoop(Selector(lambda select, timeout: select(timeout)))
+        self._running.acquire()
         try:
             start_thread(lambda: self._run_until_stopped(loop), "covey coroutines")
         except RuntimeError:  # Python is exiting, or has too many threads.
             self._loop = None
+            self._running.release()
             loop.close()
             raise
         return loop
@@ -135,3 +142,4 @@ class ApplicationLoop:
         while tasks := asyncio.all_tasks(loop):
             loop.run_until_complete(asyncio.wait(tasks))
         loop.close()
+        self._running.release()
