@@ -192,9 +192,11 @@ async def test_no_exception_of_a_handler_affects_other_calls(enter: Factory, kin
 
     handler = fail_later if kind == "async" else fail
     async with b.serve("stuck", stuck), b.serve("fail", handler, thread=kind == "thread"):
-        other = asyncio.create_task(a.call("stuck", b"safe"))
-        await stuck.called.wait()
-        seen = await asyncio.gather(*(a.call("fail", n) for n in range(len(errors))), return_exceptions=True)
+        await a.wait_for_service("fail", timeout=60)
+        other = asyncio.create_task(a.call("stuck", b"safe", timeout=None))
+        await until(lambda: stuck.called.is_set() or (other.done() and other.result()))
+        calls = [a.call("fail", number, timeout=None) for number in range(len(errors))]
+        seen = await asyncio.gather(*calls, return_exceptions=True)
         assert {type(error) for error in seen} == {ServiceError}
         assert [(error.reason, error.code) for error in seen[:3]] == [
             ("too hot", "heat"),
