@@ -247,7 +247,8 @@ class Lanes:
         assert lane is not None
         size = message_size(frame)
         is_next = not (lane.entries or lane.blockers)
-        if is_next and size <= self._piece_size and (not messages or self._has_room()):
+        fits = size <= self._piece_size and (not messages or self._has_room())
+        if is_next and fits:
             self._write_control(frame, messages, bypasses=False)
             return
         self._add(Entry(frame, messages), (lane,), is_for_all=True)

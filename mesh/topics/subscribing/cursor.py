@@ -52,6 +52,7 @@ class Cursor:
         needs_refetch: whether to ask for stored values again once it is complete.
         is_complete: whether it also has the values that the publisher's keepers store.
         is_detached: whether it ignores the frames that do not name it (`publishing/feed_bypass.py`).
+        is_overtaken: whether the publisher has said that the frames of other subscriptions overtake its own.
         numbers: by the hash of each topic, the number of the last message that it has accounted for.
         is_counting: whether `numbers` is valid.
         takes_earlier: whether it still gets messages from before its first numbers, such as old kept values. Only
@@ -65,6 +66,7 @@ class Cursor:
         "is_complete",
         "is_counting",
         "is_detached",
+        "is_overtaken",
         "last_words",
         "listed",
         "needs_kept",
@@ -83,6 +85,7 @@ class Cursor:
         self.needs_refetch = False
         self.is_complete = False
         self.is_detached = False
+        self.is_overtaken = False
         self.numbers: dict[int, int] = {}
         self.is_counting = False
         self.takes_earlier = False

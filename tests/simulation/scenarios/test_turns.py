@@ -294,8 +294,9 @@ async def test_mqtt_clients_get_each_alarm_once_when_overlapping_filters_change(
         await broker.run(device.unsubscribe(name))
     await robot.run(publish_numbered(robot.node, range(80, 120)))
     await asyncio.sleep(4)
-    if change == "reset":  # The replay may lack the oldest frames, and follows the alarms that were held.
-        assert 110 < len(set(numbers_of(recorder))) == len(recorder.payloads)
+    if change == "reset":  # The replay may lack the oldest frames.
+        assert len(recorder.payloads) > 110
+        assert numbers_of(recorder) == sorted(set(numbers_of(recorder)))
     elif change != "recorder goes":
         assert numbers_of(recorder) == [*range(120)]
     alarms = [number for number in numbers_of(siren) if number % 4 == 1]
@@ -303,6 +304,23 @@ async def test_mqtt_clients_get_each_alarm_once_when_overlapping_filters_change(
     assert set(alarms) >= {
         *range(81 if change == "siren comes" else 1, 70 if change == "siren goes" else 120, 4)
     }
+
+
+@pytest.mark.parametrize("ending", ["reset", "death"])
+@simulated
+async def test_an_mqtt_client_keeps_its_order_across_filters_when_the_connection_breaks(world, ending):
+    robot, _, dashboard = await start_devices(world, ["alarm", "cam/#"])
+    await robot.run(robot.node.last_words("alarm", b"%8d" % 999))
+    await robot.run(publish_numbered(robot.node, range(24)))
+    if ending == "reset":
+        robot.host.reset_connections()
+        await robot.run(publish_numbered(robot.node, range(24, 36)))
+        await asyncio.sleep(2)
+        assert numbers_of(dashboard) == [number for number in range(36) if number % 4 != 2]
+    robot.kill()
+    await asyncio.sleep(5)
+    assert numbers_of(dashboard) == sorted(numbers_of(dashboard))
+    assert numbers_of(dashboard)[-1] == 999
 
 
 @simulated
