@@ -39,6 +39,28 @@ async def test_a_program_that_returns_is_online_again(world, name):
     assert late.payloads == [b"online"]
 
 
+@pytest.mark.parametrize("is_settled", [False, True])
+@simulated
+async def test_a_will_arrives_once_even_if_its_broker_dies_before_it_learns_of_the_subscription(
+    world, is_settled
+):
+    first, _, clients = await start(world)
+    second = await start_broker(world, first.host.interface.link, "second")
+    await asyncio.sleep(3)
+    lamp = await clients.run(Device.connect(first, "lamp", will=("lamp", b"offline", 1, True)))
+    await clients.run(lamp.publish("lamp", b"online", retain=True))
+    watcher = await clients.run(Device.connect(second, "watcher"))
+    await asyncio.sleep(1)
+    if not is_settled:
+        first.host.crash()
+    await clients.run(watcher.subscribe("lamp"))
+    await asyncio.sleep(1)
+    if is_settled:
+        first.host.crash()
+    await asyncio.sleep(20)
+    assert watcher.payloads == [b"online", b"offline"]
+
+
 @simulated
 async def test_a_service_is_offered_wherever_its_provider_is_connected(world):
     first, program, clients = await start(world)

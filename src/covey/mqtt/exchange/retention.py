@@ -328,11 +328,23 @@ class Retention:
         at = (self.messages.known_at(topic) or last_seen) - HALF_TICK
         if known is not None and known.keeper == self._uuid:
             self._forget(topic)
+        seen = self._seen.get(hash(topic))
+        was_routed = seen is not None and seen.payload_hash == hash(will.payloads[0])
         self._mark_seen(will, at)
+        if not was_routed and self._router.has_subscribers(topic):
+            loop = asyncio.get_running_loop()
+            loop.call_later(_CORRECTION_DELAY, self._route_missed_will, will, self._seen[hash(topic)])
         if will.payloads[0]:
             self.messages.put(will, at, broker, presumed_dead=broker)
         else:
             self.messages.clear(topic, at)
+
+    def _route_missed_will(self, will: Batch, presumed: _Seen) -> None:
+        """Send a will whose last words have not come, because a new subscription had not reached its broker yet."""
+        is_current = self.messages.known_at(will.topic) == presumed.sent
+        if is_current and self._seen.get(hash(will.topic)) is presumed:
+            self._correct(will, presumed.sent)
+            self._write()
 
     def _route_again(self, topic: str) -> None:
         known = self.messages.get(topic)
