@@ -72,9 +72,9 @@ Interest
     traffic, or if the publisher is of an earlier release or does not answer.
 
 Answer
-    The publisher invites the subscriber if it has a permitted topic that matches, a keeper, or a tombstone for a
-    keeper. Otherwise it remembers the patterns, and answers with its time. That answer stands for an empty catch-up on
-    a connection that then broke: `get` is complete, and the cursors have a position and count from 0.
+    The publisher invites the subscriber if it has a permitted topic that matches, a keeper that may store one, or a
+    tombstone for a keeper. Otherwise it remembers the patterns, and answers with its time. That answer stands for an
+    empty catch-up on a connection that then broke: `get` is complete, and the cursors have a position and count from 0.
 
 Invitation
     A new topic makes the publisher invite the waiting subscribers that match (`publishing/invitations.py`). Each
