@@ -546,7 +546,11 @@ class FailureDetector:
         """Return until when only a closed port removes a peer: its silence is allowed, or its hub may be restarting."""
         if record.silence.is_closed:
             return -inf
-        until = record.health.silent_since + self._allowed_silence(record)
+        silent_since = record.health.silent_since
+        allowed = self._allowed_silence(record)
+        # A peer that another member has heard was not silent, but that keeps it no longer than a stopped one.
+        excused_until = min(record.silence.indirect_ack_at + allowed, silent_since + self._stall_time(record))
+        until = max(silent_since + allowed, excused_until)
         return until if self.hubs is None else max(until, self.hubs.kept_until(record))
 
     def _verdict(self, record: PeerRecord, now: float) -> Verdict | None:

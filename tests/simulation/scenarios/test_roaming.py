@@ -87,3 +87,18 @@ async def test_the_log_names_the_rule_that_declared_a_peer_dead(world, caplog):
     with caplog.at_level("DEBUG", "covey.mesh.peers"):
         await roam(robot, 6)
     assert "(robot) exits, expired: three probes have failed (stage port silent" in caplog.text
+
+
+@simulated
+async def test_the_allowed_silence_starts_when_any_member_last_heard_the_robot(world):
+    lan, secret = world.link(), covey.Secret.generate()
+    robot = await world.host("robot", lan, wifi=True).start_node(secret=secret)
+    watcher, _ = [await world.host(name, lan).start_node(secret=secret) for name in ("watcher", "witness")]
+    await asyncio.sleep(10)
+    world.cut(robot.host, watcher.host, one_way=True)
+    await asyncio.sleep(7)
+    robot.host.interface.loss = 1.0
+    await asyncio.sleep(7)
+    assert "robot" in [peer.name for peer in watcher.node.peers()]
+    await asyncio.sleep(5)
+    assert "robot" not in [peer.name for peer in watcher.node.peers()]
