@@ -92,6 +92,8 @@ class Completeness:
         self._entered_at = self._services_due = -inf
         self._link_round_trip = 0.0
         """The slowest round trip to a neighbour, when it entered."""
+        self._arrival_round_trip = 0.0
+        """The slowest round trip to a node while it was about to enter."""
         self._has_found_all = False
         """Set once only servers are left to wait for. Nodes that start later do not make discovery incomplete."""
         self._is_confirmed = self._is_closed = self._has_warned = False
@@ -105,7 +107,9 @@ class Completeness:
         census.may_subscribe = self._may_subscribe
         census.on_census = self._wake
         self._planned_topics: set[str] = set()
-        self._prefix_queries = PrefixQueries(connections.table, connections.announcer, self._handle_prefixes)
+        self._prefix_queries = PrefixQueries(
+            connections.table, connections.announcer, connections.config.trust, self._handle_prefixes
+        )
         self._prefixes_asked_at = -inf
         self._evasive: set[int] = set()
         """The fingerprints of the missing members that others have found to be evasive."""
@@ -127,6 +131,17 @@ class Completeness:
             return False
         return self._is_confirmed and self._entered_at == -inf
 
+    @property
+    def is_answer_pending(self) -> bool:
+        """Whether the first answer of a seed or a neighbour may still be on its way over a slow link."""
+        has_asked = self._sources.is_pending or self._connections.announcer.has_unverified()
+        return has_asked and self._expects_answer(self._loop.time())
+
+    def is_searching(self) -> bool:
+        """Return whether further peers are expected soon, so that `wait_for_anybody` would not end yet."""
+        now = self._loop.time()
+        return any(gap.wait_until > now for gap in self._check(now)) or self.is_answer_pending
+
     def missing(self, *, is_certain: bool = False) -> list[str]:
         """Return why peers may be missing, as phrases such as "2 members have not answered".
 
@@ -134,6 +149,8 @@ class Completeness:
             is_certain: whether to name only nodes and servers that are known to exist.
         """
         reasons = [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
+        if not reasons and self._has_given_up and self._connections.announcer.has_unverified():
+            reasons.append("a node on the link has not answered")
         dialing = self._connections.membership.dialing
         # On a slow path, a connection can outlast all waits.
         if not reasons and (late := dialing.count_connecting(self._arrivals_end())):
@@ -158,8 +175,6 @@ class Completeness:
         missing = self.missing(is_certain=True)
         if includes_overdue and not missing and (overdue := self._connections.arrivals.count_overdue()):
             missing.append(f"{_count(overdue, 'announced node')} not been reached")
-        if includes_overdue and self._has_given_up and self._connections.announcer.has_unverified():
-            missing.append("a node on the link has not answered")
         if missing and not self._has_warned:
             self._has_warned = True
             _log.warning("some nodes may be missing: %s", "; ".join(missing))
@@ -188,10 +203,7 @@ class Completeness:
     async def wait_for_anybody(self, *, spares_evasive: Callable[[], bool] = bool) -> None:
         """Like `wait`, but allow for a slow link before giving up on a seed or a neighbour."""
         await self.wait(spares_evasive=spares_evasive)
-        is_answer_pending = self._sources.is_pending or self._connections.announcer.has_unverified()
-        if not self._connections.table.peers or (
-            is_answer_pending and self._expects_answer(self._loop.time())
-        ):
+        if not self._connections.table.peers or self.is_answer_pending:
             await self.wait_for_known()
             await self.wait()
 
@@ -318,15 +330,20 @@ class Completeness:
         return self._started_at + timeouts.CENSUS.at(self._link_round_trip)
 
     def _arrivals_end(self) -> float:
-        """Return until when the nodes in the servers' lists are waited for."""
-        return self._listed_at + _MAX_ARRIVAL_STEPS * timeouts.ARRIVAL.at(self._sources.round_trip())
+        """Return until when the nodes that are listed by servers, or have answered on the link, are waited for."""
+        connections = self._connections
+        round_trips = map(connections.table.round_trip, connections.arrivals.expected())
+        self._arrival_round_trip = max([self._arrival_round_trip, *round_trips])
+        slowest = max(self._sources.round_trip(), self._arrival_round_trip)
+        return self._listed_at + _MAX_ARRIVAL_STEPS * timeouts.ARRIVAL.at(slowest)
 
     def _neighbour_gaps(self, now: float) -> Iterator[_Gap]:
         census = self._census
         start = self._started_at
         limit = self._neighbours_end()
         peers = self._connections.table.peers
-        absent = census.count_missing(peers) if now < limit + _MAX_WAIT else 0
+        are_expected = now < limit + _MAX_WAIT or self.is_answer_pending
+        absent = census.count_missing(peers) if are_expected else 0
         if absent:
             yield _Gap(f"{_count(absent, 'member')} not answered", limit, limit, is_certain=True)
             self._refresh_census(now)
@@ -376,13 +393,18 @@ class Completeness:
         if now < max(self._started_at + _POLL_INTERVAL, self._prefixes_asked_at + _REFRESH_INTERVAL):
             return
         missing = self._census.missing(self._connections.table.peers)
-        if 0 < len(missing) <= MAX_QUERIED:
+        if missing and (len(missing) <= MAX_QUERIED or self._prefix_queries.has_pins):
             self._prefixes_asked_at = now
             for uuid in self._informants():
-                self._prefix_queries.ask(uuid, missing, now)
+                self._prefix_queries.ask(uuid, sorted(missing)[:MAX_QUERIED], now)
 
     def _handle_prefixes(self, uuid: UUID, header: str, is_evasive: bool) -> None:  # noqa: FBT001 - a callback
         if self._prefixes_asked_at == -inf or uuid in self._connections.table:
+            return
+        trust = self._connections.config.trust
+        if trust is not None and not trust.may_admit(uuid):
+            self._census.forget(uuid)
+            self._wake()
             return
         if is_evasive:
             self._evasive.add(fingerprint(uuid))
@@ -405,7 +427,7 @@ class Completeness:
         return list(islice(present, _REFRESH_FANOUT))
 
     def _refresh_census(self, now: float) -> None:
-        if self._census.wants_only_subscribers:
+        if self._census.wants_only_subscribers or self._prefix_queries.has_pins:
             self._ask_about_missing(now)
         if self._refreshed_at + _REFRESH_INTERVAL <= now < self._census.wanted_until:
             self._refreshed_at = now

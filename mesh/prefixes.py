@@ -7,6 +7,7 @@ The answer also says whether the member is evasive, which lets `get` do without 
 
 from __future__ import annotations
 
+import os
 from binascii import crc32
 from collections.abc import Callable, Collection, Iterable
 from struct import Struct, iter_unpack
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from covey.discovery.announce.announcer import Announcer
 
     from .peers.table import PeerTable
+    from .trust_mode import Trust
 
 MAX_QUERIED = 8
 """Maximum number of members in one query."""
@@ -36,6 +38,7 @@ _DIGEST = Struct("!BH")
 """The length of a prefix, and its checksum."""
 _FINGERPRINT = Struct("!H")
 _REFERENCE_SIZE = 20
+_SALT_SIZE = 6
 
 
 def _digest(prefix: bytes) -> bytes:
@@ -46,8 +49,24 @@ def _digest(prefix: bytes) -> bytes:
 _EVERYTHING = _digest(b"")
 
 
+def header_text(digests: str, trust: Trust | None) -> str:
+    """Return the text of `HEADER_PREFIXES` for the result of `with_prefix`."""
+    if trust is None or not trust.has_long_term_keys:
+        return digests
+    # Former members can read the advertisement's checksum, from which they could compute a new digest without the salt.
+    return f"{digests}:{trust.members_digest}:{os.urandom(_SALT_SIZE).hex()}"
+
+
+def shareable_digests(header: str, trust: Trust | None) -> str:
+    """Return the digests in a peer's header, unless that peer may distrust a node which this one trusts."""
+    digests, _, rest = header.partition(":")
+    members_digest, _, _ = rest.partition(":")
+    own = "" if trust is None else trust.members_digest
+    return digests if members_digest == own else ""
+
+
 def with_prefix(header: str, prefix: bytes) -> str:
-    """Return the text of `HEADER_PREFIXES` with another prefix. Too many are replaced by one that matches any topic."""
+    """Return hexadecimal digests with those of another prefix. Too many are replaced by one that matches any topic."""
     digests = _split(bytes.fromhex(header))
     if _EVERYTHING in digests or _digest(prefix) in digests:
         return header
@@ -57,7 +76,7 @@ def with_prefix(header: str, prefix: bytes) -> str:
 
 
 def may_match(header: str, topics: Iterable[str]) -> bool:
-    """Return whether a node with this `HEADER_PREFIXES` may subscribe to one of these topics; True if it is invalid."""
+    """Return whether a node with these digests may subscribe to one of these topics; True if they are invalid."""
     try:
         digests = _split(bytes.fromhex(header))
     except ValueError:
@@ -77,12 +96,19 @@ class PrefixQueries:
     """Asks members for the prefixes of other members, and answers such queries.
 
     Args:
-        on_answer: called with a member, its header or an empty one, and whether it is evasive.
+        on_answer: called with a member, its digests if they are known, and whether it is evasive.
     """
 
     def __init__(
-        self, table: PeerTable, announcer: Announcer, on_answer: Callable[[UUID, str, bool], None]
+        self,
+        table: PeerTable,
+        announcer: Announcer,
+        trust: Trust | None,
+        on_answer: Callable[[UUID, str, bool], None],
     ) -> None:
+        self._trust = trust
+        self.has_pins = trust is not None and bool(trust.members_digest)
+        """Whether each member chooses its own peers, so that a census may list nodes that will never answer."""
         self._table = table
         self._announcer = announcer
         self._on_answer = on_answer
@@ -101,8 +127,9 @@ class PrefixQueries:
         for uuid, record in self._table.peers.items():
             # Beyond the link, a connected peer no longer sends the changes of its advertisement.
             may_be_outdated = record.is_off_link and record.is_connected
-            header = "" if may_be_outdated else record.announced_prefixes
-            if (header or record.is_evasive) and fingerprint(uuid) in wanted:
+            header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
+            is_informative = bool(header) or record.is_evasive or self.has_pins
+            if is_informative and fingerprint(uuid) in wanted:
                 content = encode_reference(uuid.bytes, int(record.is_evasive)) + header.encode()
                 self._announcer.send(notice.uuid, KIND_PREFIX_ANSWER, content, now)
 

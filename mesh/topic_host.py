@@ -17,7 +17,7 @@ from .config import SMALL_MESH
 from .connections.manager import Connections
 from .headers import HEADER_PREFIXES, TOPICS_PREFIX
 from .peer import Peer
-from .prefixes import with_prefix
+from .prefixes import header_text, with_prefix
 from .topics.host import NodeCounters, ServiceCounters, TopicHost
 from .wifi import wifi_addresses
 
@@ -55,6 +55,8 @@ class NodeTopicHost(TopicHost):
         """Called with the source and a description of forged traffic."""
         self.multicast = connections.config.multicast
         self.is_protected = connections.config.trust is not None
+        if connections.config.trust is not None:
+            connections.config.trust.members_changed = self._announce_prefixes
 
     # ruff: noqa: D102
 
@@ -133,11 +135,17 @@ class NodeTopicHost(TopicHost):
         self._connections.announce_subscribing(subscribes=subscribes)
 
     def announce_prefix(self, prefix: bytes) -> None:
-        trust = self._connections.config.trust
-        # A digest would confirm a guessed name to a member that may not use that topic.
-        if trust is None or not trust.enforces_permissions:
-            self._prefixes = with_prefix(self._prefixes, prefix)
-            self._connections.set_header(HEADER_PREFIXES, self._prefixes)
+        prefixes = with_prefix(self._prefixes, prefix)
+        if prefixes != self._prefixes:
+            self._prefixes = prefixes
+            self._announce_prefixes()
+
+    def _announce_prefixes(self) -> None:
+        advertisement = self._connections.announcer.advertisement
+        is_announced = advertisement is not None and HEADER_PREFIXES in advertisement.headers
+        if self._prefixes or is_announced:
+            text = header_text(self._prefixes, self._connections.config.trust)
+            self._connections.set_header(HEADER_PREFIXES, text)
 
     def watch_silent_peers(self, *, enabled: bool) -> None:
         self._connections.publishers.watch_all(enabled=enabled)

@@ -59,6 +59,10 @@ class Trust(MediaCodecs, ABC):
         """Set by the node: called with the key of a member that has a new certificate; None means this node."""
         self.list_changed: Callable[[], None] = lambda: None
         """Set by the node: called for every new list that did not come through `apply_list`."""
+        self.members_digest = ""
+        """A digest of the keys that this node accepts; empty if all members accept the same ones by design."""
+        self.members_changed: Callable[[], None] = lambda: None
+        """Set by the node: called when `members_digest` has changed."""
 
     def check(self) -> None:
         """Raise OptionError if this node's certificate is not valid."""
@@ -71,6 +75,10 @@ class Trust(MediaCodecs, ABC):
 
     def admits(self, public_key: bytes) -> bool:
         """Whether the owner of a key may be a peer now, as far as is known."""
+        return True
+
+    def may_admit(self, uuid: UUID) -> bool:
+        """Whether a node that another member knows may become a peer of this one too."""
         return True
 
     def sighted(self, uuid: UUID, public_key: bytes) -> bool:

@@ -111,6 +111,15 @@ async def wait_for_announced(node: Node) -> None:
     await node._running.connections.arrivals.wait()
 
 
+async def wait_for_slow_link(node: Node) -> None:
+    """Wait for a seed or a neighbour whose first answer may still be on its way, and for the nodes that it lists."""
+    discovery = node._running.discovery
+    if discovery.is_answer_pending:
+        await discovery.wait_for_anybody()
+    elif not node.peers():
+        await wait_for_announced(node)
+
+
 def on_path(node: Node, seconds: float) -> float:
     """Return a timeout for a LAN, plus the round trips that a new connection to the most distant peer takes."""
     round_trip = node._running.connections.table.longest_round_trip()
@@ -149,8 +158,6 @@ async def find_peer(node: Node, name: str, service: str, wait: float) -> Peer:
     find = partial(node._running.services.find_provider, name, service, suffix=suffix)
     with suppress(NoRoute):
         return await find(wait, patience=wait)
-    # On a slow path, the seed or the peer may only just have been heard.
-    if not node.peers():
-        await node._running.discovery.wait_for_known()
+    await wait_for_slow_link(node)
     await wait_for_announced(node)
     return await find(0.0)

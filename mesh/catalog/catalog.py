@@ -115,7 +115,7 @@ class Catalog:
         self._task = tasks.create_task(keep_running("the catalog", self._run), name="the catalog")
 
     async def _run(self) -> None:
-        await self._discovery.wait()
+        await self._discovery.wait_for_anybody()
         self._update()
         self._is_settled = True
         self._wake()

@@ -109,6 +109,8 @@ class OutgoingConnection:
         self._security = pool.security_for(action.public_key)
         self._warn_after = warn_after
         self._warning_timer = EarliestTimer(self._warn, _BLOCKED_AFTER)
+        self._warning_round_trip = 0.0
+        """The round trip that the warning timer allows for."""
         self.messages = self.bytes_sent = 0
         """Sent whispers, shouts and calls, and the bytes of their content."""
         self._queue: deque[list[bytes]] = deque()
@@ -316,18 +318,20 @@ class OutgoingConnection:
                 self._is_up = False
 
     def _start_warning_timer(self) -> None:
-        timeout = timeouts.RECONNECT._replace(seconds=self._warn_after).at(self.pool.round_trip(self.uuid))
+        self._warning_round_trip = self.pool.round_trip(self.uuid)
+        timeout = timeouts.RECONNECT._replace(seconds=self._warn_after).at(self._warning_round_trip)
         self._warning_timer.set(asyncio.get_running_loop().time() + timeout)
 
     def _warn(self) -> None:
         """Warn that messages wait for a peer that announces itself, but accepts no connections."""
         was_blocked = self._warning_timer.was_late(_BLOCKED_AFTER)
-        if self.is_unreached and not was_blocked and self.pool.silent_for(self.uuid) < _BUSY_AFTER:
+        is_busy = self.pool.silent_for(self.uuid) >= _BUSY_AFTER
+        has_slowed = self.pool.round_trip(self.uuid) > self._warning_round_trip + timeouts.DISTANT_ROUND_TRIP
+        if self.is_unreached and not (was_blocked or is_busy or has_slowed):
             _log.warning(
-                "%s accepts no connections, and %d messages wait for it; "
-                "unless it is busy, check whether a firewall blocks TCP there",
+                "%s accepts no connections, and messages wait for it; "
+                "unless it is busy or its link is full, check whether a firewall blocks TCP there",
                 self.endpoint,
-                self.undelivered,
             )
         elif not self._is_up:
             self._start_warning_timer()

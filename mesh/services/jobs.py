@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Iterator
 from math import inf
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
@@ -222,7 +222,10 @@ class Jobs(Generic[J, R]):
         encoding: EncodingName | None = None,
         authority: Trust | None = None,
         properties: bytes = b"",
+        is_searching: Callable[[], bool] = bool,
     ) -> None:
+        self._is_searching = is_searching
+        """Returns whether this node is new, and still expects further peers."""
         self._provider = services.provider
         self._properties = properties
         self._caller: Caller = services.caller
@@ -496,7 +499,7 @@ class Jobs(Generic[J, R]):
         if self._workers:
             self._warn_at = inf
             self._ramp_up_until = min(self._ramp_up_until, now + _RAMP_UP)
-        elif had_workers:
+        elif had_workers or (now >= self._warn_at and self._is_searching()):
             self._warn_at = now + _WARN_AFTER
         elif now >= self._warn_at:
             self._warn_at = inf

@@ -252,6 +252,7 @@ class Services:
             kind=kind,
             authority=self._authority,
             properties=encode_properties(properties),
+            is_searching=self._discovery.is_searching,
         )
 
     def call_all(

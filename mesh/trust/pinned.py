@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from hashlib import blake2s
+from uuid import UUID
 
 from covey.errors import OptionError
+from covey.security.trust.node_ids import belongs_to
 from covey.security.trust.pinned import Pin, PinKeys, Pinned, pinned_psk
 from covey.security.z85 import encode_z85
 
@@ -35,6 +38,9 @@ class PinnedTrust(KeyTrust):
 
     def admits(self, public_key: bytes) -> bool:
         return public_key in self._pins or public_key == self.keys.public_bytes
+
+    def may_admit(self, uuid: UUID) -> bool:
+        return any(belongs_to(uuid, key) for key in (self.keys.public_bytes, *self._pins))
 
     def verdict(self, public_key: bytes, metadata: Mapping[str, bytes]) -> str:
         return "" if self.admits(public_key) else f"an unknown key, {encode_z85(public_key)}"
@@ -90,3 +96,8 @@ class PinnedTrust(KeyTrust):
         self._pin_keys.use(pins)
         # Certificates of covey nodes contain a signing key; those of libzmq programs do not.
         self.guests = frozenset(key for key, pin in pins.items() if pin.signing_key is None)
+        members = (pins.keys() - self.guests) | {self.keys.public_bytes}
+        digest = blake2s(b"".join(sorted(members)), digest_size=8).hexdigest()
+        if digest != self.members_digest:
+            self.members_digest = digest
+            self.members_changed()

@@ -8,7 +8,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
+from click.core import ParameterSource
 
+from covey import timeouts
 from covey.errors import CallFailed, CoveyError, InvalidValue, NoRoute, NoService
 from covey.tools.advice import printable
 from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
@@ -84,6 +86,8 @@ def command(
         raise click.UsageError("--tag needs --all")
     if calls_all and peer is not None:
         raise click.UsageError("use either --all or --peer")
+    if click.get_current_context().get_parameter_source("timeout") is ParameterSource.DEFAULT:
+        timeout = timeouts.Default(timeout)
     node = open_node(options, explains_itself=True)
 
     async def call() -> int:

@@ -14,7 +14,8 @@ from covey.tools.nodes import (
     no_peers_text,
     on_path,
     open_node,
-    wait_for_announced,
+    unreached_lines,
+    wait_for_slow_link,
     wait_until_found,
 )
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
@@ -63,14 +64,13 @@ def command(
     async def get() -> int:
         async with node:
             await wait_until_found(node, wait)
-            if not node.peers():
-                await wait_for_announced(node)  # On a slow link, the seed may only just have answered.
+            await wait_for_slow_link(node)
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
             timeout = on_path(node, max(wait, 0.1)) if start is None else None
             messages = await node.get(topic, exact=exact, since=start, max_age=max_age, timeout=timeout)
             why = no_peers_text(node)
-            incomplete = incomplete_text(node)
+            incomplete = incomplete_text(node) or "; ".join(unreached_lines(node)[:_MAX_NOTICES])
         for message in messages:
             write_line(
                 json_line(message_fields(message)) if as_json else message_line(message, with_time=timestamps)

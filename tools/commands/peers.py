@@ -15,6 +15,7 @@ from covey.tools.nodes import (
     open_node,
     unreached_lines,
     wait_for_announced,
+    wait_for_slow_link,
     wait_until_complete,
 )
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
@@ -50,7 +51,11 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     async def look() -> int:
         nonlocal alone, exclusion
         async with node:
-            await (wait_until_complete(node, wait) if is_default else asyncio.sleep(wait))
+            if is_default:
+                await wait_until_complete(node, wait)
+                await wait_for_slow_link(node)
+            else:
+                await asyncio.sleep(wait)
             await wait_for_announced(node)
             await wait_until_complete(node, _LAST_ARRIVALS if node.peers() and node.seen_at else 0)
             found.extend(node.peers())

@@ -3,13 +3,17 @@
 import asyncio
 import logging
 import random
+import shutil
 import time
+from types import SimpleNamespace
 
 import pytest
 
 import covey
-from covey.tools.commands import pub
+from covey.security.trust.pinned import Pinned
+from covey.tools.commands import call, get, pub
 from covey.tools.nodes import find_peer
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.simulation import TCP, simulated
 
 LAYOUTS = ["seed", "public", "both behind NAT", "slow subscriber", "same link"]
@@ -49,6 +53,36 @@ class Site:
         await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
         await sensor.exit()
         await asyncio.sleep(10)
+
+    async def fill_radio(self):
+        """Start a robot on the newcomer's host, whose camera keeps 5 s of packets queued at 250 kbit/s."""
+        robot = await self.host.start_node("robot", **self.options, expired=10)  # as on Wi-Fi
+        viewer = self.running.call(self.running.node.subscribe, "camera")
+        await self.running.enter(self.running.call(viewer.on_message, lambda _: None))
+
+        async def film():
+            while True:
+                await robot.node.publish("camera", bytes(10_000))
+                await asyncio.sleep(0.1)
+
+        await asyncio.sleep(3)
+        self.host.interface.bandwidth = 250_000 // 8
+        self.host.interface.queue_size = 150_000
+        robot.run(film())
+        await asyncio.sleep(30)
+
+    async def run_command(self, module, *arguments):
+        """Run a command on the newcomer's host, and return its exit status."""
+        process = self.host.process()
+        node = process.call(covey.Node, "command", **self.options)
+        programs = []
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("covey.tools.options.read_options", lambda *_: SimpleNamespace(name_is_given=True))
+            patch.setattr(module, "open_node", lambda *_, **__: node)
+            patch.setattr(module, "run_interruptible", programs.append)
+            with module.command.make_context("command", list(arguments)) as context:
+                module.command.invoke(context)
+        return await process.run(programs[0]())
 
     async def run_pub(self):
         async def messages():
@@ -118,6 +152,44 @@ async def test_commands_find_a_peer_by_its_name_on_a_slow_path(world, layout):
     assert (await caller.run(find_peer(caller.node, "base", "echo", 2.0))).name == "base"
 
 
+@pytest.mark.parametrize("layout", ["public", "same link"])
+@simulated
+async def test_commands_work_behind_a_full_queue_beside_a_local_peer(world, layout):
+    site = await Site.build(world, layout, 0.04)
+    await site.running.run(site.running.node.publish("state", "docked", keep=True))
+    await site.fill_radio()
+    assert await site.run_command(get, "state") == 0
+    assert await site.run_command(call, "echo", "1", "--peer", "base") == 0
+
+
+@simulated
+async def test_jobs_do_not_warn_while_their_worker_is_on_its_way(world, caplog):
+    site = await Site.build(world, "both behind NAT", 2.0)
+    boss = await site.host.start_node(**site.options)
+
+    async def run_jobs(service):
+        async with boss.node.map(service, range(3)) as results:
+            return sorted([result.value async for result in results])
+
+    assert await boss.run(run_jobs("echo")) == [0, 1, 2]
+    assert not warnings_in(caplog)
+    boss.run(run_jobs("unknown"))
+    await asyncio.sleep(6)
+    assert "no node offers" in caplog.text
+
+
+@simulated
+async def test_a_keeper_stores_and_serves_at_a_round_trip_of_two_seconds(world, caplog, tmp_path):
+    site = await Site.build(world, "both behind NAT", 2.0)
+    await site.running.enter(site.running.call(site.running.node.keeper, "state", tmp_path / "keeper.db"))
+    sensor = await site.host.start_node(**site.options)
+    await sensor.run(sensor.node.publish("state", "docked", keep=True, wait=True))
+    await sensor.exit()
+    reader = await site.host.start_node(**site.options)
+    assert [message.value for message in await reader.run(reader.node.get("state"))] == ["docked"]
+    assert not warnings_in(caplog)
+
+
 @simulated
 async def test_only_the_default_timeout_of_get_follows_the_path(world, caplog):
     site = await Site.build(world, "both behind NAT", 2.0)
@@ -163,18 +235,75 @@ async def test_a_busy_member_fails_the_command_only_if_it_subscribes(world, patt
     assert receipt.is_success is not matches
 
 
-@simulated
-async def test_a_suspended_subscriber_of_another_topic_does_not_delay_a_short_program(world, caplog):
-    site = await Site.build(world, "same link", 0.021)
-    other = await world.host("other", site.host.interface.link).start_node(**site.options)
-    await other.enter(other.call(other.node.subscribe, "unrelated"))
+def members_of(kind, folder):
+    """Return the options of three members of a mesh, by name."""
+    names = ("base", "other", "sensor")
+    if kind == "secret":
+        secret = covey.Secret.generate()
+        return {name: {"secret": secret} for name in names}
+    keys = Pins(folder) if kind == "pinned" else CertificateAuthority(folder)
+    return {name: {"mesh": "lab", "trust": keys.member(name)} for name in names}
+
+
+async def start_subscribers(world, lan, options, other_topic="unrelated"):
+    """Start the members `base` and `other` with a subscription each, and return the latter."""
+    for name, topic in ("base", "reading"), ("other", other_topic):
+        member = await world.host(name, lan).start_node(**options[name])
+        await member.enter(member.call(member.call(member.node.subscribe, topic).on_message, lambda _: None))
     await asyncio.sleep(5)
+    return member
+
+
+@pytest.mark.parametrize("topic", ["unrelated", "reading"])
+@pytest.mark.parametrize("kind", ["secret", "pinned", "authority"])
+@simulated
+async def test_only_a_suspended_subscriber_of_its_topic_delays_a_short_program(
+    world, caplog, tmp_path, kind, topic
+):
+    lan, options = world.link(), members_of(kind, tmp_path)
+    other = await start_subscribers(world, lan, options, topic)
     other.stop()
     started_at = world.now
-    await site.publish_and_exit()
-    assert world.now - started_at < 10.3
-    assert len(site.received) == 1
-    assert not warnings_in(caplog)
+    sensor = await world.host("sensor", lan).start_node(**options["sensor"])
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    await sensor.exit()
+    has_waited = world.now - started_at > 0.3
+    assert has_waited == bool(warnings_in(caplog)) == (topic == "reading")
+
+
+@simulated
+async def test_a_short_program_does_not_wait_for_members_that_it_has_not_pinned(world, caplog, tmp_path):
+    lan, pins = world.link(), Pins(tmp_path)
+    options = {"base": {"trust": pins.member("base")}}
+    only_base = shutil.copytree(pins.pinned, tmp_path / "only base")
+    for name in "other", "sensor":
+        options[name] = {"trust": Pinned(only_base, pins.member(name).keys)}
+    await start_subscribers(world, lan, options, "reading")
+    started_at = world.now
+    sensor = await world.host("sensor", lan).start_node(**options["sensor"])
+    await sensor.run(sensor.node.wait_settled())
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    await sensor.exit()
+    assert world.now - started_at < 1
+    assert "may be missing" not in caplog.text
+
+
+@simulated
+async def test_a_node_learns_no_prefix_of_a_member_that_has_unpinned_it(world, tmp_path, monkeypatch):
+    lan, options = world.link(), members_of("pinned", tmp_path)
+    own_pins = shutil.copytree(tmp_path / "pinned", tmp_path / "own pins")
+    options["other"]["trust"] = Pinned(own_pins, options["other"]["trust"].keys)
+    await start_subscribers(world, lan, options)
+    (own_pins / "sensor").unlink()
+    await asyncio.sleep(5)
+    learned = []
+    monkeypatch.setattr(
+        "covey.mesh.completeness.may_match", lambda digests, _: learned.append(digests) or True
+    )
+    sensor = await world.host("sensor", lan).start_node(**options["sensor"])
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    await sensor.exit()
+    assert not any(learned)
 
 
 @pytest.mark.parametrize("layout", ["same link", "both behind NAT"])
