@@ -243,6 +243,8 @@ class BeaconCore:
         self._fillers = []
         if self._announcer is None or self.is_stretched:
             return
+        if self._announcer.off_link_places():
+            return  # The mesh has a server, which new nodes wait for, and each member may have a link of its own.
         heard_since = now - _FILLER_SUCCESSION * self.interval
         routes: dict[str, Route] = {}
         for route in self._routes:

@@ -402,6 +402,14 @@ async def test_a_new_node_hears_a_slow_link_whenever_it_starts(world, members, p
     assert [message.value for message in await reader.run(reader.node.get("state"))] == ["docked"]
 
 
+@simulated
+async def test_a_member_that_uses_a_seed_does_not_repeat_its_announcements(world):
+    site = await Site.build(world, "public", 0.04)
+    packets = world.capture()
+    await asyncio.sleep(10)
+    assert sum(packet.is_broadcast and packet.sender is site.running.host for _, packet in packets) <= 20
+
+
 @pytest.mark.parametrize(
     ("layout", "round_trips"), [("public", 6.5), ("slow subscriber", 5.5), ("both behind NAT", 9)]
 )
