@@ -155,6 +155,19 @@ async def test_a_message_that_crosses_the_closing_of_a_connection_arrives_once(w
 
 
 @simulated
+async def test_an_unneeded_connection_ends_although_it_broke_while_the_subscriber_asked(world):
+    a, b = await mesh(world)
+    subscription, _ = await listen(b, "status/n0")
+    await asyncio.sleep(10)
+    await b.run(subscription.aclose())
+    with world.cut(b.host, a.host, one_way=True, protocol=TCP):
+        await asyncio.sleep(4.5)
+    a.host.reset_connections()
+    await asyncio.sleep(15)
+    assert not a.node._running.topics.publisher.table.subscribers
+
+
+@simulated
 async def test_unsubscribing_ends_connections_and_invitations(world):
     a, b = await mesh(world)
     connected, _ = await listen(b, "status/n0")
