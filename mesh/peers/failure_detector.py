@@ -387,6 +387,9 @@ class FailureDetector:
             )
             # A healthy peer answers the first ping before that.
             silence.probe_at = now + (_BRIEF_CHECK if silence.stage is Stage.BRIEF else RETRY) * interval
+        elif record.is_left_to_neighbours:
+            # On a slow path the report follows the suspicion, and this node no longer probes to extend that.
+            silence.deadline = max(silence.deadline, record.health.suspected_at + self._stall_time(record))
         self._plan_by(record, now)
         return True
 

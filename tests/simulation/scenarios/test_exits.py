@@ -370,6 +370,20 @@ async def test_a_goodbye_through_the_seed_outlasts_a_retransmission(world):
     assert [report.reason for report in mesh.exits_among_members()] == ["goodbye"]
 
 
+@pytest.mark.parametrize("seed", range(4))
+@simulated
+async def test_a_stopped_peer_is_kept_if_the_seed_reports_it_only_after_it_became_evasive(world, seed):
+    mesh = await Mesh(world, "nat").start(1)
+    observer, host = mesh.members[0], world.host("distant", world.backbone)
+    world.cut(observer.host, host, protocol=UDP)
+    world.delay(0.3, lambda packet, to: host in (packet.sender, to))
+    victim = await mesh.add(host)
+    await asyncio.sleep(30 + world.random.random())
+    victim.stop()
+    await asyncio.sleep(45)
+    assert not mesh.exits
+
+
 @simulated
 async def test_leaving_does_not_wait_for_a_stopped_second_seed(world):
     mesh = await Mesh(world, "nat", seeds=2).start(2)
