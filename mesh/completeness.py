@@ -32,7 +32,7 @@ from covey.values import Value
 
 from .connections.addresses import is_local_address
 from .events import Entered, Event, Exited
-from .prefixes import MAX_QUERIED, PrefixQueries, may_match
+from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
 from .wifi import is_on_wifi
 
 if TYPE_CHECKING:
@@ -112,7 +112,9 @@ class Completeness:
         )
         self._prefixes_asked_at = -inf
         self._evasive: set[int] = set()
-        """The fingerprints of the missing members that others have found to be evasive."""
+        self._silent: set[int] = set()
+        """The fingerprints of the missing members that others have found to be evasive, and of those among them that
+        have never published."""
 
     # -- for callers
 
@@ -184,11 +186,14 @@ class Completeness:
         if not self._has_warned:
             _log.warning("no other node was found, so the messages with wait=True have reached nobody")
 
-    async def wait(self, timeout: float | None = None, *, spares_evasive: Callable[[], bool] = bool) -> None:
+    async def wait(
+        self, timeout: float | None = None, *, spares_evasive: Callable[[], bool] | None = None
+    ) -> None:
         """Wait until discovery is complete, or nothing more is expected soon, or `timeout` seconds have passed.
 
         Args:
-            spares_evasive: returns whether the caller can do without the members that others have found to be evasive.
+            spares_evasive: given by a caller that needs only publishers. It returns whether that caller can also do
+                without those that others have found to be evasive.
         """
         with suppress(TimeoutError):
             async with timers.timeout(timeout):
@@ -200,7 +205,7 @@ class Completeness:
                         await asyncio.sleep(left)
                     await self._connections.arrivals.wait()
 
-    async def wait_for_anybody(self, *, spares_evasive: Callable[[], bool] = bool) -> None:
+    async def wait_for_anybody(self, *, spares_evasive: Callable[[], bool] | None = None) -> None:
         """Like `wait`, but allow for a slow link before giving up on a seed or a neighbour."""
         await self.wait(spares_evasive=spares_evasive)
         if not self._connections.table.peers or self.is_answer_pending:
@@ -252,12 +257,14 @@ class Completeness:
             return _UNHEARD_ON_WIFI
         return min(self._settle, _MAX_WAIT)
 
-    async def _wait(self, *, is_strict: bool, spares_evasive: Callable[[], bool] = bool) -> None:
+    async def _wait(self, *, is_strict: bool, spares_evasive: Callable[[], bool] | None = None) -> None:
         while not self._is_closed:
             await poll_sockets()  # An announcement may have arrived already.
             gaps = self._check(now := self._loop.time())
             ends = [end for gap in gaps if (end := gap.expires if is_strict else gap.wait_until) > now]
-            if not ends or (spares_evasive() and self._lacks_only_evasive(now)):
+            if not ends:
+                return
+            if spares_evasive is not None and self._lacks_only_spared(now, spares_evasive=spares_evasive()):
                 return
             pause = _POLL_INTERVAL if min(ends) < inf else _SLOW_POLL_INTERVAL
             with suppress(TimeoutError):
@@ -378,15 +385,16 @@ class Completeness:
         if now < (end := min(self._services_due, limit + timeouts.SERVICES.seconds)):
             yield _Gap("a new peer has not listed its services", end, end)
 
-    def _lacks_only_evasive(self, now: float) -> bool:
-        """Return whether all nodes that are known to be missing are evasive, and ask members which are."""
+    def _lacks_only_spared(self, now: float, *, spares_evasive: bool) -> bool:
+        """Return whether `get` can do without all nodes that are known to be missing, and ask members about them."""
         self._ask_about_missing(now)
         connections = self._connections
         missing = self._census.missing(connections.table.peers)
         has_unlisted = self._census.count_missing(connections.table.peers) > len(missing)
         if not missing or has_unlisted or connections.announcer.being_verified():
             return False
-        return self._evasive.issuperset([*missing, *map(fingerprint, connections.arrivals.expected())])
+        spared = self._silent | self._evasive if spares_evasive else self._silent
+        return spared.issuperset([*missing, *map(fingerprint, connections.arrivals.expected())])
 
     def _ask_about_missing(self, now: float) -> None:
         """Ask what the last few missing members subscribe to, and whether they are evasive."""
@@ -398,7 +406,7 @@ class Completeness:
             for uuid in self._informants():
                 self._prefix_queries.ask(uuid, sorted(missing)[:MAX_QUERIED], now)
 
-    def _handle_prefixes(self, uuid: UUID, header: str, is_evasive: bool) -> None:  # noqa: FBT001 - a callback
+    def _handle_prefixes(self, uuid: UUID, header: str, state: MemberState) -> None:
         if self._prefixes_asked_at == -inf or uuid in self._connections.table:
             return
         trust = self._connections.config.trust
@@ -406,8 +414,10 @@ class Completeness:
             self._census.forget(uuid)
             self._wake()
             return
-        if is_evasive:
+        if MemberState.EVASIVE in state:
             self._evasive.add(fingerprint(uuid))
+            if MemberState.SILENT in state:
+                self._silent.add(fingerprint(uuid))
             self._wake()
         if not self._census.wants_only_subscribers:
             return

@@ -2,11 +2,12 @@
 
 Each subscriber announces digests of its patterns' prefixes. A suspended one cannot tell a new node anything, so that
 node asks a member that has heard it before. A digest may match by chance, which only keeps the publisher waiting.
-The answer also says whether the member is evasive, which lets `get` do without it.
+The answer also says whether the member is evasive and has never published, which lets `get` do without it.
 """
 
 from __future__ import annotations
 
+import enum
 import os
 from binascii import crc32
 from collections.abc import Callable, Collection, Iterable
@@ -92,11 +93,19 @@ def _split(data: bytes) -> list[bytes]:
     return [data[start : start + _DIGEST.size] for start in range(0, len(data), _DIGEST.size)]
 
 
+class MemberState(enum.IntFlag):
+    """The flags of an answer."""
+
+    EVASIVE = 1
+    SILENT = 2
+    """It has never published, and so has no values."""
+
+
 class PrefixQueries:
     """Asks members for the prefixes of other members, and answers such queries.
 
     Args:
-        on_answer: called with a member, its digests if they are known, and whether it is evasive.
+        on_answer: called with a member, its digests if they are known, and its state.
     """
 
     def __init__(
@@ -104,7 +113,7 @@ class PrefixQueries:
         table: PeerTable,
         announcer: Announcer,
         trust: Trust | None,
-        on_answer: Callable[[UUID, str, bool], None],
+        on_answer: Callable[[UUID, str, MemberState], None],
     ) -> None:
         self._trust = trust
         self.has_pins = trust is not None and bool(trust.members_digest)
@@ -128,12 +137,15 @@ class PrefixQueries:
             # Beyond the link, a connected peer no longer sends the changes of its advertisement.
             may_be_outdated = record.is_off_link and record.is_connected
             header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
+            state = MemberState.EVASIVE * record.is_evasive | MemberState.SILENT * record.is_silent
             is_informative = bool(header) or record.is_evasive or self.has_pins
             if is_informative and fingerprint(uuid) in wanted:
-                content = encode_reference(uuid.bytes, int(record.is_evasive)) + header.encode()
+                content = encode_reference(uuid.bytes, state) + header.encode()
                 self._announcer.send(notice.uuid, KIND_PREFIX_ANSWER, content, now)
 
     def _handle_answer(self, notice: Notice, _now: float) -> None:
-        member, is_evasive = decode_reference(notice.content)
+        member, state = decode_reference(notice.content)
         header = notice.content[_REFERENCE_SIZE:].decode(errors="replace")
-        self._on_answer(UUID(bytes=member), header, bool(is_evasive))
+        self._on_answer(
+            UUID(bytes=member), header, MemberState(state & (MemberState.EVASIVE | MemberState.SILENT))
+        )

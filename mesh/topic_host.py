@@ -68,7 +68,7 @@ class NodeTopicHost(TopicHost):
     def entered_at(self) -> float:
         return self._entered_at()
 
-    async def wait_for_discovery(self, spares_evasive: Callable[[], bool] = bool) -> None:
+    async def wait_for_discovery(self, spares_evasive: Callable[[], bool] | None = None) -> None:
         await self._wait_for_discovery(spares_evasive=spares_evasive)
 
     def subscribing_peers(self) -> Collection[UUID]:

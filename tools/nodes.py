@@ -87,14 +87,19 @@ def require_publish_permission(node: Node, topic: str) -> None:
     node._running.authorize("publish", topic)
 
 
-async def wait_until_found(node: Node, wait: float) -> None:
-    """Wait up to `wait` seconds for the first peer, and then for the others."""
+async def wait_until_found(node: Node, wait: float, *, spares_evasive: bool = False) -> None:
+    """Wait up to `wait` seconds for the first peer, and then for the others.
+
+    Args:
+        spares_evasive: whether to leave it to `Node.get` to wait for the members that have stopped answering.
+    """
+    settle = partial(node._running.discovery.wait, spares_evasive=(lambda: True) if spares_evasive else None)
     with suppress(TimeoutError):
         async with timers.timeout(wait):
-            await node.wait_settled()
+            await settle()
             if not node.peers():
                 await node.wait_for_peers(1)
-                await node.wait_settled()
+                await settle()
 
 
 async def wait_until_complete(node: Node, wait: float) -> None:

@@ -70,8 +70,8 @@ class TopicHost:
         """Return the monotonic time at which the node entered the mesh."""
         return 0.0
 
-    async def wait_for_discovery(self, spares_evasive: Callable[[], bool] = bool) -> None:
-        """Wait until a new node has had time to find its peers, except evasive ones once `spares_evasive()`."""
+    async def wait_for_discovery(self, spares_evasive: Callable[[], bool] | None = None) -> None:
+        """Wait until a new node has had time to find its peers. Only `get` passes `spares_evasive`, to skip some."""
 
     def subscribing_peers(self) -> Collection[UUID]:
         """Return the peers that announce at least one subscription."""

@@ -63,11 +63,14 @@ def command(
 
     async def get() -> int:
         async with node:
-            await wait_until_found(node, wait)
+            deadline = time.monotonic() + wait
+            await wait_until_found(node, wait, spares_evasive=True)
+            # If the result needs the members that are still missing, they get the rest of their time.
+            unused = max(0.0, deadline - time.monotonic()) if incomplete_text(node) else 0.0
             await wait_for_slow_link(node)
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
-            timeout = on_path(node, max(wait, 0.1)) if start is None else None
+            timeout = on_path(node, max(wait, 0.1) + unused) if start is None else None
             messages = await node.get(topic, exact=exact, since=start, max_age=max_age, timeout=timeout)
             why = no_peers_text(node)
             incomplete = incomplete_text(node) or "; ".join(unreached_lines(node)[:_MAX_NOTICES])

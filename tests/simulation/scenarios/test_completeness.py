@@ -7,7 +7,9 @@ import pytest
 
 import covey
 from covey.mesh.config import MEDIA
+from covey.tools.commands import get
 from tests.simulation import simulated
+from tests.simulation.commands import run_command
 from tests.simulation.meshes import Mesh, names
 
 SECRETS = pytest.mark.parametrize("secret", [None, covey.Secret.generate()], ids=["open", "secret"])
@@ -256,3 +258,32 @@ async def test_get_does_without_a_suspended_publisher_once_it_has_its_topic(worl
     is_unrelated = topic == "state/a"
     assert (world.now - started_at < 1) == is_unrelated
     assert ("not answered" in caplog.text or "stopped answering" in caplog.text) == is_unrelated
+
+
+@pytest.mark.parametrize("way", ["method", "command"])
+@pytest.mark.parametrize(
+    ("is_publisher", "pattern", "is_needed"),
+    [(False, "state/*", False), (True, "state/a", False), (True, "state/*", True)],
+)
+@simulated
+async def test_get_and_its_command_do_not_wait_for_an_unrelated_suspended_member(
+    world, capsys, way, is_publisher, pattern, is_needed
+):
+    lan = world.link()
+    running, suspended = [await world.host(name, lan).start_node() for name in "ab"]
+    await running.run(running.node.publish("state/a", 1, keep=True))
+    await suspended.enter(suspended.call(suspended.node.subscribe, "other"))
+    if is_publisher:
+        await suspended.run(suspended.node.publish("state/b", 1, keep=True))
+    await asyncio.sleep(5)
+    suspended.stop()
+    await asyncio.sleep(6)
+    world.loop.call_later(2.5, suspended.resume)
+    started_at = world.now
+    if way == "method":
+        reader = await world.host("c", lan).start_node()
+        count = len(await reader.run(reader.node.get(pattern)))
+    else:
+        await run_command(world.host("c", lan), get, pattern, discover="beacon")
+        count = len(capsys.readouterr().out.splitlines())
+    assert (count, world.now - started_at > 2) == (1 + is_needed, is_needed)

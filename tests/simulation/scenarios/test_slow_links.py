@@ -5,7 +5,6 @@ import logging
 import random
 import shutil
 import time
-from types import SimpleNamespace
 
 import pytest
 
@@ -15,6 +14,7 @@ from covey.tools.commands import call, get, pub
 from covey.tools.nodes import find_peer
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.simulation import TCP, simulated
+from tests.simulation.commands import run_command
 
 LAYOUTS = ["seed", "public", "both behind NAT", "slow subscriber", "same link"]
 """Where the running node is, as seen from a newcomer on the slow link. In the fourth, they swap links."""
@@ -70,19 +70,6 @@ class Site:
         self.host.interface.queue_size = 150_000
         robot.run(film())
         await asyncio.sleep(30)
-
-    async def run_command(self, module, *arguments):
-        """Run a command on the newcomer's host, and return its exit status."""
-        process = self.host.process()
-        node = process.call(covey.Node, "command", **self.options)
-        programs = []
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("covey.tools.options.read_options", lambda *_: SimpleNamespace(name_is_given=True))
-            patch.setattr(module, "open_node", lambda *_, **__: node)
-            patch.setattr(module, "run_interruptible", programs.append)
-            with module.command.make_context("command", list(arguments)) as context:
-                module.command.invoke(context)
-        return await process.run(programs[0]())
 
     async def run_pub(self):
         async def messages():
@@ -158,8 +145,8 @@ async def test_commands_work_behind_a_full_queue_beside_a_local_peer(world, layo
     site = await Site.build(world, layout, 0.04)
     await site.running.run(site.running.node.publish("state", "docked", keep=True))
     await site.fill_radio()
-    assert await site.run_command(get, "state") == 0
-    assert await site.run_command(call, "echo", "1", "--peer", "base") == 0
+    assert await run_command(site.host, get, "state", **site.options) == 0
+    assert await run_command(site.host, call, "echo", "1", "--peer", "base", **site.options) == 0
 
 
 @simulated

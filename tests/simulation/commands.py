@@ -1,0 +1,21 @@
+"""Runs the command line's commands on simulated hosts."""
+
+from types import SimpleNamespace
+
+import pytest
+
+import covey
+
+
+async def run_command(host, module, *arguments, **options):
+    """Run the command of a module with a node that has these options, and return its exit status."""
+    process = host.process()
+    node = process.call(covey.Node, "command", **options)
+    programs = []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("covey.tools.options.read_options", lambda *_: SimpleNamespace(name_is_given=True))
+        patch.setattr(module, "open_node", lambda *_, **__: node)
+        patch.setattr(module, "run_interruptible", programs.append)
+        with module.command.make_context("command", list(arguments)) as context:
+            module.command.invoke(context)
+    return await process.run(programs[0]())
