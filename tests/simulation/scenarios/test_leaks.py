@@ -44,11 +44,9 @@ async def test_endless_port_checks(world, reason, has_seed, interval, is_leak):
         MagicMock(process=one, node=Mock(peers=list), is_keeper=False, streams=[], present={peer.name})
         for one in ([process, other] if has_seed else [process])
     ]
-    invariants = Invariants(
-        scenario := Mock(
-            runs={peer.name: peer}, layout=Mock(round_trip=0.0, is_slow=False, has_clock_offsets=False)
-        )
-    )
+    layout = Mock(round_trip=0.0, is_slow=False, is_thin=False, has_clock_offsets=False)
+    scenario = Mock(runs={peer.name: peer}, layout=layout)
+    invariants = Invariants(scenario)
     invariants.check_exit(runs[0], Mock(peer=peer, reason=reason))
     await asyncio.sleep(0.5)
     await invariants.check_cleanup(runs)
