@@ -65,6 +65,7 @@ class Window:
         delivered: all acknowledged bytes.
         rtt: the latest round-trip time in seconds; 0 before the first.
         has_seen_queue: whether the path has ever been too slow for what was sent.
+        is_often_stalled: whether an event loop is blocked again and again.
     """
 
     def __init__(self, *, covers_bursts: bool = False) -> None:
@@ -78,7 +79,7 @@ class Window:
         self._base_rtt = inf
         self._acknowledged_at = -inf
         self._stalled_at = -inf
-        self._is_often_stalled = False
+        self.is_often_stalled = False
         self._burst = _Burst(-inf, 0.0, 0, 0, 0, inf, has_seen_queue=False)
         self._jitter = 0.0
         """The mean difference between consecutive round trips."""
@@ -126,9 +127,9 @@ class Window:
         if burst.silence < _MIN_STALL:
             return
         if burst.time > self._stalled_at:
-            self._is_often_stalled = burst.time - self._stalled_at < _STALL_INTERVAL * burst.silence
+            self.is_often_stalled = burst.time - self._stalled_at < _STALL_INTERVAL * burst.silence
             self._stalled_at = burst.time
-        if piece.may_grow and self._is_often_stalled:
+        if piece.may_grow and self.is_often_stalled:
             # On a slow link, each piece follows a silence, so a single one counts for less.
             self.size = max(self.size, min(needed - piece.size, _MAX_WINDOW))
 

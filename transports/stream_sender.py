@@ -185,6 +185,16 @@ class StreamSender:
             self.max_batch_bytes = size // 4  # A partially sent batch must be completed first.
             limit_unsent(self._sock, size // 2)
 
+    def widen_send_buffer(self) -> None:
+        """Let the kernel take more at once, for a program that seldom runs its event loop.
+
+        The kernel sizes the buffer for a writer that refills it promptly. A fixed size ends that tuning, so it is set
+        only if the system grants as much as tuning could reach.
+        """
+        with suppress(OSError):
+            if largest_send_buffer(_MAX_SEND_BUFFER) >= max(_MAX_SEND_BUFFER, send_buffer_size(self._sock)):
+                self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _MAX_SEND_BUFFER)
+
     def release_send_buffer(self) -> None:
         """Let the kernel accept as much as the system allows, so that the last frames get out before closing."""
         with suppress(OSError):

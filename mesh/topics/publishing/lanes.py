@@ -28,6 +28,7 @@ from typing import Protocol
 from covey.errors import ProtocolError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message, message_size
+from covey.transports.stream import StreamLink
 from covey.transports.zmtp.frames import encode_individually
 
 from ...window import Window
@@ -46,6 +47,8 @@ _PIECES_PER_WINDOW = 8
 _IDLE_PROBES_PER_WINDOW = 2
 _MAX_UNMEASURED_BYTES = 2 << 20
 """Until the link has proved slow, new messages may exceed the window up to this many bytes in flight."""
+_FLUSH_BYTES = 128 << 10
+"""After this many bytes, the lanes find out whether the kernel takes more."""
 _MAX_CACHED_TOPICS = 10_000
 _MAX_CATCH_UPS = 10
 """A subscriber that repeats a subscription more often without reading is disconnected."""
@@ -127,8 +130,9 @@ class Lanes:
         self._unfinished = 0
         """The bytes of complete and of incomplete frames that the subscriber holds."""
         self.window = Window(covers_bursts=True)
+        self._written = 0
         self._unprobed = 0
-        """The bytes written since the last PROBE."""
+        """The bytes written in total, and since the last PROBE."""
         self._is_sending = False
         self._ignores_window = False
         self._has_history = False
@@ -463,6 +467,9 @@ class Lanes:
         return min(self.window.size // _PIECES_PER_WINDOW, MAX_PIECE_BYTES)
 
     def _has_room(self) -> bool:
+        # Frames that waited for the kernel could not be overtaken, and their delay would look like a slow link.
+        if self._pipe.link is not None and self._pipe.link.in_flight:
+            return False
         in_flight = self.window.in_flight + self._unprobed
         if in_flight < self.window.size and not self._ignores_window:
             return self._connection.has_room()
@@ -474,7 +481,10 @@ class Lanes:
 
     def handle_receipt(self, serial: int) -> None:
         """Record that everything up to a PROBE has arrived, and send more."""
+        was_often_stalled = self.window.is_often_stalled
         self.window.acknowledge(serial, self._clock())
+        if self.window.is_often_stalled and not was_often_stalled and isinstance(self._pipe.link, StreamLink):
+            self._pipe.link.widen_send_buffer()
         self._probe_if_due()  # The window may have shrunk.
         self.send()
 
@@ -491,7 +501,8 @@ class Lanes:
         try:
             while self._turns and self._has_room():
                 self._pipe.flushes_immediately = False
-                while self._turns and self._has_room():
+                flush_at = self._written + _FLUSH_BYTES
+                while self._turns and self._written < flush_at and self._has_room():
                     self._take_turn()
                 self._pipe.flush()
         finally:
@@ -723,6 +734,7 @@ class Lanes:
         self._is_sending = was_sending
 
     def _write(self, frame: Message, size: int, messages: int, *, bypasses: bool = True) -> None:
+        self._written += size
         self._unprobed += size
         self._connection.queue_control(self._bypassing(frame) if bypasses else frame, messages)
         self._probe_if_due(size)
