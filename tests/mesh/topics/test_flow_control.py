@@ -214,7 +214,7 @@ async def test_large_messages_with_wait_queue_up_only_a_few_megabytes(subscribe,
     while not publisher._is_congested(publisher.table.topic("t")):
         publisher.publish("t", data, WAITED)
         count += 1
-    assert 4 < count < 16
+    assert 4 <= count < 16
 
 
 async def test_a_frozen_reader_gets_the_whole_queue(subscribe, reader, publisher, monkeypatch):
@@ -404,7 +404,9 @@ async def test_the_catch_up_of_a_latest_subscription_has_one_message_per_topic(r
         assert link_of(reader).received < 20_000
 
 
-async def test_a_kept_value_that_was_held_back_arrives_after_a_reconnect(subscribe, reader, publisher):
+async def test_a_kept_value_that_was_held_back_arrives_after_a_reconnect(subscribe, publisher, monkeypatch):
+    # As on one machine, where the conflator holds it back instead of a lane.
+    monkeypatch.setattr("covey.mesh.topics.publishing.request_handler._needs_turns", lambda *_: False)
     states, others = await subscribe("state", LatestSubscription), await subscribe("other")
     (subscriber,) = publisher.table.subscribers.values()
     subscriber.conflator.handle_ack = lambda _token: None

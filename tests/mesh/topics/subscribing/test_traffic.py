@@ -136,6 +136,7 @@ async def test_publishers_report_which_subscribers_lose_messages(enter: Factory)
         for number in range(30_000):  # nobody can read meanwhile
             table.publish("t", bytes(2000 + number % 2))
         while not (lossy := [link for link in traffic.links() if link.missed_per_second]):
+            await publisher.publish("t", b"")  # A report that comes late would show the topic as stopped.
             await traffic.wait_change()
         assert [(link.sender, link.receiver) for link in lossy] == [(publisher.uuid, slow.uuid)]
         assert traffic.topics()[0].missed == publisher.statistics().publish_dropped > 0
