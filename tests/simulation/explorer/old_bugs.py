@@ -150,7 +150,7 @@ def losses_count_twice():
 def message_overtakes_its_loss_report():
     path = "covey.mesh.topics.publishing.writer:TopicWriter._write_to_full"
     _reword(path, "if lost := subscriber.lost.pop(topic, 0):", "if lost := 0:")
-    _reword("covey.mesh.topics.publishing.lanes:Lanes.add_message", "if topic in lane.lost:", "if False:")
+    _reword("covey.mesh.topics.publishing.lanes:Lanes._admit", "if topic in lane.lost:", "if False:")
     _reword("covey.mesh.topics.publishing.lanes:Lanes._remove_first", "self._report_lost(lane)", "pass")
 
 
