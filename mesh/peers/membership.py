@@ -405,7 +405,8 @@ class Membership(AnnouncementListener):
     def handle_indirect_ack(self, member: UUID, uuid: UUID, age: float) -> None:
         """Handle the reply to an indirect probe."""
         _log.debug("%s: heard by %s %.2f s ago", uuid, member, age)
-        delay = self.table.path_to(member).rtt  # The ack was on its way, and so was what the member heard.
+        # The ack was on its way, and so was what the member heard.
+        delay = self.table.path_to(member).typical
         self._detector.handle_indirect_ack(uuid, self._clock() - age - delay)
 
 

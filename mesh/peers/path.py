@@ -129,6 +129,13 @@ class Path:
         return min(self.round_trips[:2], default=self.connect_time)
 
     @property
+    def typical(self) -> float:
+        """Its median round trip, once there are two. A reply to an earlier broadcast can make one seem too short."""
+        if len(self.round_trips) < 2:
+            return 0.0
+        return sorted(self.round_trips)[(len(self.round_trips) - 1) // 2]
+
+    @property
     def is_direct(self) -> bool:
         """Whether neither its datagrams nor its connections need help."""
         return self.hub is None and not self.is_indirect
