@@ -26,11 +26,12 @@ Live delivery
     (MISSED).
 
 Turns
-    A node with several subscriptions gets a *lane* for each at the publisher (`publishing/lanes.py`). When the
-    connection is busy, lanes take turns, large frames go in pieces (PIECE, RECALL), and frames that overtake others
-    name their subscriptions (FOR). Order, positions and numbers are therefore those of a subscription, not of the
-    connection. A lane also drops what has expired for `max_age` (EXPIRED). In a multicast feed, light subscriptions
-    keep their lanes (`publishing/feed_bypass.py`).
+    A node with several subscriptions, or one with `max_age`, gets a *lane* for each at the publisher
+    (`publishing/lanes.py`). When the connection is busy, lanes take turns, large frames go in pieces (PIECE, RECALL),
+    and frames that overtake others name their subscriptions (FOR). Order, positions and numbers are therefore those of
+    a subscription, not of the connection. A lane also drops what has expired (EXPIRED), and tells a reader that merges
+    subscriptions when it is overtaken (BEHIND). In a multicast feed, light subscriptions keep their lanes, and the
+    others share one (`publishing/feed_bypass.py`).
 
 Numbers
     Live frames carry no numbers: each message counts one, and MISSED counts those that were left out at its place. In a
@@ -67,9 +68,9 @@ In a mesh of up to 16 nodes, a subscriber connects to every publisher. In a larg
 
 Interest
     The subscriber sends all its patterns (INTEREST) to each unconnected publisher, and again when they change
-    (`subscribing/interests.py`). These are the nodes that would learn them from OPEN. Nothing is broadcast, and no
-    topic name is sent. It connects without an invitation if the patterns do not fit into a datagram, if it watches
-    traffic, or if the publisher is of an earlier release or does not answer.
+    (`subscribing/interests.py`). These are the nodes that would learn them from OPEN. No pattern is broadcast,
+    and the publisher names no topic. The subscriber connects without an invitation if the patterns do not fit into a
+    datagram, if it watches traffic, or if the publisher is of an earlier release or does not answer.
 
 Answer
     The publisher invites the subscriber if it has a permitted topic that matches, a keeper that may store one, or a
@@ -83,8 +84,9 @@ Invitation
     for it.
 
 Closing
-    Shortly after the mesh has grown or a subscription has ended, the subscriber sends INTEREST on its connections. A
-    publisher that has nothing for it answers there, so no message can cross the answer, and the subscriber closes.
+    Shortly after it has connected, the mesh has grown or a subscription has ended, the subscriber sends INTEREST on its
+    connections. A publisher that has nothing for it answers there, so no message can cross the answer, and the
+    subscriber closes.
 
 ::
 

@@ -13,8 +13,8 @@ Every call that can wait takes a `timeout` in seconds, and Ctrl-C interrupts it.
 
 `api.py` derives these names from the asynchronous ones. `program.py` has the event loop that they share. The calling
 threads run it (`loop.py`), or a background thread while they are busy (`helper.py`). `iterators.py` reads subscriptions
-and other iterators, and `logs.py` keeps log handlers out of the loop. `socket.py` and `poll.py` also serve the pyzmq
-backend.
+and other iterators. `logs.py` keeps log handlers out of the loop, and `coroutines.py` the application's coroutines.
+`socket.py` and `poll.py` also serve the pyzmq backend.
 """
 
 from __future__ import annotations
