@@ -202,7 +202,11 @@ class Lanes:
         self._note_change()
         self._block(self.shared, self._lanes.values())
         for number in self._lanes:
-            self._add_to_feed_order(DETACHED.pack(Kind.DETACHED, number, True))
+            detached = DETACHED.pack(Kind.DETACHED, number, True)
+            # If this node ends first, the subscriber delivers what it has of the feed, so it must know at once.
+            self._write_control(detached)
+            # The end of an earlier feed may still wait in the subscription's lane, and undo that.
+            self._add_to_feed_order(detached)
 
     def attach(self, number: int) -> None:
         """Move a subscription to the feed and the shared lane. Its own lane still sends what it has."""
