@@ -42,16 +42,20 @@ def decode_rest(rest: Message) -> tuple[int, list[Message]]:
     return WITH_LONG_NUMBER.unpack(rest[0])[1], frames
 
 
-def as_missed(frame: Message) -> Message:
+def as_missed(frame: Message, *, has_numbers: bool = False) -> Message:
     """Return the MISSED frame that replaces a frame's messages, so that the numbers of later frames stay valid."""
     topic, count = published_in(frame)
-    return WITH_LONG_NUMBER.pack(Kind.MISSED, count) + topic if count else frame
+    if not count:
+        return frame
+    # A bundle has no single topic, so all subscriptions would count it, and again with the final numbers.
+    reported = 0 if has_numbers and not topic else count
+    return WITH_LONG_NUMBER.pack(Kind.MISSED, reported) + topic
 
 
-def rest_as_missed(rest: Message) -> tuple[Message, int]:
+def rest_as_missed(rest: Message, *, has_numbers: bool = False) -> tuple[Message, int]:
     """Replace the messages in a REST frame with loss reports. Return the new frame and their number."""
     first, frames = decode_rest(rest)
-    replaced = [as_missed(frame) for frame in frames]
+    replaced = [as_missed(frame, has_numbers=has_numbers) for frame in frames]
     return encode_rest(first, replaced), sum(map(messages_in, frames))
 
 
