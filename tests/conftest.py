@@ -65,6 +65,7 @@ _FOREIGN_VARIABLES = frozenset(
         "STATE_DIRECTORY",
         "SUDO_UID",
         "SUDO_USER",
+        "VIRTUAL_ENV",
         "XDG_STATE_HOME",
     }
 )

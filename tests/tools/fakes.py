@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from types import TracebackType
+from types import SimpleNamespace, TracebackType
 from typing import Self
 from uuid import UUID
 
@@ -120,6 +120,10 @@ class FakeNode:
         while len(self._peers) < count:
             self.changed.clear()
             await self.changed.wait()
+
+    @property
+    def _running(self) -> SimpleNamespace:
+        return SimpleNamespace(discovery=SimpleNamespace(wait=lambda **_: self.wait_settled()))
 
     async def wait_settled(self) -> None:
         await asyncio.sleep(0)
