@@ -18,6 +18,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from covey import timeouts
 from covey.discovery.beacon.pace import phase_of
 
 from ..peer import Timings
@@ -156,12 +157,13 @@ def fixed_times(record: PeerRecord, timings: Timings) -> tuple[float, float, flo
     A peer with a broken connection is dead `evasive` seconds after it was last heard, and at most
     `expired` seconds after the break, because beacons may be replayed. A peer that has become unreachable
     gets twice `evasive` seconds. So does a node that sent HELLO but was never reached, after which its
-    messages are delivered anyway.
+    messages are delivered anyway. A node that is not a peer yet gets longer on a slow path.
     """
     heard_at = record.health.heard_at
     unreached = min(2 * timings.evasive, timings.expired)
     if not record.is_ready:
-        return inf, inf, record.met_at + unreached if record.hello_size else heard_at + timings.expired
+        expires_at = record.met_at + unreached if record.hello_size else heard_at + timings.expired
+        return inf, inf, expires_at + timeouts.ENTERING.at(record.path.recent)
     ping_at = inf if record.health.is_pinged else heard_at + timings.ping
     evasive_at = heard_at + timings.evasive if record.state is PeerState.ALIVE else inf
     if record.connection.state is ConnectionState.UP:

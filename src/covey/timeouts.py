@@ -36,6 +36,8 @@ HANDSHAKE = Timeout(6.0, 3)
 """The next step of an outgoing handshake. TCP retransmits with exponential backoff."""
 RECONNECT = Timeout(10.0, 12)
 """All steps of a connection to a live peer, after which it starts over."""
+ENTERING = Timeout(0.0, 6)
+"""The addition to the time for a node that enters by HELLO, which takes a connection in each direction."""
 NEXT_ENDPOINT = Timeout(0.0, 6)
 """The addition to `Timings.retry`, after which a node's next endpoint is tried."""
 PORT_CHECK = Timeout(0.4, 2)

@@ -13,7 +13,7 @@ from covey.security.trust.pinned import Pinned
 from covey.tools.commands import call, get, pub
 from covey.tools.nodes import find_peer
 from tests.mesh.key_helpers import CertificateAuthority, Pins
-from tests.simulation import TCP, simulated
+from tests.simulation import TCP, UDP, simulated
 from tests.simulation.commands import run_command
 
 LAYOUTS = ["seed", "public", "both behind NAT", "slow subscriber", "same link"]
@@ -408,6 +408,17 @@ async def test_a_first_call_opens_both_connections_at_once(world, layout, round_
     started_at = world.now
     await caller.run(caller.node.call("echo", 1))
     assert world.now - started_at < 0.6 * round_trips
+
+
+@simulated
+async def test_members_meet_without_datagrams_at_a_round_trip_of_two_seconds(world):
+    far = world.link(routed=True, latency=1)
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    base = await world.host("base", world.backbone).start_node(relay=False)
+    robot = await world.host("robot", far).start_node(relay=False)
+    await robot.run(robot.node.connect(base.call(lambda: base.node.endpoint), uuid=base.node.uuid))
+    await asyncio.sleep(40)
+    assert [peer.name for one in (base, robot) for peer in one.node.peers()] == ["robot", "base"]
 
 
 @simulated
