@@ -441,6 +441,7 @@ class Topics:
         """Implement `TopicsListener.met`. A silent node ignores offers, and is asked once it publishes."""
         if is_silent:
             self._reader.interests.forget_offer(uuid)
+        self._reader.schedule_review()  # A peer that has entered by a connection can be asked only from now on.
         answer = b""
         for frame in frames:
             if self._is_publishing or not frame.startswith(_INTEREST):

@@ -168,6 +168,18 @@ async def test_an_unneeded_connection_ends_although_it_broke_while_the_subscribe
 
 
 @simulated
+async def test_an_unneeded_connection_ends_once_datagrams_pass(world):
+    seed = await start(world.host("seed", world.backbone), gossip_bind="tcp://*:5670", relay=False)
+    hosts = [world.host(name, world.link(routed=True)) for name in ("n0", "n1")]
+    with world.cut(*hosts, protocol=UDP):
+        a, _ = [await work(await start(host, seeds=seed.host.address, relay=False)) for host in hosts]
+        await asyncio.sleep(30)
+        assert a.node._running.topics.publisher.table.subscribers
+    await asyncio.sleep(15)
+    assert not a.node._running.topics.publisher.table.subscribers
+
+
+@simulated
 async def test_unsubscribing_ends_connections_and_invitations(world):
     a, b = await mesh(world)
     connected, _ = await listen(b, "status/n0")
