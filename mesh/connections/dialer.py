@@ -134,13 +134,7 @@ class Dialer:
         if (record := self.driver.table.records.get(uuid)) is None:
             return Evidence.SILENT
         if (plan := self._dialing.plan_probe(record)).at_port:
-            found = await at_port()
-            plan = self._dialing.plan_probe(record)
-            if found is not Evidence.REFUSED or not plan.asks_hubs:
-                return found
-            if await self.is_at_hub(uuid, asks_peers=plan.asks_peers, timeout=self._lookup_timeout(record)):
-                return await self._watch_at_hub(record, at_port, interim)
-            return found
+            return await self._probe_port(record, at_port, interim, is_slow=plan.is_slow)
         relays = self.driver.relays
         if plan.is_silent and relays and (hub := relays.own_hub_of(uuid)):
             # A dial-back would also time out if this process is starved of CPU.
@@ -148,6 +142,28 @@ class Dialer:
                 return Evidence.SILENT
             interim(Evidence.ACCEPTS)
         return await self._probe_by_dial_back(record, timeout, interim, asks_peers=plan.asks_peers)
+
+    async def _probe_port(
+        self, record: PeerRecord, at_port: _PortProbe, interim: _Interim, *, is_slow: bool
+    ) -> Evidence:
+        """Probe a peer's port. If a hub knows the peer, a refusal may come from a firewall."""
+        # The lookup takes two round trips, so on a slow path it does not wait for the refusal.
+        early_lookup = asyncio.create_task(self._look_up(record), name="lookup") if is_slow else None
+        try:
+            found = await at_port()
+            is_registered = found is Evidence.REFUSED and await (early_lookup or self._look_up(record))
+        finally:
+            if early_lookup is not None:
+                early_lookup.cancel()
+        return await self._watch_at_hub(record, at_port, interim) if is_registered else found
+
+    async def _look_up(self, record: PeerRecord) -> bool:
+        """Return whether a hub knows a peer, unless this node leaves that question to others."""
+        plan = self._dialing.plan_probe(record)
+        if not plan.asks_hubs:
+            return False
+        timeout = self._lookup_timeout(record)
+        return await self.is_at_hub(record.uuid, asks_peers=plan.asks_peers, timeout=timeout)
 
     def _lookup_timeout(self, record: PeerRecord) -> float:
         # The hub of another mesh is no peer, so only the relay client knows how distant it is.

@@ -164,7 +164,7 @@ class Invariants:
         )
         if "ports" in peer.member.options and 0 <= peer.member.run.started_at - peer.killed_at < killed:
             killed = 3.0  # "It is killed, and a new node takes its port."
-        # "The times are upper bounds on a LAN; a longer path adds up to two round trips."
+        # "A distant peer takes up to four round trips more."
         one_way = self._scenario.tcp_delay + layout.max_latency
         usual = (vanished if peer.has_vanished else killed) * self.slowness + 4 * one_way
         if layout.is_slow:
