@@ -474,7 +474,8 @@ class Faults:
         *others, last = [member for member in scenario.members if not member.is_seed]
         if scenario.security.can_rotate:
             # A secret spreads for a month before it takes effect. Either step may meet the other faults.
-            members, delay = random.choice((([self._any_member()], 30 * 86_400), (scenario.members, 10)))
+            everyone = scenario.members + ([scenario.sensor.member] if scenario.sensor else [])
+            members, delay = random.choice((([self._any_member()], 30 * 86_400), (everyone, 10)))
             self._note(
                 f"FAULT {[member.name for member in members]} learn of a secret that begins in {delay} s"
             )
