@@ -134,7 +134,8 @@ class Directory:
         """Mark a node as connected, with its name; unknown nodes are ignored."""
         if (record := self._others.pop(uuid, None)) is None:
             return []
-        self._connected[uuid] = record = replace(record, is_connected=True, name=name)
+        record = replace(record, is_connected=True, name=name)
+        self._connected[uuid] = record
         return [Change(ChangeKind.NAMESAKE, record)] if self.has_namesake(uuid) else []
 
     def has_namesake(self, uuid: UUID) -> bool:
@@ -185,7 +186,8 @@ class Directory:
             return []
         changes = [self._evict_oldest()] if is_full else []
         empty = NodeRecord(sighting.uuid, (), None, None, {}, (), now, now, is_connected=False)
-        self._others[sighting.uuid] = record = self._merged(empty, sighting, endpoint, now)
+        record = self._merged(empty, sighting, endpoint, now)
+        self._others[sighting.uuid] = record
         return [*changes, *self._index_endpoint(sighting.uuid, endpoint), Change(ChangeKind.APPEARED, record)]
 
     def _merged(self, record: NodeRecord, sighting: Sighting, endpoint: str, now: float) -> NodeRecord:
@@ -209,7 +211,8 @@ class Directory:
         if previous is None or previous.uuid == uuid:
             return []
         remaining = tuple(known for known in previous.endpoints if known.endpoint != endpoint)
-        self._others[previous.uuid] = previous = replace(previous, endpoints=remaining)
+        previous = replace(previous, endpoints=remaining)
+        self._others[previous.uuid] = previous
         if remaining:
             return []
         del self._others[previous.uuid]

@@ -111,7 +111,8 @@ def read_ports(given: PortsOption | PortRange | None = None) -> PortRange:
         case (int(first), int(last)) if not isinstance(value, range):
             pass
         case _:
-            first = last = -1
+            first = -1
+            last = -1
     if not 0 < first <= last <= _MAX_PORT:
         source = f"{VARIABLE} must" if given is None else "must"
         raise OptionError("ports", f"{source} be a range such as {DEFAULT_PORTS}, or any; got {value!r}")

@@ -194,7 +194,8 @@ class SocketNames:
     def _watch_alone(self) -> None:
         if self.is_used and (trust := self._trust) is not None:
             trust.changed = self._recheck
-            trust.added = trust.list_changed = lambda: None
+            trust.added = lambda: None
+            trust.list_changed = lambda: None
             watch = partial(trust.watch, self._recheck, self.node._config.timings)
             self._watching = self.loop.create_task(keep_running("the membership watcher", watch))
 

@@ -82,9 +82,15 @@ class Connections:
         self.handshakes = Handshakes(self.monitor, guarded=guarded)
         self.tasks = TaskSet()
         self.changed = WaitQueue()
-        self.closed = self._needs_handler = False
-        self.dropped = self.missed = self._handshakes_failed = self._lost_packets = self._malformed = 0
-        self._past_sent = self._past_received = 0
+        self.closed = False
+        self._needs_handler = False
+        self.dropped = 0
+        self.missed = 0
+        self._handshakes_failed = 0
+        self._lost_packets = 0
+        self._malformed = 0
+        self._past_sent = 0
+        self._past_received = 0
         """Message totals of pipes that no longer exist."""
 
     # -- connecting and accepting -------------------------------------------------------------------------
@@ -396,7 +402,9 @@ class Connections:
         self._detach(pipe)
         self._past_sent += pipe.sent
         self._past_received += pipe.received
-        pipe.sent = pipe.received = pipe.dropped = 0
+        pipe.sent = 0
+        pipe.received = 0
+        pipe.dropped = 0
 
     def _detach(self, pipe: Pipe) -> None:
         if pipe in self.pipes:

@@ -221,7 +221,8 @@ class Endpoints:
             raise EndpointError(endpoint, f"multicast has no handshake, so {mechanism} cannot protect it")
         canonical = transport.check(endpoint, self._socket.socket_type, for_bind=for_bind)
         pipe = self._connections.new_pipe(canonical, connecting=not for_bind)
-        self._connections.dialers[pipe] = dialer = GroupDialer(canonical)
+        dialer = GroupDialer(canonical)
+        self._connections.dialers[pipe] = dialer
         settings = self._connections.link_settings()
         options = self._socket.stream_options()
         owner = self._sealed(canonical, settings, options, pipe) if is_sealed else pipe
@@ -230,7 +231,8 @@ class Endpoints:
         except BaseException:
             del self._connections.dialers[pipe]
             raise
-        pipe.endpoint = dialer.endpoint = link.address
+        pipe.endpoint = link.address
+        dialer.endpoint = link.address
         if for_bind:
             self._connections.monitor.emit(socket_events.Bound(link.address))
         return link.address

@@ -56,7 +56,8 @@ class FanOut:
             return False
         if (len(message) if type(message) is bytes else message_size(message)) >= LARGE:
             self.flush()
-            self._full_at = self.open_until = 0
+            self._full_at = 0
+            self.open_until = 0
             return False
         self.messages.append(message)
         return True
@@ -85,6 +86,7 @@ class FanOut:
         messages = self.messages
         if messages:
             self.messages = []
-            self._full_at = self.open_until = 0
+            self._full_at = 0
+            self.open_until = 0
             for pipe in self._pipes:
                 pipe.write_many(messages)

@@ -52,7 +52,8 @@ class NamedPeers:
 
     def dialer(self, pipe: Pipe) -> NamedDialer:
         """Return a new dialer for a pipe."""
-        dialer = self.dialers[pipe] = NamedDialer(self, pipe)
+        dialer = NamedDialer(self, pipe)
+        self.dialers[pipe] = dialer
         return dialer
 
     def _found(self, bound: Sequence[BoundSocket]) -> None:
@@ -105,7 +106,8 @@ class NamedPeers:
         pipe = connections.new_pipe(self.endpoint, connecting=True)
         if not socket.refusal(pipe):
             socket.pipe_dialling(pipe)
-            connections.dialers[pipe] = dialer = self.dialer(pipe)
+            dialer = self.dialer(pipe)
+            connections.dialers[pipe] = dialer
             dialer.switch_to(bound)
 
     def _retire(self, dialer: NamedDialer, other: BoundSocket) -> None:

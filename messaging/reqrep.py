@@ -119,7 +119,8 @@ class Req(Probing, BalancedSender, _Lockstep):
             return False
         pipe, link = found
         state = self.__dict__  # bypasses the slow `__setattr__`
-        state["_pending_peer"], state["_waiting"] = pipe, True
+        state["_pending_peer"] = pipe
+        state["_waiting"] = True
         pipe.send_encoded(link, _EMPTY_FRAME + encode_frame_header(len(data)) + data, [b"", data])
         return True
 
@@ -143,7 +144,8 @@ class Req(Probing, BalancedSender, _Lockstep):
             assert self._pending_peer is not None
             self._pending_peer.received += 1
             state = self.__dict__
-            state["_pending_peer"], state["_waiting"] = None, False
+            state["_pending_peer"] = None
+            state["_waiting"] = False
         return body
 
     def give_back(self, reply: Message) -> None:

@@ -119,7 +119,8 @@ def decode_metadata(data: bytes) -> dict[str, bytes]:
     if size > MAX_METADATA:
         raise ProtocolError(f"metadata of {size} bytes exceeds the limit of {MAX_METADATA}")
     properties: dict[str, bytes] = {}
-    offset = count = 0
+    offset = 0
+    count = 0
     while offset < size:
         count += 1
         if count > MAX_PROPERTIES:

@@ -17,7 +17,8 @@ def expand(key: bytes, info: bytes, length: int, digest: str = "sha256") -> byte
     """Return `length` bytes, derived from `key` and `info`. Raises ValueError if `length` is more than 8160."""
     if length > _MAX_BLOCKS * _DIGEST_SIZE:
         raise ValueError(f"HKDF gives at most {_MAX_BLOCKS * _DIGEST_SIZE} bytes, not {length}")
-    output = block = b""
+    output = b""
+    block = b""
     counter = 0
     while len(output) < length:
         counter += 1

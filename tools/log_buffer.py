@@ -37,8 +37,11 @@ class LogBuffer(io.RawIOBase):
         self._output = unbuffered(stream)
         self._report = report or self.write
         self._chunks: deque[bytes] = deque()
-        self._size = self._dropped = 0
-        self._is_mid_line = self._was_cut = self._is_finished = False
+        self._size = 0
+        self._dropped = 0
+        self._is_mid_line = False
+        self._was_cut = False
+        self._is_finished = False
         self._changed = threading.Condition()
         threading.Thread(target=self._run, name="log", daemon=True).start()
 

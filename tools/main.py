@@ -71,7 +71,8 @@ _NEGATIVE = re.compile(r"-(\d|\.\d|inf|nan)", re.I)
 
 def _set_verbosity(ctx: click.Context, _parameter: click.Parameter, count: int) -> None:
     """Increase the logging verbosity, whether `-v` comes before or after the command's name."""
-    total = ctx.meta["covey.verbose"] = ctx.meta.get("covey.verbose", 0) + count
+    total = ctx.meta.get("covey.verbose", 0) + count
+    ctx.meta["covey.verbose"] = total
     if count:
         logging.getLogger().setLevel((logging.INFO, logging.DEBUG)[min(total, 2) - 1])
         logging.getLogger().handlers[0].setFormatter(_Formatter("%(name)s: %(message)s"))

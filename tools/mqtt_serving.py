@@ -82,7 +82,8 @@ def _own_certificate(mesh: str, host_names: Sequence[str]) -> tuple[str, str]:
     """Return this user's certificate and key: beside the membership or, if that is read-only, in the state folder."""
     from covey.mqtt.tls import CERTIFICATE_FILE, own_certificate
 
-    membership = own = user_store().folder(mesh)
+    own = user_store().folder(mesh)
+    membership = own
     with suppress(KeyFileError):  # With --secret-file, an unreadable membership does not matter.
         membership = member_folder(mesh)
     state = state_path("mqtt", os.path.basename(own))

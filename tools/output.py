@@ -174,7 +174,8 @@ class LineWriter:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Wait for the reader to catch up, but only briefly if the command was interrupted."""
-        owner, self._owner = self._owner, None  # From here on, an error only ends the wait.
+        owner = self._owner
+        self._owner = None  # From here on, an error only ends the wait.
         try:
             async with timers.timeout(None if kind is None else _FLUSH_TIMEOUT):
                 await self._until(0)

@@ -41,7 +41,8 @@ def receive_buffer() -> memoryview:
     if view is None:
         keep_freed_memory()
         # Unlike those of a bytearray, the pages of a mapping take memory only when they are used.
-        view = _thread_buffers.receive = memoryview(mmap(-1, _RECEIVE_BUFFER_SIZE, access=ACCESS_COPY))
+        view = memoryview(mmap(-1, _RECEIVE_BUFFER_SIZE, access=ACCESS_COPY))
+        _thread_buffers.receive = view
     return view
 
 

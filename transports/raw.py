@@ -18,7 +18,8 @@ _PROPERTIES = PeerProperties("", b"", "", "", 0, {})
 class RawConnection:
     """Each chunk that arrives is a message; messages are sent without framing."""
 
-    seals_stream = is_plain = False
+    seals_stream = False
+    is_plain = False
     has_buffered_messages = False
     missed = 0
     out = ()

@@ -54,7 +54,8 @@ async def connect_through(
         raise ProxyRefused(f"the proxy {reason}")
     if method == _PASSWORD:
         try:
-            user, secret = username.encode(), password.encode()
+            user = username.encode()
+            secret = password.encode()
         except UnicodeEncodeError:
             raise ProxyRefused("the proxy user name and password must be valid Unicode text") from None
         if max(len(user), len(secret)) > _MAX_FIELD_LENGTH:

@@ -85,7 +85,8 @@ class StreamLink(StreamSender):
         self._owner = owner
         self._spawn = spawn
         self.address = address
-        self._paused = self._ready = False
+        self._paused = False
+        self._ready = False
         self._handshake_reads = 0
         self._has_large = False  # whether the last read contained large messages
         self._timer: asyncio.TimerHandle | None = None
@@ -331,7 +332,8 @@ class StreamLink(StreamSender):
         self.close()
         if error is not None:
             # Stack frames of a handshake hold passwords and keys.
-            error.__traceback__ = error.__context__ = None
+            error.__traceback__ = None
+            error.__context__ = None
         try:
             self._owner.link_closed(self, error)
         except Exception as failure:

@@ -120,7 +120,8 @@ class Announcer:
         self._departed = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
-        self._flags = self._census_room = 0
+        self._flags = 0
+        self._census_room = 0
         self._room = wire.MAX_BODY
         self._transmit: Callable[[], None] | None = None
         self._repeat: Callable[[], None] | None = None
@@ -579,7 +580,8 @@ class Announcer:
         if challenge is not None:
             self.rtt.answered(challenge.sent_at, now)
             self.retries.challenge.cancel(uuid)
-        self._known[uuid] = self._raw_known[uuid.bytes] = known
+        self._known[uuid] = known
+        self._raw_known[uuid.bytes] = known
         if not advertisement.probe_interval:
             self._off_ring.add(uuid)
             self.on_off_ring(now)
@@ -614,7 +616,8 @@ class Announcer:
                 self._ask_for_proof(known, notice, place, now)  # Its NAT has assigned another port.
         elif place.relay is None and may_move and notice.kind == wire.KIND_ADVERTISEMENT:
             if is_proven:
-                known.seen_at = known.moved_at = now
+                known.seen_at = now
+                known.moved_at = now
                 self._reroute(known, place)
                 self.listener.moved(notice.uuid, wire.decode_advertisement(notice.content), place)
             else:

@@ -103,15 +103,19 @@ class ProvenNode:
         self.uuid = uuid
         self.place = place
         self.direct = place if place.relay is None else None
-        self.met_at = self.seen_at = self.forwarded_at = now
+        self.met_at = now
+        self.seen_at = now
+        self.forwarded_at = now
         self.moved_at = -inf
         self.is_off_link = False
-        self.highest = self.last_report = highest
+        self.highest = highest
+        self.last_report = highest
         self.last_topics_frame = highest
         self.answers_interests = False
         self.content = content
         self.acked_version = 0
-        self._past = self._recent = -1
+        self._past = -1
+        self._recent = -1
         self._marked_at = now
 
     def is_at(self, place: Place) -> bool:
@@ -148,7 +152,8 @@ class Challenge:
         self.tries = 0
         self.sent_at = now
         self.due = now + RETRIES[0] + delay
-        self.has_failed = self.is_introduced = False
+        self.has_failed = False
+        self.is_introduced = False
         self.is_off_link = is_off_link
 
     @property

@@ -114,7 +114,8 @@ class Retries:
         self._rate = budget[0]
         self.budget = TokenBucket(*budget)
         self._scan_interval = _SLOW_SCAN_INTERVAL if 1 < first < inf else _SCAN_INTERVAL
-        self._scanned_at = self._unlimited_until = -inf
+        self._scanned_at = -inf
+        self._unlimited_until = -inf
 
     def __contains__(self, uuid: UUID) -> bool:
         return uuid in self._entries
@@ -125,7 +126,8 @@ class Retries:
     def add(self, uuid: UUID, now: float, delay: float | None = None, subject: object = None) -> None:
         """Start retrying, unless that has started. With an infinite `delay`, only `retry_all` causes an attempt."""
         if uuid not in self._entries:
-            self._entries[uuid] = entry = _Entry(inf, self.first if delay is None else delay, subject)
+            entry = _Entry(inf, self.first if delay is None else delay, subject)
+            self._entries[uuid] = entry
             self.hasten(uuid, now + entry.delay)
 
     def subject(self, uuid: UUID) -> Any:
@@ -214,4 +216,5 @@ class Retries:
     def _advance(self, entry: _Entry, now: float) -> None:
         if entry.delay < inf:
             entry.delay = min(self._backoff * entry.delay, self._longest)
-        entry.due, entry.count = now + entry.delay, entry.count + 1
+        entry.due = now + entry.delay
+        entry.count += 1

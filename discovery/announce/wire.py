@@ -81,7 +81,8 @@ MAX_SERVICES = 256
 
 _HEAD = Struct(f"!BB16sQ{TOKEN_SIZE}s{TOKEN_SIZE}s")
 _ADVERTISEMENT = Struct("!HHII32s")
-_ID_AND_NUMBER, _MAX_NUMBER = Struct("!16sI"), 0xFFFFFFFF
+_ID_AND_NUMBER = Struct("!16sI")
+_MAX_NUMBER = 0xFFFFFFFF
 _SHORT = Struct("!H")
 _CENSUS_END = Struct("!HB")
 _CENSUS_FLAGS = WANTS_CENSUS | USES_SEVERAL_LINKS
@@ -280,7 +281,8 @@ def decode_advertisement(content: bytes) -> Advertisement:
     """Return the advertisement at the start of a notice's content. Raises ProtocolError if it is invalid."""
     fields = Fields(content, "an advertisement")
     port, topics_port, interval, status, key = _ADVERTISEMENT.unpack(fields.take(_ADVERTISEMENT.size))
-    name, mesh = fields.text(), fields.text()
+    name = fields.text()
+    mesh = fields.text()
     headers = {fields.text(): fields.text(2) for _ in range(fields.count(2, MAX_HEADERS))}
     groups = tuple([fields.text() for _ in range(fields.count(2, MAX_GROUPS))])
     count = fields.count(2, MAX_SERVICES) if fields.left else 0

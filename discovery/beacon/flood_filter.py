@@ -56,7 +56,8 @@ class FloodFilter:
         self._suspected: frozenset[str] = frozenset()
         """Addresses that reached the limit in the previous window."""
         self._since = -inf
-        self._overrun = self._dropped = 0
+        self._overrun = 0
+        self._dropped = 0
 
     def count_read(self, sources: Sequence[str], now: float, overrun: int = 0) -> list[str]:
         """Count the sources of a wake-up that hit the read limit, and return new flooding addresses.

@@ -89,8 +89,10 @@ class Pace:
         self._backoff = inf
         """The next pause, in rounds. A round is the time that it takes all nodes to answer once."""
         self.nodes_known(0, 0)
-        self._last_sent = self._last_answer = -inf
-        self._regular = self._answer = inf
+        self._last_sent = -inf
+        self._last_answer = -inf
+        self._regular = inf
+        self._answer = inf
         self._burst: list[float] = []
         self._heard_before = 0
         self.last_was_answer = False
@@ -103,7 +105,8 @@ class Pace:
 
     def stop(self) -> None:
         """Cancel all beacons."""
-        self._regular = self._answer = inf
+        self._regular = inf
+        self._answer = inf
         self._burst = []
 
     def nodes_known(self, regular: int, total: int, *, on_ring: bool = False) -> None:

@@ -132,7 +132,8 @@ class BeaconService:
         )
         self._calm_after = settings.calm_after
         self._node_count = 0
-        self._changed_at = self._sent_at = -inf
+        self._changed_at = -inf
+        self._sent_at = -inf
         self._change = EarliestTimer(self.announce)
         self._watch: InterfaceWatch | None = None
         self._watch_later = EarliestTimer(self._watch_host)
@@ -211,7 +212,9 @@ class BeaconService:
 
     def announce(self) -> None:
         """Send a beacon now, followed by the same burst as at startup."""
-        self._changed_at = self._sent_at = now = self._clock()
+        now = self._clock()
+        self._changed_at = now
+        self._sent_at = now
         self._core.start(self._routes, now)
         self._transmit()
 

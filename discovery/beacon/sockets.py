@@ -159,7 +159,8 @@ class BeaconSockets:
         """
         if (udp := self._own.get(6 if ":" in place.host else 4)) is None:
             return False
-        unanswered = self._unanswered[place.host] = self._unanswered.get(place.host, 0) + 1
+        unanswered = self._unanswered.get(place.host, 0) + 1
+        self._unanswered[place.host] = unanswered
         if unanswered > _MAX_UNANSWERED and udp.is_congested():
             return False
         try:

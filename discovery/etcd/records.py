@@ -56,7 +56,8 @@ class OpenRecords:
             return Discard.FOREIGN
         try:
             content = json.loads(value)
-            uuid, endpoint = UUID(content["uuid"]), content["endpoint"]
+            uuid = UUID(content["uuid"])
+            endpoint = content["endpoint"]
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
             return Discard.MALFORMED
         if key != self.prefix + uuid.hex.encode() or not (endpoint is None or is_reachable(endpoint)):

@@ -111,7 +111,8 @@ class EtcdSource:
         self._announced = ""
         self._contained = contained("etcd")
         self._is_full = False
-        self.sessions = self._failures = 0
+        self.sessions = 0
+        self._failures = 0
         self._warned: set[tuple[str, type[BaseException]]] = set()
 
     async def __aenter__(self) -> Self:

@@ -462,7 +462,8 @@ class HubConnections:
 
     def _forget_relay(self, client: _Client) -> None:
         if client.relay is not None and self._relays is not None:
-            (hub, registering), client.relay = client.relay, None
+            hub, registering = client.relay
+            client.relay = None
             registering.cancel()
             self._relays.remove_hub(hub)
 

@@ -149,7 +149,8 @@ class GossipSource:
                 await stop_task(self._task)
         finally:
             self._timer.cancel()
-            self._task = self._router = None
+            self._task = None
+            self._router = None
             await self._stack.aclose()
 
     @property

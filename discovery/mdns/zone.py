@@ -88,10 +88,8 @@ class Zone:
                 self.responder = AsyncZeroconf(**self._socket_arguments())
             except OSError:
                 # For IPv6, zeroconf lists the interfaces over netlink, which a sandbox may forbid.
-                self._ipv6, self.interfaces = (
-                    False,
-                    tuple(interface for interface in self.interfaces if interface.family == 4),
-                )
+                self._ipv6 = False
+                self.interfaces = tuple(interface for interface in self.interfaces if interface.family == 4)
                 if not self.interfaces:
                     raise
                 self.responder = AsyncZeroconf(**self._socket_arguments())
@@ -237,7 +235,8 @@ class Zone:
             return
         if (service := self._service) is not None:
             properties = service.properties if self.refresh_properties is None else self.refresh_properties()
-            self._service = service = replace(service, addresses=self._addresses(), properties=properties)
+            service = replace(service, addresses=self._addresses(), properties=properties)
+            self._service = service
             self.zeroconf.registry.async_update(_info(service))
         await self.responder.async_update_interfaces(**self._socket_arguments())
         if service is not None:

@@ -234,7 +234,8 @@ class RelayHub(Reception):
             await _refuse(sock, CallAnswer.BUSY)
             return
         partner: _Partner = self._loop.create_future()
-        self._pending[call.ticket] = pending = call, _address_of(sock), partner
+        pending = call, _address_of(sock), partner
+        self._pending[call.ticket] = pending
         with ExitStack() as stack:
             stack.callback(self._pending.pop, call.ticket)
             self._notify(*pending)

@@ -154,7 +154,8 @@ class TipcCore:
                 return
             self.withdrawn(next(iter(self._unintroduced)))
         self.counts["published"] += 1
-        neighbour = self._neighbours[sender] = _Neighbour(instance)
+        neighbour = _Neighbour(instance)
+        self._neighbours[sender] = neighbour
         self._unintroduced[sender] = None
         self._send_introduction(sender, neighbour, now)
         beacon = self._early.pop(sender, None)

@@ -80,7 +80,10 @@ class Catalog:
         self._machine = machine
         self._bus = bus
         self._loop = asyncio.get_running_loop()
-        self._is_settled = self._is_overdue = self._has_warned = self._is_closed = False
+        self._is_settled = False
+        self._is_overdue = False
+        self._has_warned = False
+        self._is_closed = False
         self._stale: set[UUID] = set()
         self._entries: dict[UUID, NodeEntries] = {}
         """The nodes that represent a machine or offer ports."""
@@ -301,7 +304,8 @@ class Catalog:
         if self._have_machines_changed:
             known = self._shared_names
             self._have_machines_changed = False
-            self._shared_names = shared = shared_names(self.index.named(""))
+            shared = shared_names(self.index.named(""))
+            self._shared_names = shared
             for name in shared.keys() - known:
                 addresses = ", ".join(shared[name][:8])
                 _log.warning(_SHARED_NAME, len(shared[name]), name, addresses)
@@ -321,7 +325,8 @@ class Catalog:
             self._paths.retain(uuid)
             self._share_tags(uuid, None, ())
             return []
-        entries = self._entries[uuid] = self._entries.get(uuid) or NodeEntries(self._paths)
+        entries = self._entries.get(uuid) or NodeEntries(self._paths)
+        self._entries[uuid] = entries
         if is_own:
             entries.route = _OWN_ROUTE
             entries.details = self._machine.details

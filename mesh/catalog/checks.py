@@ -115,7 +115,8 @@ class Checker:
         # nginx and Go answer plain HTTP on an HTTPS port with status 400.
         is_in_doubt = not status or (status == _BAD_REQUEST and not uses_tls)
         if is_in_doubt and (other := await _get(target, path, uses_tls=not uses_tls)):
-            status, self._uses_tls[key] = other, not uses_tls
+            status = other
+            self._uses_tls[key] = not uses_tls
         if not 200 <= status < 300:
             raise CheckFailed(f"GET {path} got {f'status {status}' if status else 'no HTTP response'}")
 
@@ -213,7 +214,8 @@ async def _output_of(program: Sequence[str]) -> str:
 
 async def _read(stream: asyncio.StreamReader) -> tuple[bytes, bytes]:
     """Return the start and the end of a program's output."""
-    start = end = b""
+    start = b""
+    end = b""
     while chunk := await stream.read(_MAX_OUTPUT):
         start += chunk[: _MAX_OUTPUT - len(start)]
         end = (end + chunk)[-_MAX_OUTPUT:]

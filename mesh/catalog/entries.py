@@ -81,7 +81,8 @@ class NodeEntries:
     def read_details(self, text: str) -> None:
         """Set `details` from their encoded form."""
         if text != self._text:
-            self._text, self.details = text, wire.decode_details(text)
+            self.details = wire.decode_details(text)
+            self._text = text
 
     def instances(
         self, peer: Peer, machine: str, permissions: Permissions, tags: Collection[str], networks: Networks

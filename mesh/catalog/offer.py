@@ -317,7 +317,8 @@ class Offer:
         was_healthy = self.is_healthy
         self.is_healthy = bool(passing)
         self._passing = passing or self._passing
-        self.problem = problem = "" if passing else wire.printable_reason(problem)
+        problem = "" if passing else wire.printable_reason(problem)
+        self.problem = problem
         is_new_state = was_healthy != self.is_healthy or self._has_failed
         is_new_problem = problem != self._reported_problem
         # A program may print something new each time, such as the time of day.
@@ -394,7 +395,8 @@ class _Health:
     """The state of a port at one address."""
 
     def __init__(self) -> None:
-        self.is_up = self._was_up = False
+        self.is_up = False
+        self._was_up = False
         self._streak = 0
         """Consecutive results that contradict the state."""
 

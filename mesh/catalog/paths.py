@@ -84,7 +84,8 @@ class Paths:
         """
         paths = self._paths.setdefault(node, {})
         if (path := paths.get(host)) is None:
-            path = paths[host] = _Path(mailbox, ports, was_in_use or None, was_in_use)
+            path = _Path(mailbox, ports, was_in_use or None, was_in_use)
+            paths[host] = path
             if self._start(node, host, path):
                 self._fresh[path] = node
                 self._loop.call_later(_ROUND_TRIP, self._settle, node, path)
@@ -123,7 +124,8 @@ class Paths:
     def _start(self, node: UUID, host: str, path: _Path) -> bool:
         """Start a probe and return True; or leave it to `repeat`, if the node's budget is used up."""
         now = self._loop.time()
-        budget = self._budgets[node] = self._budgets.get(node) or TokenBucket(*_BUDGET)
+        budget = self._budgets.get(node) or TokenBucket(*_BUDGET)
+        self._budgets[node] = budget
         path.due = min(path.due, now)
         if budget.take(now):
             path.task = self._tasks.create_task(self._probe(node, host, path), name="a probe of an address")
@@ -144,7 +146,8 @@ class Paths:
                 path.verdict = bool(before)
                 delay = _INTERVAL
             else:
-                path.verdict, path.failures = bool(port), 0 if port else min(path.failures + 1, 8)
+                path.verdict = bool(port)
+                path.failures = 0 if port else min(path.failures + 1, 8)
                 path.has_answered |= path.verdict
                 path.port = port
                 is_frequent = path.has_answered and (CONNECTS_UNNOTICED or port not in ports)

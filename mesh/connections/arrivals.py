@@ -81,7 +81,9 @@ class Arrivals:
     def announced(self, uuid: UUID) -> None:
         """Expect a covey node on its first announcement only, so that attempts to find a lost node delay no caller."""
         if announces(uuid) and uuid not in self._announced_at:
-            self._announced_at[uuid] = self._progress_at[uuid] = self._loop.time()
+            now = self._loop.time()
+            self._announced_at[uuid] = now
+            self._progress_at[uuid] = now
 
     def expect_seeds(self, answers: Iterable[asyncio.Future[None]]) -> None:
         """Expect announcements from each seed until its future is done."""

@@ -68,7 +68,8 @@ class PeerDriver(MembershipHost, ABC):
         self._on_event = on_event
         self.clock = asyncio.get_running_loop().time
         self.is_protected = config.trust is not None
-        self.is_open = self._is_reporting = False
+        self.is_open = False
+        self._is_reporting = False
         self.relays: RelayClient | None = None
         self.timer = EarliestTimer(self._on_timer, config.timings.late)
         self.membership = Membership(config.uuid, config.mesh, config.timings, self, new_announcer)

@@ -122,7 +122,8 @@ class Connections(PeerDriver):
             from .zre_io import ZreIo
 
             self.listener, self.topics, own = self._prepare()
-            self.zre_io = zre_io = ZreIo(self._tasks, self, own, self.listener, self.topics)
+            zre_io = ZreIo(self._tasks, self, own, self.listener, self.topics)
+            self.zre_io = zre_io
             self.core = zre_io.core
             self.outgoing = zre_io.outgoing
             self.dialer = zre_io.dialer

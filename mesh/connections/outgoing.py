@@ -111,7 +111,8 @@ class OutgoingConnection:
         self._warning_timer = EarliestTimer(self._warn, _BLOCKED_AFTER)
         self._warning_round_trip = 0.0
         """The round trip that the warning timer allows for."""
-        self.messages = self.bytes_sent = 0
+        self.messages = 0
+        self.bytes_sent = 0
         """Sent whispers, shouts and calls, and the bytes of their content."""
         self._queue: deque[list[bytes]] = deque()
         self._queued_bytes = 0
@@ -123,7 +124,9 @@ class OutgoingConnection:
         self._dealer: _PeerDealer | None = None
         self._lingering: _PeerDealer | None = None
         self._task: asyncio.Task[None] | None = None
-        self._is_up = self._was_up = self._closed = False
+        self._is_up = False
+        self._was_up = False
+        self._closed = False
         self._linger = 0.0
         self._must_reconnect = asyncio.Event()
         self._writable = asyncio.Event()
@@ -199,7 +202,8 @@ class OutgoingConnection:
         """Handle an established connection."""
         if self._dealer is None:
             return  # it is being replaced
-        self._is_up = self._was_up = True
+        self._is_up = True
+        self._was_up = True
         self._warning_timer.move(inf)
         if self._queue and (first := self._queue[0][0])[_ID_FIELD] == _HELLO_ID:
             self._queue[0] = self.pool.readdress(first, self.endpoint)
@@ -241,7 +245,8 @@ class OutgoingConnection:
         if self._dealer is not None and self._dealer.pipe is not None:
             self._dealer.pipe.reset()
         self._dealer = None
-        self._is_up = self._was_up = False
+        self._is_up = False
+        self._was_up = False
         self.switch_to(endpoint)
 
     @property
@@ -307,7 +312,9 @@ class OutgoingConnection:
             self._start_warning_timer()
             await self._must_reconnect.wait()
             if self._closed:
-                dealer.sndhwm = dealer.sndhwm_bytes = 0  # let it accept the whole queue
+                # Without limits, it accepts the whole queue.
+                dealer.sndhwm = 0
+                dealer.sndhwm_bytes = 0
                 self.flush()
             self._dealer = None
             if self._is_up:
@@ -407,7 +414,8 @@ class OutgoingConnections:
             self._on_stuck(uuid)
 
     def _connect(self, action: Connect) -> None:
-        self._connections[action.uuid] = connection = OutgoingConnection(self, action)
+        connection = OutgoingConnection(self, action)
+        self._connections[action.uuid] = connection
         running = keep_running("a connection to a peer", connection.run)
         task = self._tasks.create_task(running, name=f"connection to {action.endpoint}")
         self._running.add(task)

@@ -70,12 +70,14 @@ class ZreIo:
         self._listener = listener
         self._topics = topics
         self._has_backlog = False
-        self.core = core = ZreCore(own, config.timings, self._table, driver.membership.own_groups)
+        core = ZreCore(own, config.timings, self._table, driver.membership.own_groups)
+        self.core = core
         if config.trust is not None:
             config.trust.may_claim = core.may_claim
-        self.outgoing = outgoing = OutgoingConnections(
+        outgoing = OutgoingConnections(
             tasks, own.routing_id, config.client_security, self._on_change, self._table.departures.abandon
         )
+        self.outgoing = outgoing
         core.post = self._post
         core.outbound.set_subscribing(subscribes=False)
         self.dialer = Dialer(driver)

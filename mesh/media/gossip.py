@@ -138,7 +138,8 @@ class PeerExchange:
         now = asyncio.get_running_loop().time()
         announcer = self._announcement.announcer
         due = now + _REGISTRATION_GRACE + (announcer.rtt.delay(now) if announcer else 0.0)
-        self._peers[peer.uuid], self._unregistered[peer.uuid] = peer, due
+        self._peers[peer.uuid] = peer
+        self._unregistered[peer.uuid] = due
         if self._context.wants_hubs and HEADER_HUB in peer.headers:
             hubs = self._on_link_hubs if peer.via == "beacon" else self._off_link_hubs
             hubs[peer.uuid] = f"{peer.endpoint.rpartition(':')[0]}:{peer.headers[HEADER_HUB]}"

@@ -154,7 +154,9 @@ class FailureDetector:
 
     def watch(self, record: PeerRecord, now: float) -> None:
         """Start watching a node."""
-        record.health.heard_at = record.health.silent_since = record.health.sighted_at = now
+        record.health.heard_at = now
+        record.health.silent_since = now
+        record.health.sighted_at = now
         # Without an announced interval, assume the one at which it becomes suspect after `evasive` seconds.
         record.health.estimated_interval = self._timings.evasive / SUSPECT_AFTER
         self._join_ring(record, now)
@@ -227,7 +229,9 @@ class FailureDetector:
         is_forwarded = record.path.hub is not None or record.uuid in self._peers.retries.meet
         is_pinging = record.is_off_link and not record.is_connected and not is_forwarded
         health.steadiness = self.schedule.steadiness(record, now) if is_pinging else 0
-        self._reporter.heard_any_at = health.heard_at = health.silent_since = now
+        self._reporter.heard_any_at = now
+        health.heard_at = now
+        health.silent_since = now
         # The packet may be older than the break of its connection, so another one has to follow.
         health.awaited_since = now if record.connection.state is _LOST else inf
         health.is_pinged = False
@@ -325,7 +329,8 @@ class FailureDetector:
             self._probe(record)
         else:
             since = now - PING_AFTER * self.schedule.interval(record)
-            record.health.awaited_since = record.health.silent_since = max(record.health.silent_since, since)
+            record.health.silent_since = max(record.health.silent_since, since)
+            record.health.awaited_since = record.health.silent_since
             record.health.needs_ping = True  # It may just have been heard, and a verdict needs pings.
             self._suspect(record, now)
 
@@ -412,7 +417,8 @@ class FailureDetector:
             return  # It has been heard since the probe began.
 
         silence.take(_PROBE_STEPS[found], uuid)
-        silence.probe_at = silence.report_stall_at = inf
+        silence.probe_at = inf
+        silence.report_stall_at = inf
         if silence.stage is Stage.CLOSED:
             self._port_closed(record, now)
         elif silence.stage is Stage.SILENT:

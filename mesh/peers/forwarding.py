@@ -71,7 +71,8 @@ class Forwarding(DatagramListener):
         self, table: PeerTable, announcer: Announcer, finder: Meetings, host: MembershipHost
     ) -> None:
         self.datagrams = DatagramClient(self)
-        self.monitor = self.datagrams.monitor = HubMonitor(table, announcer, self.datagrams, host)
+        self.monitor = HubMonitor(table, announcer, self.datagrams, host)
+        self.datagrams.monitor = self.monitor
         self.wake_at = inf
         self._table = table
         self._detector = table.detector
@@ -81,7 +82,8 @@ class Forwarding(DatagramListener):
         self._clock = host.clock
         self._unconfirmed: set[UUID] = set()
         self._on_confirmed: Callable[[], None] = lambda: None
-        self._has_left = self._is_monitored = False
+        self._has_left = False
+        self._is_monitored = False
         self._reconnected_at = -inf
         self._exited_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_HUBS)
         """Hubs that have exited, whose gossip connection may take seconds longer to time out."""

@@ -24,7 +24,8 @@ class MassFailure:
 
     def __init__(self) -> None:
         self._full_checks = TokenBucket(*_FULL_CHECKS)
-        self._until = self._distrusted_until = -inf
+        self._until = -inf
+        self._distrusted_until = -inf
 
     def count_report(self, now: float) -> bool:
         """Count a newly reported peer; return whether a brief check suffices for it."""

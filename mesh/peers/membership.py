@@ -60,10 +60,12 @@ class Membership(AnnouncementListener):
         host: MembershipHost,
         new_announcer: Callable[[AnnouncementListener], Announcer],
     ) -> None:
-        self.announcer = announcer = new_announcer(self)
+        announcer = new_announcer(self)
+        self.announcer = announcer
         rtt = announcer.rtt
         retries = announcer.retries
-        self._intervals = intervals = OwnIntervals()
+        intervals = OwnIntervals()
+        self._intervals = intervals
         self.table = PeerTable(mesh, timings, intervals, host.wall_offset, rtt, own=own, retries=retries)
         self.own_groups = OwnGroups()
         self.finder = Finder(self.table, announcer, host)
@@ -80,9 +82,8 @@ class Membership(AnnouncementListener):
         """Start using hubs. A node without any never imports their code."""
         from .forwarding import Forwarding
 
-        self.forwarding = self.finder.forwarding = Forwarding(
-            self.table, self.announcer, self.finder, self._host
-        )
+        self.forwarding = Forwarding(self.table, self.announcer, self.finder, self._host)
+        self.finder.forwarding = self.forwarding
         return self.forwarding
 
     # -- for applications

@@ -19,7 +19,8 @@ from covey.discovery.sighting import Place, Sighting
 from .meeting import Attempt, Meeting, after
 
 _log = logging.getLogger(__name__)
-MAILBOX, TOPICS = 0, 1
+MAILBOX = 0
+TOPICS = 1
 """The relay protocol's numbers for the two connections to a node."""
 _MAX_SIGHTINGS = 4
 _RTT_SAMPLES = 8
@@ -106,8 +107,10 @@ class Path:
     """Whether the application has named it, so that no backend will report it again."""
     on_link: Place | None = None
     """Its address on the link, if it was last heard there."""
-    lost_at = reported_at = -inf
-    """When it was last a peer, and when a backend or member last suggested that it is alive."""
+    lost_at = -inf
+    """When it was last a peer."""
+    reported_at = -inf
+    """When a backend or member last suggested that it is alive."""
     dialed_us_at = -inf
     """When it last said that it is connecting to this node."""
 
@@ -120,8 +123,10 @@ class Path:
     def __init__(self, uuid: UUID) -> None:
         self.uuid = uuid
         self.datagrams = Datagrams.NONE
-        self.fastest = self.rtt = 0.0
-        """Its fastest recent round trip. `rtt` needs two, since the first query is often lost or meets an overload."""
+        self.fastest = 0.0
+        """Its fastest recent round trip."""
+        self.rtt = 0.0
+        """The same once there are two, since the first query is often lost or meets an overload."""
 
     @property
     def recent(self) -> float:

@@ -60,8 +60,10 @@ class Connection:
     """Our connection to a node's mailbox, and its latest check."""
 
     state = ConnectionState.NONE
-    since = concluded_at = -inf
-    """When the state or the endpoint last changed, and when a check last went unanswered."""
+    since = -inf
+    """When the state or the endpoint last changed."""
+    concluded_at = -inf
+    """When a check last went unanswered."""
     is_remote = False
     """`PeerRecord.is_remote` at the time when it was established."""
     checked_at = -inf
@@ -149,22 +151,31 @@ class PeerRecord:
 
     is_shown_evasive = False
     """Whether applications have been told that it is evasive, which `evasive=` may delay."""
-    name = details = ""
-    """Its name, and what it states for the catalog, undecoded."""
+    name = ""
+    details = ""
+    """What it states for the catalog, undecoded."""
     headers: Mapping[str, str] = MappingProxyType({})
     services: frozenset[str] = frozenset()
-    status = hello_size = early_bytes = 0
-    """The number of its joins and leaves, the bytes of its HELLO once that has arrived, and those in `early`."""
+    status = 0
+    """The number of its joins and leaves."""
+    hello_size = 0
+    """The bytes of its HELLO, once that has arrived."""
+    early_bytes = 0
+    """The bytes in `early`."""
     place: Sighting | None = None
     """The sighting with the source of its announcements."""
     announced_wifi: str | None = None
     """The Wi-Fi header of its latest advertisement. It takes precedence, because `headers` are not updated."""
     announced_prefixes = ""
     """The digests of the prefixes that it subscribes to; empty if they are unknown."""
-    announced_evasive = announced_expired = 0.0
-    """The seconds of silence before which it wants to be reported neither as evasive, nor as dead."""
-    is_silent = has_no_subscriptions = False
-    """Whether it announced that it has published nothing so far, and that it subscribes to no topic."""
+    announced_evasive = 0.0
+    """The seconds of silence before which it does not want to be reported as evasive."""
+    announced_expired = 0.0
+    """The same for being reported as dead."""
+    is_silent = False
+    """Whether it announced that it has published nothing so far."""
+    has_no_subscriptions = False
+    """Whether it announced that it subscribes to no topic."""
     sends_subscription_flag = False
     """Whether its connection carries `has_no_subscriptions`, which then overrides possibly older announcements."""
     subscriptions_unknown_since = inf

@@ -40,11 +40,13 @@ class PeerSession:
     """
 
     def __init__(self) -> None:
-        self.number = self.heard = 0
+        self.number = 0
+        self.heard = 0
         self._former = b""
         self._modulus = _MODULUS
         self.retained: list[Any] | None = None
-        self._retained_bytes = self._retained_until = 0
+        self._retained_bytes = 0
+        self._retained_until = 0
         self.received = FIRST_SEQUENCE - 1
         self.received_at = 0.0
         self.begin(0)
@@ -54,10 +56,14 @@ class PeerSession:
         self.number = number
         self.mark = _NUMBER.pack(number)
         self._sent = FIRST_SEQUENCE - 1
-        self._count = self._confirmed = self._last_content = 0
-        self.pings_sent = self._replies = 0
+        self._count = 0
+        self._confirmed = 0
+        self._last_content = 0
+        self.pings_sent = 0
+        self._replies = 0
         self._awaited = (0, 0, 0)
-        self._app_sent = self._app_acked = 0
+        self._app_sent = 0
+        self._app_acked = 0
         """Application messages sent, and how many of them the peer has acknowledged."""
 
     def hear(self, number: int) -> None:

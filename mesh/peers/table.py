@@ -190,12 +190,14 @@ class PeerTable:
     def path_to(self, uuid: UUID) -> Path:
         """Return the path to a node, creating it if necessary."""
         record = self.records.get(uuid)
-        self.paths[uuid] = path = record.path if record else self.paths.get(uuid) or Path(uuid)
+        path = record.path if record else self.paths.get(uuid) or Path(uuid)
+        self.paths[uuid] = path
         return path
 
     def add(self, record: PeerRecord) -> None:
         """Add a record; the node becomes a peer with `enter`."""
-        self.paths[record.uuid] = record.path = self.paths.get(record.uuid, record.path)
+        record.path = self.paths.get(record.uuid, record.path)
+        self.paths[record.uuid] = record.path
         self.records[record.uuid] = record
         self._at[record.endpoint] = record.uuid
 

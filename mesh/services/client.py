@@ -141,7 +141,8 @@ class OpenCall:
         self.peer = peer
         self.properties = properties
         self.on_items = on_items
-        self.number = self.code = 0
+        self.number = 0
+        self.code = 0
 
     def handle_start(self) -> None:
         """Called when the provider starts the handler of a tracked call."""
@@ -189,7 +190,9 @@ class Caller:
         self.providers = Providers()
         self._is_own = is_own
         self.sender = sender
-        self.made = self.failed = self.late = 0
+        self.made = 0
+        self.failed = 0
+        self.late = 0
         self.is_closed = False
         self.observers: list[Callable[[], None]] = []
         self._peer_of = peer_of
@@ -296,7 +299,8 @@ class Caller:
                 return None
             if len(alive) == len(providers.of(service)):
                 providers.snapshots[service] = alive
-        turn = providers.turns[service] = providers.turns.get(service, -1) + 1
+        turn = providers.turns.get(service, -1) + 1
+        providers.turns[service] = turn
         if self._may_offer(chosen := peers[turn % len(peers)], service):
             return chosen
         providers.snapshots.clear()
@@ -392,7 +396,9 @@ class Caller:
         """
         uuid = call.peer.uuid
         waiting = self._waiting
-        self._last_number = call.number = number = self._last_number + 1
+        number = self._last_number + 1
+        self._last_number = number
+        call.number = number
         waiting[number] = call  # Sending may end the peer, which must fail this call too.
         deadline = inf
         if timeout:

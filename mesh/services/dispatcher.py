@@ -64,7 +64,8 @@ class ServiceDispatcher:
         self._joiners: dict[UUID, Joiner] = {}
         self._has_woken_readers = False
         """Whether a whisper or shout has arrived since the last single answer. Its readers must run first."""
-        self._sender = sender = Sender(connections, tasks)
+        sender = Sender(connections, tasks)
+        self._sender = sender
         self._permits = permits
         self.may_offer = may_offer
         self.caller = Caller(

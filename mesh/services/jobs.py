@@ -104,7 +104,8 @@ class _Job:
         self.request = request
         self.encoding, self.content = encode_content(request, encoding)
         self.attempts: list[_Attempt] = []
-        self.losses = self.withdrawals = 0
+        self.losses = 0
+        self.withdrawals = 0
         self.patience = _PATIENCE
 
 
@@ -126,7 +127,8 @@ class _Attempt(OpenCall):
         self.worker = worker
         self.sent_at = now
         self.is_tracked = jobs._timeout is not None and worker.offered is not None
-        self.is_replaced = self.is_recalled = False
+        self.is_replaced = False
+        self.is_recalled = False
         self.timer: asyncio.TimerHandle | None = None
 
     def handle_start(self) -> None:
@@ -163,7 +165,8 @@ class _Worker:
         self.paused_until = 0.0
         self.alive_at = now
         self.assigned_at = -inf
-        self.has_warned = self.has_reported = False
+        self.has_warned = False
+        self.has_reported = False
         self.failures = 0
         self.trials = 0
         self.failed_at = -inf
@@ -264,7 +267,9 @@ class Jobs(Generic[J, R]):
         """Seconds for which jobs have waited for the workers while none of them was running."""
         self._warn_at = self._loop.time() + _WARN_AFTER
         self._ramp_up_until = inf
-        self._is_started = self._is_paused = self._is_closed = False
+        self._is_started = False
+        self._is_paused = False
+        self._is_closed = False
 
     # -- for the application
 
@@ -666,7 +671,8 @@ class Jobs(Generic[J, R]):
             self._fail_at(worker, job, error)
             return
         self._finish(job, worker.name, value)
-        worker.failures = worker.trials = 0
+        worker.failures = 0
+        worker.trials = 0
         self._last_success = self._result_count
 
     def _handle_refusal(self, attempt: _Attempt) -> None:

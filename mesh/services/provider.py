@@ -143,7 +143,9 @@ class Provider:
     ) -> None:
         self.capacity_changed = capacity_changed
         self.sender = sender
-        self.answered = self.failed = self.refused = 0
+        self.answered = 0
+        self.failed = 0
+        self.refused = 0
         self.has_offered = False
         self.details = ""
         self._permits = permits
@@ -159,7 +161,8 @@ class Provider:
         """The latest call of each caller that exited, and may come back without having noticed."""
         self._drain_ends_at = -inf
         """The loop time until which the answers of withdrawn services may take to leave, even without progress."""
-        self._is_leaving = self._has_left = False
+        self._is_leaving = False
+        self._has_left = False
 
     @property
     def offers(self) -> Offers:
@@ -339,7 +342,8 @@ class Provider:
         number = request.number
         client = self._clients.get(uuid.int)
         if client is None:
-            client = self._clients[uuid.int] = _Client(uuid)
+            client = _Client(uuid)
+            self._clients[uuid.int] = client
             if request.deadline is not None:
                 self.sender.use_pieces(uuid)
         if number > client.last_number:  # A large request may arrive after later ones.
@@ -361,7 +365,8 @@ class Provider:
             self._refuse(serving, uuid, Failure(number, EXPIRED, "it arrived too late"))
         else:
             state = self._state_of(client, request)
-            client.calls[number] = call = _Incoming(self, serving, client, peer, request, state)
+            call = _Incoming(self, serving, client, peer, request, state)
+            client.calls[number] = call
             serving._runner.submit(call, request.timeout)
 
     def _state_of(self, client: _Client, request: Request) -> CallState:

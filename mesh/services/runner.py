@@ -96,11 +96,14 @@ class Execution:
 
     def __init__(self, call: Call, state: CallState, is_tracked: bool) -> None:  # noqa: FBT001 - keywords are slower
         self.call = call
-        self.state = call.__dict__["_state"] = state
+        self.state = state
+        call.__dict__["_state"] = state
         self.is_tracked = is_tracked
         self.started_at: float | None = None
         self.resumed_at = inf
-        self.is_stopped = self.has_deadline = self.is_streaming = False
+        self.is_stopped = False
+        self.has_deadline = False
+        self.is_streaming = False
         self.work: tuple[asyncio.Task[None], Awaitable[object]] | None = None
         self.writer: StreamWriter | None = None
 
@@ -145,7 +148,10 @@ class Runner:
         """Whether calling the handler runs none of its code yet."""
         self._is_concurrent = thread or self._is_lazy
         """False while the handler is assumed to do all its work in the event loop, one call at a time."""
-        self._is_fast = self._has_warned = self._is_starting = self._is_yielding = False
+        self._is_fast = False
+        self._has_warned = False
+        self._is_starting = False
+        self._is_yielding = False
         self._short_calls = 0
         """Short calls since the last long one, up to the number that allows the most prefetching."""
         self._loop = asyncio.get_running_loop()
@@ -178,7 +184,8 @@ class Runner:
         """Cancel a call. A thread cannot be cancelled, so such a call keeps its slot until the handler returns."""
         if execution.is_stopped:
             return
-        execution.is_stopped = execution.state.is_cancelled = True
+        execution.is_stopped = True
+        execution.state.is_cancelled = True
         if execution.started_at is None:
             self._end(execution, None)
         elif execution.work is not None:
@@ -257,7 +264,8 @@ class Runner:
         if boot_time() >= execution.state.deadline:
             self._end(execution, _EXPIRED)
             return
-        execution.started_at = began = time.monotonic()
+        began = time.monotonic()
+        execution.started_at = began
         call = execution.call
         context = self.context.copy()
         if self._threads is not None and not self._is_lazy:
@@ -330,7 +338,8 @@ class Runner:
     ) -> object:
         # The timeout now applies to each item, and only while the caller waits for one.
         execution.is_streaming = True
-        execution.state.deadline = execution.state.expires_at = inf
+        execution.state.deadline = inf
+        execution.state.expires_at = inf
         self._deadlines.discard(execution)
         if not isinstance(items, AsyncIterator):
             items = ThreadItems(items, writer) if self._uses_threads else LoopItems(items)
@@ -346,7 +355,8 @@ class Runner:
         resume = steps.send
         argument = None
         while True:
-            execution.resumed_at = began = time.monotonic()
+            began = time.monotonic()
+            execution.resumed_at = began
             try:
                 request = next(steps) if argument is None and not is_coroutine else resume(argument)
             except StopIteration as end:

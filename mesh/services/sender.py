@@ -72,7 +72,8 @@ class _Outbox:
         self.created_at = now
         self.accepts_bundles = False
         self.bundle: list[ServiceMessage] = []
-        self.size = self.backlog_length = 0
+        self.size = 0
+        self.backlog_length = 0
         self.backlog: deque[tuple[list[bytes], int]] = deque()
         self.waiter: asyncio.Task[None] | None = None
         self.splitter: Splitter | None = None
@@ -99,7 +100,8 @@ class Sender:
         self._outboxes: dict[int, _Outbox] = {}
         """By `UUID.int`, which is much faster to hash."""
         self._unsent: dict[_Outbox, None] = {}
-        self._is_scheduled = self._is_closed = False
+        self._is_scheduled = False
+        self._is_closed = False
 
     def connect(self, uuid: UUID) -> None:
         """Connect to a peer if necessary."""
@@ -160,9 +162,9 @@ class Sender:
         if outbox.is_splitting and self._split(outbox, message, size):
             return
         outbox.bundle.append(message)
-        outbox.size = size = outbox.size + size
+        outbox.size += size
         count = len(outbox.bundle)
-        is_full = count >= MAX_BUNDLED or size > _BUNDLE_SIZE
+        is_full = count >= MAX_BUNDLED or outbox.size > _BUNDLE_SIZE
         if is_full or (is_last and not self.will_flush):
             self._send_bundle(outbox)
         elif count == 1:
@@ -173,7 +175,8 @@ class Sender:
 
     def flush(self) -> None:
         """Send the bundles that are not full yet."""
-        self._is_scheduled = self.will_flush = False
+        self._is_scheduled = False
+        self.will_flush = False
         while self._unsent:
             self._send_bundle(self._unsent.popitem()[0])
 

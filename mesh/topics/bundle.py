@@ -48,7 +48,8 @@ def read_bundle(frame: bytes) -> Columns:
     if len(frame) > MAX_BUNDLE_BYTES:
         raise ValueError(f"a bundle of {len(frame)} bytes; the limit is {MAX_BUNDLE_BYTES}")
     try:
-        topics, indices, times, encodings, contents = columns = _decode(memoryview(frame)[WITH_NUMBER.size :])
+        columns = _decode(memoryview(frame)[WITH_NUMBER.size :])
+        topics, indices, times, encodings, contents = columns
     except msgspec.MsgspecError as error:
         raise ValueError(f"an invalid bundle: {error}") from error
     count = WITH_NUMBER.unpack_from(frame)[1]

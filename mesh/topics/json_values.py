@@ -189,7 +189,8 @@ def _escapes_too_much(text: bytes) -> bool:
 
 def _check_size(encoding: int, data: bytes) -> None:
     """Raise `InvalidValue` if a large value is too costly to convert. This does not create its items."""
-    items = overhead = 0
+    items = 0
+    overhead = 0
     if encoding == Encoding.MSGPACK:
         items, overhead = _measure_msgpack(data)
     elif encoding != Encoding.BYTES:
@@ -204,11 +205,14 @@ def _check_size(encoding: int, data: bytes) -> None:
 def _measure_msgpack(data: bytes) -> tuple[int, int]:
     """Return the number of items, counted until it exceeds `MAX_ITEMS`, and the bytes that escaping adds to strings."""
     may_overflow = _escapes_too_much(data)  # Numbers look like control characters, too.
-    position = items = overhead = 0
+    position = 0
+    items = 0
+    overhead = 0
     while position < len(data) and items <= MAX_ITEMS:
         kind = data[position]
         items += 1
-        start = position = position + 1
+        position += 1
+        start = position
         if 0xA0 <= kind < 0xC0:
             position += kind - 0xA0
         elif kind in _SIZED_BODY:

@@ -166,7 +166,8 @@ class PatternIndex(Generic[P]):
         keys = _before_stars(_tails(pattern.text.encode())) if pattern.keys else ()
         places = [(self._by_prefix, pattern.prefix), *((self._by_level, key) for key in keys)]
         places += ((self._by_end, key) for key in pattern.end_keys[::-1])
-        buckets, key = self._places[owner] = min(places, key=lambda at: len(at[0].by_key.get(at[1], ())))
+        buckets, key = min(places, key=lambda at: len(at[0].by_key.get(at[1], ())))
+        self._places[owner] = buckets, key
         buckets.add(key, owner, pattern)
 
     def remove(self, owner: P) -> None:
@@ -231,7 +232,8 @@ def without_mqtt(text: str) -> str:
 
 def _match(pattern: Sequence[_Level | None], topic: Sequence[bytes]) -> bool:
     """Compare level by level. On a mismatch, backtrack and let the last `**` consume one more level."""
-    at = position = 0
+    at = 0
+    position = 0
     star = -1
     star_position = 0
     while position < len(topic):

@@ -115,8 +115,10 @@ class Subscription(Generic[T]):
         """Keepers send all messages from this time on, in nanoseconds; 0 for only the newest values."""
         self.wants = WANTS_KEPT | WANTS_HISTORY * bool(since)
         """The flags of its request (`wire.py`)."""
-        self.opened_at = self.began = 0.0
-        """When it was opened, as monotonic and as Unix time. Older kept values are marked as `kept`."""
+        self.opened_at = 0.0
+        """The monotonic time at which it was opened."""
+        self.began = 0.0
+        """The same as Unix time. Older kept values are marked as `kept`."""
         self.lookback = 0.0
         """Seconds before `began` from which it also gets messages, because the node has just entered."""
         self.forgotten: Callable[[str, UUID, int], None] | None = None
@@ -134,20 +136,25 @@ class Subscription(Generic[T]):
         check_type(kind)
         self._opened = opened
         self._closed = closed
-        self._is_open = self._ended = False
+        self._is_open = False
+        self._ended = False
         self._batches: deque[tuple[Messages, int, bool]] = deque()
         """Messages that arrived together, the size of their data, and whether they were sent with `wait=True`."""
         self._reserved: deque[tuple[Messages, int]] = deque()
         """`wait=True` messages that were moved out of the full queue instead of being dropped. They are read first."""
-        self._reserved_count = self._reserved_bytes = self._reserved_overhead = 0
+        self._reserved_count = 0
+        self._reserved_bytes = 0
+        self._reserved_overhead = 0
         self._largest = 0
         """The size of the largest `wait=True` message so far."""
         self._batches_read = 0
         self._queued_since = 0.0
         """The monotonic time since which the queue has not been empty."""
         self._has_warned_of_delay = False
-        self._waiting = self._bytes = 0
-        """Number of queued messages, and the size of their data."""
+        self._waiting = 0
+        """Number of queued messages."""
+        self._bytes = 0
+        """The size of their data."""
         self.drain_callbacks: list[Callable[[], None]] = []
         """Functions to call once when `is_backlogged` becomes false."""
         self._taken: list[TopicMessage[T]] = []
@@ -323,7 +330,8 @@ class Subscription(Generic[T]):
 
     def _open(self) -> None:
         if not self._is_open and not self._ended:
-            self.opened_at, self.began = time.monotonic(), self.began or time.time()
+            self.opened_at = time.monotonic()
+            self.began = self.began or time.time()
             self._is_open = True
             self.ledger.holds_values = self.wants_current
             try:
@@ -543,9 +551,11 @@ class Subscription(Generic[T]):
         self._taken = []
         self._batches.clear()
         self._reserved.clear()
-        self._waiting = self._bytes = self._reserved_count = self._reserved_bytes = (
-            self._reserved_overhead
-        ) = 0
+        self._waiting = 0
+        self._bytes = 0
+        self._reserved_count = 0
+        self._reserved_bytes = 0
+        self._reserved_overhead = 0
         self._notify_drained()
 
     @property

@@ -198,7 +198,8 @@ REPORT = Struct("!BIQ")
 """Kind, subscription and time."""
 SKIPPED_HEAD = Struct("!BIQ")
 """Kind, subscription and count."""
-DETACHED = BEHIND = Struct("!BI?")
+DETACHED = Struct("!BI?")
+BEHIND = Struct("!BI?")
 WITH_NUMBER = Struct("!BI")
 WITH_LONG_NUMBER = Struct("!BQ")
 """A kind followed by a 4-byte or an 8-byte number."""

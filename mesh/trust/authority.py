@@ -57,7 +57,8 @@ class AuthorityTrust(KeyTrust):
             )
         self._authority = authority
         self._clock = clock
-        self._documents = documents = authority.papers
+        documents = authority.papers
+        self._documents = documents
         self._registry = MemberRegistry(documents.authority, mesh, documents.revocations, documents.rotation)
         self._epochs = EpochKeys(documents.secret, mesh, self._registry)
         super().__init__(authority, mesh, self._epochs)

@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 
 _MAX_ANNOUNCED_CERTIFICATE = 700
 """Maximum size of a certificate in an announcement; a member with a larger one is discovered by connecting."""
-_TAG_SIZE = _NAME_SIZE = 16
+_TAG_SIZE = 16
+_NAME_SIZE = 16
 _MAX_HEARD = 8192
 _RESPONSE_TIMEOUT = 0.8
 """Seconds within which an announced member should respond; it is queried three times in that period."""

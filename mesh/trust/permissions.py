@@ -232,7 +232,8 @@ class PermissionChecks:
         key = (sender.public_key, topic)
         is_allowed = self._cache.get(key)
         if not is_allowed:  # refusals are counted each time
-            is_allowed = self._cache[key] = self._may_receive(sender, topic)
+            is_allowed = self._may_receive(sender, topic)
+            self._cache[key] = is_allowed
         return is_allowed
 
     def may_publish(self, sender: Peer, prefix: bytes) -> bool:

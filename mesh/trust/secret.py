@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 
 
 _log = logging.getLogger(__name__)
-_TAG_SIZE = _NAME_SIZE = 16
+_TAG_SIZE = 16
+_NAME_SIZE = 16
 
 
 class SecretTrust(MeshTrust, Trust):
@@ -70,7 +71,8 @@ class SecretTrust(MeshTrust, Trust):
 
     def __call__(self, request: AuthenticationRequest, /) -> AuthenticationReply:
         """Decide whether to accept a connection whose key has been authenticated."""
-        reply, (key,) = super().__call__(request), request.credentials
+        reply = super().__call__(request)
+        (key,) = request.credentials
         if reply.status != 200 or all(self.may_claim(uuid, key) for uuid in claimed_ids(request)):
             return reply
         from covey.security.mechanism import AuthenticationReply

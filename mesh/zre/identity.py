@@ -99,7 +99,8 @@ class Claims(BoundedTable[UUID, bytes]):
 
     def claim(self, uuid: UUID, key: bytes) -> bool:
         """Return whether `uuid` belongs to `key`; the first key that claims it gets it."""
-        self[uuid] = owner = self.get(uuid, key)
+        owner = self.get(uuid, key)
+        self[uuid] = owner
         return owner == key
 
 

@@ -119,7 +119,10 @@ class GroupReceiver:
         self._epochs: dict[str, list[_Epoch]] = {}
         self._waiting: deque[tuple[float, bytes]] = deque()
         self._waiting_bytes = 0
-        self._opened = self._replayed = self._forged = self._unknown = 0
+        self._opened = 0
+        self._replayed = 0
+        self._forged = 0
+        self._unknown = 0
 
     @property
     def senders(self) -> tuple[str, ...]:

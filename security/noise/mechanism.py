@@ -261,7 +261,7 @@ class NoiseServerMechanism(NoiseMechanism):
         if message is None:
             return
         self._records = suite.records
-        self._noise = noise = HandshakeState(
+        noise = HandshakeState(
             pattern,
             suite,
             self._plan.static,
@@ -270,6 +270,7 @@ class NoiseServerMechanism(NoiseMechanism):
             prologue=_PROLOGUE + data[:HEADER_SIZE],
             random=self._random,
         )
+        self._noise = noise
         if noise.read_message(message):
             raise HandshakeFailed("NOISE: HELLO has an unexpected payload")
         self._send(make_command(WELCOME, noise.write_message()))

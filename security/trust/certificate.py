@@ -78,7 +78,8 @@ class Certificate(Document):
         """Return the encoded certificate. Each handshake datagram needs two, so the result is cached."""
         cached = _encoded.get(self.signature)
         if cached is None or cached[0] is not self:
-            cached = _encoded[self.signature] = self, super().encode()
+            cached = self, super().encode()
+            _encoded[self.signature] = cached
         return cached[1]
 
     def body(self) -> bytes:

@@ -192,7 +192,8 @@ class Issuer:
         files = self._files
         files.remove_leftovers()
         files.check_key()
-        journal = self._journal = Journal(self.folder, files.public_keys)
+        journal = Journal(self.folder, files.public_keys)
+        self._journal = journal
         self.notices += [f"{journal.path}: {fault}, not by this authority" for fault in journal.faults]
         if not os.path.lexists(self.revocations_path) and (journal.entries or not self.members()):
             files.write_list(RevocationList(self.mesh, 0, 0).signed(self._signer))

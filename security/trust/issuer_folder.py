@@ -188,7 +188,8 @@ def read_keys(folder: str, passphrase: PassphraseSource | None) -> tuple[str, Si
                 path, secret=True, create_command=("covey", "authority", "new", "MESH"), mark="kept"
             )
         )
-        mesh, stored = values["metadata/mesh"], values["authority/kept"]
+        mesh = values["metadata/mesh"]
+        stored = values["authority/kept"]
         public = bytes.fromhex(values["authority/public-key"])
     except (KeyError, ValueError) as error:
         raise KeyFileError(path, "not the key of an authority") from error

@@ -38,7 +38,10 @@ class _Automaton:
     """A list of patterns as bits: for each pattern, one bit before each token and one after the last."""
 
     def __init__(self, patterns: tuple[str, ...]) -> None:
-        self._starts = self._any = self._segment = self.ends = 0
+        self._starts = 0
+        self._any = 0
+        self._segment = 0
+        self.ends = 0
         self._literals: dict[int, int] = {}
         state = 1
         for pattern in patterns:

@@ -286,7 +286,8 @@ class MemberAnnouncements:
     def _shared_with(self, key: bytes) -> bytes:
         shared = self._shared.get(key)
         if shared is None:
-            shared = self._shared[key] = self._nacl.crypto_box_beforenm(key, self._secret)
+            shared = self._nacl.crypto_box_beforenm(key, self._secret)
+            self._shared[key] = shared
             if len(self._shared) > _MAX_CACHED_KEYS:
                 self._shared.popitem(last=False)
         return shared

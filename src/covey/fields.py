@@ -33,7 +33,8 @@ class Fields:
     def take(self, size: int) -> bytes:
         """Return the next `size` bytes. Like all methods, it raises ProtocolError if fewer are left."""
         at = self._at
-        self._at = end = at + size
+        end = at + size
+        self._at = end
         if end > self._end:
             raise self._too_short()
         return self._data[at:end]
@@ -52,7 +53,8 @@ class Fields:
             ProtocolError: the count exceeds `limit`.
         """
         at = self._at
-        self._at = end = at + size
+        end = at + size
+        self._at = end
         if end > self._end:
             raise self._too_short()
         count = int.from_bytes(self._data[at:end], "big")
@@ -73,7 +75,8 @@ class Fields:
         else:
             length = self.count(size, limit)
             at = self._at
-        self._at = end = at + length
+        end = at + length
+        self._at = end
         if end > self._end:
             raise self._too_short()
         try:

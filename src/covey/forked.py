@@ -72,7 +72,8 @@ def _is_importing(frame: FrameType | None) -> bool:
 
 def _before_fork() -> None:
     this_thread = _get_ident()
-    held = _held[this_thread] = []
+    held: list[Any] = []
+    _held[this_thread] = held
     for lock in [*(lock for get_locks in _lock_sources for lock in get_locks()), _import_gate]:
         if lock.acquire(timeout=_LOCK_TIMEOUT):
             held.append(lock)  # noqa: PERF401 - Ctrl-C must not lose the list.

@@ -93,7 +93,8 @@ async def _with_shared(running: Program, use: Callable[[SocketNames], Awaitable[
     key = running, frozenset(item for item in variables.items() if item[0].startswith("COVEY_"))
     starting = _shared_nodes.get(key)
     if starting is None:
-        starting = _shared_nodes[key] = asyncio.create_task(_start(running, key))
+        starting = asyncio.create_task(_start(running, key))
+        _shared_nodes[key] = starting
         starting.add_done_callback(lambda task: _shared_nodes.pop(key) if _failed(task) else None)
     try:
         return await use(await asyncio.shield(starting))

@@ -62,7 +62,8 @@ def in_thread(
             future.set_exception(error)
 
     def work() -> None:
-        result = failure = None
+        result = None
+        failure = None
         try:
             result = function(*arguments)
         except Exception as error:

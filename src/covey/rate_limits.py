@@ -14,7 +14,8 @@ class TokenBucket:
 
     def __init__(self, rate: float, burst: float) -> None:
         self._rate = rate
-        self._burst = self._tokens = burst
+        self._burst = burst
+        self._tokens = burst
         self._at = 0.0
 
     def available(self, now: float) -> float:
@@ -55,7 +56,8 @@ class RateLimits:
         """Take a token for this address; return whether one was available."""
         bucket = self._buckets.get(source)
         if bucket is None:
-            bucket = self._buckets[source] = TokenBucket(self._rate, self._burst)
+            bucket = TokenBucket(self._rate, self._burst)
+            self._buckets[source] = bucket
         else:
             self._buckets.move_to_end(source)
         return bucket.take(now) and self._global_bucket.take(now)

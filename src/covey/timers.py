@@ -26,7 +26,8 @@ class EarliestTimer:
         self.handle: asyncio.TimerHandle | None = None
         self._callback = callback
         self._tolerance = tolerance
-        self._due = self._late_at = -inf
+        self._due = -inf
+        self._late_at = -inf
         self._is_cancelled = False
 
     @cached_property

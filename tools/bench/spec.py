@@ -113,7 +113,8 @@ class ThroughputMeter:
             seconds, messages = self._phases.pop(0)
             self._window = Window(now, seconds, total, messages)
             return True
-        self.measured, self.rate = total - self._window.baseline, self._window.rate(now, total)
+        self.measured = total - self._window.baseline
+        self.rate = self._window.rate(now, total)
         return False
 
     @property

@@ -117,7 +117,8 @@ class DnsServer:
         return is_admitted
 
     def _count_dropped(self, reason: str, source: str) -> None:
-        count = self.counters[f"dns_{reason}"] = self.counters[f"dns_{reason}"] + 1
+        count = self.counters[f"dns_{reason}"] + 1
+        self.counters[f"dns_{reason}"] = count
         if count.bit_count() == 1:  # Only at powers of two, so that nobody can fill the log.
             why = "exceeded the rate limit" if reason == "refused" else "was malformed"
             _log.warning("dropped a DNS message from %s that %s; %d so far", source, why, count)

@@ -28,7 +28,8 @@ class View:
 
     def _rank(self, address: str) -> tuple[int, bool]:
         if (rank := self._ranks.get(address)) is None:
-            rank = self._ranks[address] = self._distance(address), (":" in address) != (":" in self.own.host)
+            rank = self._distance(address), (":" in address) != (":" in self.own.host)
+            self._ranks[address] = rank
         return rank
 
     def _distance(self, address: str) -> int:

@@ -95,7 +95,8 @@ def render(
         rotation: the index of the record that comes first.
         authority: a record for the authority section, or nothing.
     """
-    question = options = b""
+    question = b""
+    options = b""
     if len(query.question) == 1:
         asked = query.question[0]
         question = (asked.name.to_wire() or b"") + asked.rdtype.to_bytes(2) + asked.rdclass.to_bytes(2)

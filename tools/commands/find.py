@@ -106,7 +106,8 @@ def command(
     """
     context = click.get_current_context()
     if follow and context.meta[_COMMAND_LENGTH] > len(program):  # NAME was omitted.
-        service, program = "", (service, *program)
+        program = (service, *program)
+        service = ""
     name = service and checked_name(service)
     tags = checked_tags(tags)
     if as_json:

@@ -208,7 +208,8 @@ class _Progress:
     """The progress bar, which other output must never share a line with."""
 
     def __init__(self, jobs: _Input) -> None:
-        self.done = self.failed = 0
+        self.done = 0
+        self.failed = 0
         self._jobs = jobs
         self._is_piped = _is_pipe(sys.stdout)
         self._terminal = asyncio.Lock()

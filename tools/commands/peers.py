@@ -45,7 +45,8 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     node = open_node(options, explains_itself=True)
     found: list[Peer] = []
     unreached: list[str] = []
-    alone = exclusion = ""
+    alone = ""
+    exclusion = ""
     is_default = click.get_current_context().get_parameter_source("wait") is ParameterSource.DEFAULT
 
     async def look() -> int:

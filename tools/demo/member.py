@@ -38,7 +38,8 @@ class Received:
     """
 
     def __init__(self) -> None:
-        self.received = self.faults = 0
+        self.received = 0
+        self.faults = 0
         self._next: defaultdict[str, int] = defaultdict(int)
         self._missing: defaultdict[str, set[int]] = defaultdict(set)
         """For each sender, the missing sequence numbers below the next expected one."""

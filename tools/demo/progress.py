@@ -49,7 +49,8 @@ class NodeProgress:
             case "progress":
                 self._handle_progress(report, now)
             case "sent":
-                self.final_sent = self.sent = report["count"]
+                self.sent = report["count"]
+                self.final_sent = self.sent
             case "account":
                 self.account = report
                 self.received = report["received"]

@@ -37,7 +37,8 @@ class PairingChannel:
         self._reader, self._writer = streams
         keys = AeadKey(key[:32]), AeadKey(key[32:])
         self._send_key, self._receive_key = keys if is_initiator else keys[::-1]
-        self._sent = self._received = 0
+        self._sent = 0
+        self._received = 0
         self.origin = ""
         """Where the peer connected from, for messages: `at ADDRESS` or `through SEED`."""
 

@@ -46,7 +46,8 @@ class Cluster:
         if is_full:
             on_event = partial(self._handle_event, host)
             self.nodes[host] = FullNode(self.network, host, self._settings, on_event, on_ring=on_ring)
-        host.process = self._processes[host] = self.nodes[host] if is_full else self._crowd.add(host)
+        host.process = self.nodes[host] if is_full else self._crowd.add(host)
+        self._processes[host] = host.process
         self.schedule.after(delay, self._start, host)
         return host
 

@@ -40,7 +40,8 @@ class Crowd:
 
     def add(self, host: Host) -> LightNode:
         """Create the node of a host."""
-        self._nodes[host] = node = LightNode(self._network, host, self._settings, self._views[host.side])
+        node = LightNode(self._network, host, self._settings, self._views[host.side])
+        self._nodes[host] = node
         return node
 
     def _sides(self, host: Host) -> Iterable[int]:

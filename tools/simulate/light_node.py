@@ -83,8 +83,10 @@ class ChallengeLimiter:
 
     def __init__(self, rate: float, burst: float) -> None:
         self._rate = rate
-        self._tokens = self._burst = burst
-        self._waiting = self._at = 0.0
+        self._tokens = burst
+        self._burst = burst
+        self._waiting = 0.0
+        self._at = 0.0
 
     def share(self, newcomers: int, now: float) -> float:
         """Add new nodes, and return the fraction of the waiting nodes that can be challenged now."""

@@ -46,7 +46,8 @@ class Monitor:
         self._host = host
         self._on_report = on_report
         self._on_exit = on_exit
-        self._timer = self._ends_at = inf
+        self._timer = inf
+        self._ends_at = inf
 
     @property
     def is_active(self) -> bool:

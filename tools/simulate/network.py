@@ -66,7 +66,9 @@ class Host:
     timer = inf
     overrun = 0
     """Datagrams that were dropped because its receive buffer was full."""
-    queue_length = read_at = last_arrival = 0.0
+    queue_length = 0.0
+    read_at = 0.0
+    last_arrival = 0.0
 
     def __init__(self, uuid: UUID, place: Place, side: int, *, is_full: bool) -> None:
         self.uuid = uuid
@@ -104,7 +106,8 @@ class Network:
         self.random = random
         self.is_routed = is_routed
         self.is_partitioned = False
-        self.loss = self.latency = 0.0
+        self.loss = 0.0
+        self.latency = 0.0
         self.backlog = 4096
         self.blocked: set[tuple[Host, Host]] = set()
         self.on_broadcast: Callable[[Host, bytes], None] = lambda _sender, _datagram: None
@@ -123,7 +126,9 @@ class Network:
         number = len(self.hosts) + 1
         address = f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
         place = Place(address, PORT, "", 0) if self.is_routed else Place(address, PORT, "eth0", 2)
-        self.hosts[uuid] = self._by_address[address] = host = Host(uuid, place, side, is_full=is_full)
+        host = Host(uuid, place, side, is_full=is_full)
+        self.hosts[uuid] = host
+        self._by_address[address] = host
         return host
 
     def boot(self, host: Host) -> None:

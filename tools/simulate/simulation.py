@@ -91,7 +91,8 @@ class _Simulation:
         self._schedule.after(self._scenario.partition, self._await_healing)
 
     def _await_healing(self) -> None:
-        self._healed_at = now = self._schedule.now
+        now = self._schedule.now
+        self._healed_at = now
         self._healed = Convergence(now)
         # Frozen nodes cannot take part; `Outcome.missing` shows whether they caught up.
         living = {host.uuid for host in self._network.living if self._network.is_running(host)}

@@ -145,7 +145,8 @@ class PgmSenderLink(BaseGroupLink):
         Each call is bounded, so that receiver feedback can be read in between.
         """
         core = self._core
-        self._owner_waits = self._owner_has_more = False
+        self._owner_waits = False
+        self._owner_has_more = False
         taken = 0
         while outbox and core.waiting < _HIGH_WATER and taken < _HIGH_WATER:
             before = core.waiting

@@ -83,7 +83,8 @@ class StripedReceiver(GroupReceiver):
         self, endpoint: MulticastEndpoint, on_readable: Callable[[socket.socket], None], number: slice
     ) -> None:
         self._number = number
-        self._stripe = self._turn = 0
+        self._stripe = 0
+        self._turn = 0
         self._can_widen = sys.platform == "linux"
         super().__init__(endpoint, StreamOptions(), on_readable)
 

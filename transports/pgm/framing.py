@@ -311,7 +311,9 @@ class Unpacker:
 
     def _clear(self) -> None:
         self._parts = []
-        self._have = self._need = self._body = 0
+        self._have = 0
+        self._need = 0
+        self._body = 0
 
     def _decode(self, data: bytes) -> bool:
         """Decode frames from `data`, which starts with one, and store the rest. Return False for an invalid frame."""

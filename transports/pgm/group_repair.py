@@ -83,7 +83,8 @@ class GroupRepair:
     def _get_or_create(self, group: int) -> _ReceivedGroup:
         found = self._groups.get(group)
         if found is None:
-            found = self._groups[group] = _ReceivedGroup()
+            found = _ReceivedGroup()
+            self._groups[group] = found
         return found
 
     def keep(self, sequence: int, tsdu: bytes) -> None:

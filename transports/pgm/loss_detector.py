@@ -274,7 +274,8 @@ class LossDetector:
 
     def _request(self, sequence: int, missing: _Missing, now: float) -> None:
         missing.state = _WAIT_CONFIRM
-        missing.is_extended = missing.is_overtaken = False
+        missing.is_extended = False
+        missing.is_overtaken = False
         missing.attempts += 1
         missing.suppressions = 0
         missing.asked_at = now

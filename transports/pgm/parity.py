@@ -25,7 +25,8 @@ def _tables() -> tuple[list[int], list[int]]:
     logarithm = [0] * 256
     value = 1
     for exponent in range(_ORDER):
-        exponential[exponent] = exponential[exponent + _ORDER] = value
+        exponential[exponent] = value
+        exponential[exponent + _ORDER] = value
         logarithm[value] = exponent
         value <<= 1
         if value & 0x100:

@@ -217,7 +217,9 @@ class PgmReceiver:
         self._recent: tuple[str, bytes, bytes, PgmSource, Key] | None = None
         """Address, first bytes and GSI of the last run of original data, with its source and key."""
         self._now = 0.0
-        self._datagrams = self._malformed = self._ignored = 0
+        self._datagrams = 0
+        self._malformed = 0
+        self._ignored = 0
 
     # --- input ---------------------------------------------------------------------------------------------
 

@@ -180,7 +180,11 @@ class Repairer:
         self._parity_to_make: tuple[int, int, list[int]] | None = None
         """Type, group and remaining indices of parity packets that are being computed."""
         self._ready: deque[bytes] = deque()
-        self.requested = self.repairs = self.byte_count = self.parity = self.unrepairable = 0
+        self.requested = 0
+        self.repairs = 0
+        self.byte_count = 0
+        self.parity = 0
+        self.unrepairable = 0
 
     def request(self, sequences: Sequence[int], now: float) -> bool:
         """Queue repairs; return False if some sequence is not in the window."""

@@ -88,8 +88,13 @@ class Sender:
         self.is_done = False
         """Whether a closed sender has finished."""
         self._repair_burst = 0
-        self._packets = self._bytes_sent = self._messages = self._spms = 0
-        self._naks = self._confirmations = self._malformed = 0
+        self._packets = 0
+        self._bytes_sent = 0
+        self._messages = 0
+        self._spms = 0
+        self._naks = 0
+        self._confirmations = 0
+        self._malformed = 0
 
     def _make_flow(self, first: int, now: float) -> FlowControl | None:
         settings = self._settings

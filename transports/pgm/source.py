@@ -28,8 +28,13 @@ class _Counts:
 
     def __init__(self, now: float) -> None:
         self.meter = RateMeter(now)
-        self.packets = self.byte_count = self.duplicates = self.naks = 0
-        self.requested = self.repairs = self.recovered = 0
+        self.packets = 0
+        self.byte_count = 0
+        self.duplicates = 0
+        self.naks = 0
+        self.requested = 0
+        self.repairs = 0
+        self.recovered = 0
 
     def record(self, packets: int, byte_count: int, now: float) -> None:
         """Count data packets."""

@@ -125,7 +125,11 @@ class TipcGroupLink(BaseGroupLink):
         self._arrived: list[Message] = []
         self._blocked = False
         self._writable: asyncio.Future[None] | None = None
-        self._sent = self._received = self._malformed = self._unheard = self._waits = 0
+        self._sent = 0
+        self._received = 0
+        self._malformed = 0
+        self._unheard = 0
+        self._waits = 0
 
     # -- lifecycle
 

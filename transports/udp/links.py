@@ -68,7 +68,10 @@ class UdpReader(BaseGroupLink):
             address = replace(address, host=host.partition("%")[0], port=port)
         super().__init__(str(address), owner)
         self._report = report
-        self._sent = self._refused = self._received = self._malformed = 0
+        self._sent = 0
+        self._refused = 0
+        self._received = 0
+        self._malformed = 0
 
     def start(self) -> None:
         """Notify the owner that the link is ready."""

@@ -295,7 +295,8 @@ class FrameDecoder:
             return True
         if type(data) is not bytes and (left <= _RUN_BODY_MAX or not _is_large(data, before)):
             self._data = bytes(data[before:])
-            self._position = before = 0
+            self._position = 0
+            before = 0
         self._decode_frames(messages, limit)
         return self._position > before and not self._missing
 
@@ -311,8 +312,10 @@ class FrameDecoder:
         if count < RUN_MIN:
             return False
         if type(data) is not bytes:
-            self._data = data = bytes(data[position:])
-            self._position = position = 0
+            data = bytes(data[position:])
+            self._data = data
+            self._position = 0
+            position = 0
         if not data.startswith(data[position : position + layout[0][0]], position + (RUN_MIN - 1) * stride):
             return False
         count = count_equal(data, position, layout, stride, count)
@@ -356,14 +359,16 @@ class FrameDecoder:
                 parts = self._parts
             elif flags & MORE:
                 if parts is None:
-                    self._parts = parts = []
+                    parts = []
+                    self._parts = parts
                 parts.append(body)
             elif parts is None:
                 messages.append(body)
             else:
                 parts.append(body)
                 messages.append(parts)
-                self._parts = parts = None
+                self._parts = None
+                parts = None
         self._position = position
 
     def _begin_body(self, flags: int, size: int, begin: int) -> int:

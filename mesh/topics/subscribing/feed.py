@@ -67,7 +67,8 @@ class FeedReader:
         self._timer: asyncio.TimerHandle | None = None
         self.received = 0
         self._is_connected = True
-        self._is_trickling = self._is_report_scheduled = False
+        self._is_trickling = False
+        self._is_report_scheduled = False
         self._needs_room = False
         """Whether this publisher has sent a message that exceeded the window."""
         self._reads_due = 0
@@ -195,7 +196,8 @@ class FeedReader:
         """Pass waiting datagrams to the receiver. Return whether the socket was drained without receive offload."""
         if self._socket is None or (receiver := self._receiver) is None:
             return False
-        (arrivals, is_drained), segment = self._socket.read(), 0
+        arrivals, is_drained = self._socket.read()
+        segment = 0
         for data, segment, sender in arrivals:
             if sender[0] == self._source or sender[0].partition("%")[0] == self._source:
                 receiver.receive_datagrams(data, segment)

@@ -118,14 +118,16 @@ class ClientConnection(asyncio.Protocol):
 
     def __init__(self, broker: Broker) -> None:
         self.session: ClientSession | None = None
-        self.is_authenticated = self.is_congested = False
+        self.is_authenticated = False
+        self.is_congested = False
         self.max_packet = 0
         self.aliases: TopicAliases | None = None
         self.address = ""
         self._broker = broker
         self._buffers = broker.buffers
         self._transport: Any = None
-        self._opened_at = self._heard_at = time.monotonic()
+        self._opened_at = time.monotonic()
+        self._heard_at = self._opened_at
         self._max_silence = 0.0
         """Keepalive timeout in seconds; 0 for none."""
         self._version = 0
@@ -141,8 +143,13 @@ class ClientConnection(asyncio.Protocol):
         self._deferred: deque[Subscription] = deque()
         """Those that first get the values that programs keep, because these may be newer."""
         self._output: list[bytes] = []
-        self._output_size = self._unread_replies = 0
-        self._is_paused = self._is_throttled = self._input_ended = self._is_lost = self._is_closed = False
+        self._output_size = 0
+        self._unread_replies = 0
+        self._is_paused = False
+        self._is_throttled = False
+        self._input_ended = False
+        self._is_lost = False
+        self._is_closed = False
         self._abort_timer: asyncio.TimerHandle | None = None
 
     # -- the transport
@@ -169,7 +176,8 @@ class ClientConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End the session's connection once the packets that have arrived are handled."""
-        self._input_ended = self._is_lost = True
+        self._input_ended = True
+        self._is_lost = True
         if self._abort_timer is not None:
             self._abort_timer.cancel()
         if self._task is None:
@@ -545,11 +553,13 @@ class ClientConnection(asyncio.Protocol):
         client = request.client
         keep_alive = request.keep_alive
         if not client:
-            client = granted[ASSIGNED_ID] = f"covey-{os.urandom(8).hex()}"
+            client = f"covey-{os.urandom(8).hex()}"
+            granted[ASSIGNED_ID] = client
         if request.asks_for_node:
             granted[USER] = [(NODE_PROPERTY, broker.uuid.hex)]
         if request.version == 5 and limits.keep_alive and not 0 < keep_alive <= limits.keep_alive:
-            keep_alive = granted[SERVER_KEEP_ALIVE] = limits.keep_alive
+            keep_alive = limits.keep_alive
+            granted[SERVER_KEEP_ALIVE] = keep_alive
         self.session, existed = broker.sessions.open(request, client, guest, moved)
         self.max_packet = request.max_packet
         self._max_silence = 1.5 * keep_alive

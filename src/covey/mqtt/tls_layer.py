@@ -41,7 +41,9 @@ class _HandshakeLimits:
         self._fits: list[bool] = []
         """Whether each of the first two messages is small enough."""
         self._head = b""
-        self._size = self._record_left = self._message_left = 0
+        self._size = 0
+        self._record_left = 0
+        self._message_left = 0
 
     def feed(self, data: bytes) -> None:
         """Track the records that the client sends."""

@@ -54,7 +54,8 @@ class ContextState:
             _IPV6: 0,
             _BLOCKY: 1,
         }
-        self.is_terminating = self.is_terminated = False
+        self.is_terminating = False
+        self.is_terminated = False
         self.sockets: set[ContextSocket] = set()
         self.bound: dict[str, ContextSocket] = {}
         self._changed = threading.Condition()

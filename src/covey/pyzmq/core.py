@@ -43,7 +43,9 @@ _CLASSES = {
     SocketType.XSUB: covey.XSub,
     SocketType.STREAM: covey.Stream,
 }
-_DONTWAIT, _SNDMORE = int(Flag.DONTWAIT), int(Flag.SNDMORE)  # operations on enums take ten times as long
+# Operations on enums take ten times as long.
+_DONTWAIT = int(Flag.DONTWAIT)
+_SNDMORE = int(Flag.SNDMORE)
 _INPROC = "inproc://"
 _PUBLISHERS = (SocketType.PUB, SocketType.XPUB)
 _INPROC_CONNECT_TIMEOUT = 0.5
@@ -90,7 +92,8 @@ class Core(BlockingSocket[Any]):
         self.unread_frames: deque[bytes] = deque()
         self.ignored_options: dict[int, Any] = {}
         self.last_endpoint = ""
-        self.receive_timeout = self.send_timeout = -1
+        self.receive_timeout = -1
+        self.send_timeout = -1
         self.is_closed = False
         self.peer: dict[str, str] = {}
         self._is_local = False
@@ -195,7 +198,8 @@ class Core(BlockingSocket[Any]):
             self._resolved[endpoint] = found
             found = endpoint
         else:
-            self._resolved[endpoint] = self._resolved[found] = found
+            self._resolved[endpoint] = found
+            self._resolved[found] = found
         self.last_endpoint = found
 
     def connect(self, endpoint: str) -> None:

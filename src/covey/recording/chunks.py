@@ -125,7 +125,8 @@ class Channels:
         with self._lock:
             channel_id = self._ids.get(key)
             if channel_id is None:
-                channel_id = self._ids[key] = len(self._channels) + 1
+                channel_id = len(self._channels) + 1
+                self._ids[key] = channel_id
                 schema_id = self._ids.setdefault((topic, schema), channel_id) if schema else 0
                 self._channels.append((Channel(channel_id, topic, encoding, metadata, schema_id), schema))
             return channel_id
@@ -166,7 +167,8 @@ class ChunkBuilder:
         self._clear()
 
     def _clear(self) -> None:
-        self.size = self.count = 0
+        self.size = 0
+        self.count = 0
         self._parts: list[bytes] = []
         self._indexes: dict[int, array[int]] = {}
 
@@ -219,7 +221,8 @@ class ChunkBuilder:
             parts.append(data)
             index = indexes.get(channel_id)
             if index is None:
-                index = indexes[channel_id] = array("Q")
+                index = array("Q")
+                indexes[channel_id] = index
             index.append(received)
             index.append(size)
             size += length + RECORD.size
@@ -236,7 +239,8 @@ class ChunkBuilder:
         channel_id = self._channel_ids.get(())
         if channel_id is None:
             schema = schema_of(OBJECT, Encoding.JSON, content)
-            channel_id = self._channel_ids[()] = self._channels.add(MISSED_TOPIC, "json", schema, {})
+            channel_id = self._channels.add(MISSED_TOPIC, "json", schema, {})
+            self._channel_ids[()] = channel_id
         record = message_record(channel_id, received, received, content)
         self._indexes.setdefault(channel_id, array("Q")).extend((received, self.size))
         self._parts.append(record)

@@ -129,7 +129,8 @@ class McapFile:
         self._entries: list[_IndexedChunk] = []
         self._totals = _Totals({}, {}, {})
         header = MAGIC + encode(Header("", "covey"))
-        self.size = self._tail_at = len(header)
+        self.size = len(header)
+        self._tail_at = self.size
         self._tail = self._encode_tail(self.size, self._entries, self._totals)
         self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | BINARY, 0o600)
         try:
@@ -326,7 +327,8 @@ class McapFile:
             (Opcode.STATISTICS, encode(statistics)),
             (Opcode.CHUNK_INDEX, b"".join([entry.index for entry in entries])),
         )
-        begin = position = at + len(data_end)
+        begin = at + len(data_end)
+        position = begin
         offsets: list[SummaryOffset] = []
         for opcode, group in groups:
             if group:

@@ -72,7 +72,8 @@ class McapReader(Generic[T]):
         """Each channel's record and the result of `open_channel`, keyed by ID."""
         self._chunks: list[tuple[int, int, int]] = []
         """Start time, end time and position of each chunk; empty if the file is read sequentially."""
-        self._record = self._at = 0
+        self._record = 0
+        self._at = 0
         """File offsets of the current record and of the next read."""
         self._checksum: int | None = 0
         """The CRC of everything read so far; None after a seek."""
@@ -187,7 +188,9 @@ class McapReader(Generic[T]):
     def _read_sequential(self) -> Iterator[bytes]:
         """Yield the records of each chunk, and those between the chunks."""
         unchunked: list[bytes] = []
-        size = opcode = chunks = 0
+        size = 0
+        opcode = 0
+        chunks = 0
         while opcode not in (Opcode.DATA_END, Opcode.FOOTER):
             checksum = self._checksum
             try:
@@ -312,7 +315,8 @@ class McapReader(Generic[T]):
         return None
 
     def _parse_summary(self, summary: bytes) -> None:
-        count = position = 0
+        count = 0
+        position = 0
         while position < len(summary):
             opcode, length = RECORD.unpack_from(summary, position)
             position += RECORD.size

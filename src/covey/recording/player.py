@@ -49,7 +49,8 @@ class PlaybackClock:
 
     def set(self, position: float) -> None:
         """Set the time, in seconds from the start."""
-        self._position, self._since = position, time.monotonic()
+        self._position = position
+        self._since = time.monotonic()
 
     def pause(self) -> None:
         """Toggle between paused and playing."""
@@ -117,8 +118,11 @@ class Player:
     ) -> None:
         self.clock = clock
         self.length = 0.0
-        self.messages = self.deliveries = self.too_large = 0
-        self.topic = self.problem = ""
+        self.messages = 0
+        self.deliveries = 0
+        self.too_large = 0
+        self.topic = ""
+        self.problem = ""
         self._recording = recording
         self._patterns = patterns
         self._exact = exact

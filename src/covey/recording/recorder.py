@@ -96,7 +96,8 @@ class Recorder:
         """Return the index of the first pattern that matches a topic, so that no message is recorded twice."""
         index = self._first_match.get(topic)
         if index is None:
-            index = self._first_match[topic] = min(self._patterns.find(topic.encode()), default=0)
+            index = min(self._patterns.find(topic.encode()), default=0)
+            self._first_match[topic] = index
         return index
 
 
@@ -113,7 +114,8 @@ class RingBuffer:
     """
 
     def __init__(self, seconds: float, limit: int) -> None:
-        self.size = self.messages = 0
+        self.size = 0
+        self.messages = 0
         self._span = int(seconds * 1e9)
         self._limit = limit
         self._batches: deque[tuple[int, Sequence[TopicMessage[Any]], int]] = deque()

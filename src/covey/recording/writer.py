@@ -93,7 +93,9 @@ class RecordingWriter:
         resume: bool = False,
     ) -> None:
         self.paths: list[Path] = []
-        self.messages = self.missed = self.unwritten = 0
+        self.messages = 0
+        self.missed = 0
+        self.unwritten = 0
         self.failure: BaseException | None = None
         self.kept: Callable[[], Collection[tuple[str, str]] | None] = lambda: None
         self._path = path
@@ -104,10 +106,15 @@ class RecordingWriter:
         """Protects the builder."""
         self._chunk_size = min(_CHUNK_SIZE, (split_size or inf) // 4)
         self._queue: deque[_QueuedChunk] = deque()
-        self._bytes_queued = self._bytes_written = 0
+        self._bytes_queued = 0
+        self._bytes_written = 0
         """Total bytes that were passed to the thread, and that it has processed."""
-        self._accepted = self._lost = self._last_time = self._closed_size = 0
-        self._flushed_at = self._put_at = time.monotonic()
+        self._accepted = 0
+        self._lost = 0
+        self._last_time = 0
+        self._closed_size = 0
+        self._flushed_at = time.monotonic()
+        self._put_at = self._flushed_at
         self._conversion_budget = _MAX_CONVERSION
         """Remaining conversion time in seconds."""
         self._has_work = threading.Event()
@@ -164,7 +171,8 @@ class RecordingWriter:
             if self._builder.size <= self._chunk_size:
                 break
             self._flush_chunk()
-        self._put_at, self._conversion_budget = now, max(budget - (time.monotonic() - now), 0.0)
+        self._put_at = now
+        self._conversion_budget = max(budget - (time.monotonic() - now), 0.0)
         if now - self._flushed_at > _FLUSH_INTERVAL:
             self._flush_chunk()
 

@@ -113,7 +113,8 @@ class Segment:
 
     def _build(self) -> None:
         user = [] if _may_unshare() else ["--user", "--map-root-user"]
-        switch = self._switch = Shell(["unshare", *user, "--net", "sh"])
+        switch = Shell(["unshare", *user, "--net", "sh"])
+        self._switch = switch
         switch.run("ip link add br0 type bridge mcast_snooping 0\nip link set br0 up")
         if user:
             self._enter_user = [f"--target={switch.pid}", "--user", "--preserve-credentials"]

@@ -114,7 +114,9 @@ class Observer:
         """None until the first message; then the warm-up; then the measurement."""
         self._is_warm = False
         self._last_received = 0.0
-        self.missing = self.misplaced = self.total = 0
+        self.missing = 0
+        self.misplaced = 0
+        self.total = 0
         self.delays: list[float] = []
         self.is_done = False
 

@@ -268,9 +268,10 @@ class BrokerClient:
     # -- in other threads
 
     def _open(self) -> None:
-        client = self._paho = _Paho(
+        client = _Paho(
             CallbackAPIVersion.VERSION2, self._client_id, protocol=paho.MQTTv5, reconnect_on_failure=False
         )
+        self._paho = client
         client.max_inflight_messages = 0  # `wait_writable` enforces the broker's limit instead.
         if self._address.is_encrypted:
             context = self._tls or ssl.create_default_context()

@@ -141,7 +141,8 @@ class Session:
         self._arrivals = 0
         """Counts retained messages on new topics."""
         self._is_importing = False
-        self._is_starting = self._is_syncing = True
+        self._is_starting = True
+        self._is_syncing = True
         self._granted: list[str] = []
         """The inward filters that the broker has accepted."""
         self._was_refused = False

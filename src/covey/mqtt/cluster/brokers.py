@@ -49,10 +49,12 @@ class OtherBroker:
         self.needs_catch_up = asyncio.Event()
         self.has_news = asyncio.Event()
         self.is_up_to_date = asyncio.Event()
-        self.has_gap = self.groups_changed = False
+        self.has_gap = False
+        self.groups_changed = False
         self.tasks: list[asyncio.Task[None]] = []
         self._backlog: deque[Statement] = deque()
-        self._backlog_bytes = self._will_bytes = 0
+        self._backlog_bytes = 0
+        self._will_bytes = 0
 
     def enqueue(self, *statements: Statement) -> None:
         """Queue changes, and wake the task that sends them."""

@@ -147,7 +147,8 @@ class Cluster:
                 self._remove_broker(event.peer.uuid, event.peer.last_seen)
 
     def _add_broker(self, peer: Peer) -> None:
-        other = self.others[peer.uuid] = OtherBroker(peer)
+        other = OtherBroker(peer)
+        self.others[peer.uuid] = other
         other.needs_catch_up.set()
         # A broker that returns may never have lost sight of this one, and would not ask for what it has missed.
         other.has_gap = self._lost.pop(peer.uuid, False)
@@ -183,7 +184,8 @@ class Cluster:
             has_gap = other.has_gap
             if other.groups_changed:
                 statements.append(self._shares())
-            other.has_gap = other.groups_changed = False
+            other.has_gap = False
+            other.groups_changed = False
             try:
                 if wire.UPDATE in other.peer.services:
                     asked = time.time()
@@ -206,7 +208,8 @@ class Cluster:
         other = self.caller_of(call)
         if not (call.data.isdigit() and len(call.data) < 10):
             raise ServiceError("the request must be a position")
-        start = end = int(call.data)
+        start = int(call.data)
+        end = start
         if not start:
             other.snapshot = self._state()
         size = 0

@@ -105,7 +105,8 @@ class Handover:
         key = session_key(guest, client)
         while key in self._fetching:  # Concurrent connections from one client are handled in order.
             await self._fetching[key].wait()
-        done = self._fetching[key] = asyncio.Event()
+        done = asyncio.Event()
+        self._fetching[key] = done
         try:
             async with self._slots:
                 return await self._fetch(

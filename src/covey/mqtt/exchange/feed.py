@@ -56,7 +56,8 @@ if TYPE_CHECKING:
     from covey.mesh.topics.subscription import Subscription
 
 MAX_COVERS = 32
-_MAX_COVER_LEVELS, _MAX_COVER_LEVEL_LENGTH = 8, 100
+_MAX_COVER_LEVELS = 8
+_MAX_COVER_LEVEL_LENGTH = 100
 """Longer filters are truncated, which bounds the cost of comparing them."""
 _OVERLAP = 5.0
 """Seconds for which a replaced cover stays open, and a closed one is remembered."""
@@ -67,8 +68,10 @@ _MAX_REPLACED = 100
 _MAX_REASSIGNED = 1000
 """A cover that has become wider than necessary is only replaced if it has at most this many filters."""
 _FEW_FILTERS = 4
-_MAX_BATCH, _MAX_BATCH_BYTES = 1000, 1 << 20
-_MAX_CACHED_OWNERS, _MAX_CACHED_TOPIC = 10_000, 256
+_MAX_BATCH = 1000
+_MAX_BATCH_BYTES = 1 << 20
+_MAX_CACHED_OWNERS = 10_000
+_MAX_CACHED_TOPIC = 256
 _MAX_LOOKUPS = 200
 """If more filters than this are added at once, their covers are looked up instead."""
 _LOOKUP_TIMEOUT = 2.0
@@ -479,12 +482,14 @@ class BrokerFeed:
         while True:
             await self._wake.wait()
             self._wake.clear()
-            names, self._to_look_up = self._to_look_up, set()
+            names = self._to_look_up
+            self._to_look_up = set()
             if len(names) > _MAX_LOOKUPS:
                 wanted = {self._cover_of[name].levels for name in names}
             else:
                 wanted = set(map(_shortened, names))
-            done, self._next_lookup = self._next_lookup, asyncio.Event()
+            done = self._next_lookup
+            self._next_lookup = asyncio.Event()
             # New covers get their kept values ahead of the answer to a round trip.
             round_trips = [self.synchronize()] if self._is_awaited.is_set() else []
             self._is_awaited.clear()

@@ -69,7 +69,8 @@ class RetainedMessages:
         """No message expires before this time."""
         self._tree: LevelTree[RetainedMessage] = LevelTree()
         self._by_topic: dict[str, RetainedMessage] = {}
-        self._memory = self._cleared_memory = 0
+        self._memory = 0
+        self._cleared_memory = 0
 
     def __len__(self) -> int:
         return len(self._by_topic)
@@ -149,7 +150,8 @@ class RetainedMessages:
         displaced = None
         if presumed_dead and former:
             displaced = former.displaced if former.presumed_dead else former
-        self._by_topic[topic] = message = RetainedMessage(stored, at, keeper, ends, presumed_dead, displaced)
+        message = RetainedMessage(stored, at, keeper, ends, presumed_dead, displaced)
+        self._by_topic[topic] = message
         self._memory += message.memory + (self._tree.growth(topic) if former is None else -former.memory)
         self._tree.add(topic, message)
         self._forget_cleared(topic)

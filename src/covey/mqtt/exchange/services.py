@@ -295,7 +295,8 @@ class Services:
         provider = providers[int(label, 16) % len(providers)]
         session = provider.session
         asked = self._asked.setdefault(provider.session, {})
-        answer = asked[label] = asyncio.Future[Batch]()
+        answer = asyncio.Future[Batch]()
+        asked[label] = answer
         request = Batch(f"{SERVE}{service}/{label}", [data], 1, properties=encode_call_properties(properties))
         request.expires = deadline(min(timeout, NEVER))
         try:

@@ -102,7 +102,9 @@ class WebApi:
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
         self._streams: list[Subscription[Any]] = []
         """The subscriptions of the event streams that have taken their kept values."""
-        self._requests = self._stream_count = self._body_bytes = 0
+        self._requests = 0
+        self._stream_count = 0
+        self._body_bytes = 0
 
     def add_to(self, application: web.Application) -> None:
         """Add the routes `/mqtt`, `/topics/TOPIC`, `/services/NAME` and `/token`."""

@@ -78,8 +78,11 @@ class _WebSocketTransport:
         self._transport = request.transport
         self._connection = connection
         self._queue: asyncio.Queue[bytes] = asyncio.Queue()
-        self._queued_bytes = self._high_water = 0
-        self._is_closing = self._is_paused = self._is_reading_paused = False
+        self._queued_bytes = 0
+        self._high_water = 0
+        self._is_closing = False
+        self._is_paused = False
+        self._is_reading_paused = False
         self._owns_pause = False
         """Whether this object, rather than aiohttp, paused the TCP transport, and may therefore resume it."""
 

@@ -149,7 +149,8 @@ class Batch:
         identifier_size = 2 if first & 6 else 0
         length = 2 + len(topic) + identifier_size + len(middle) + size
         start = bytes((first, length)) if length < 128 else bytes((first,)) + varint(length)
-        found = self._heads[key] = start + U16.pack(len(topic)) + topic, middle
+        found = start + U16.pack(len(topic)) + topic, middle
+        self._heads[key] = found
         return found
 
     def encoded(self, version: int, first: int, ids: tuple[int, ...]) -> bytes:

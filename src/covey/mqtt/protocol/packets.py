@@ -155,7 +155,8 @@ def varint(number: int) -> bytes:
 
 def read_varint(data: bytes, at: int) -> tuple[int, int]:
     """Return the integer and the position after it; (-1, at) if it is incomplete."""
-    value = shift = 0
+    value = 0
+    shift = 0
     for place in range(at, at + 4):
         if place >= len(data):
             return -1, at

@@ -32,8 +32,13 @@ class Accounts:
     """
 
     def __init__(self) -> None:
-        self.received = self.sent = self.dropped = self.bytes_received = self.bytes_sent = 0
-        self.state_bytes = self.queue_bytes = 0
+        self.received = 0
+        self.sent = 0
+        self.dropped = 0
+        self.bytes_received = 0
+        self.bytes_sent = 0
+        self.state_bytes = 0
+        self.queue_bytes = 0
         self._warned_at: dict[str, float] = {}
 
     def reserve(self, size: int) -> None:

@@ -18,11 +18,13 @@ MAX_SESSION_BYTES = 192 << 20
 """Memory limit for the subscriptions of one client: enough for more than 100,000 typical ones."""
 MAX_GROUP_BYTES = 16 << 20
 """Memory limit for the names of all shared subscriptions, which every other broker gets as one list."""
-_SUBSCRIPTION_OVERHEAD, _GROUP_OVERHEAD = 700, 200
+_SUBSCRIPTION_OVERHEAD = 700
+_GROUP_OVERHEAD = 200
 _CACHE_BYTES = 32 << 20
 """Memory limit for the route cache."""
 _MAX_CACHED_TOPIC = 1024
-_CACHED_TOPIC_OVERHEAD, _ROUTE_OVERHEAD = 300, 100
+_CACHED_TOPIC_OVERHEAD = 300
+_ROUTE_OVERHEAD = 100
 
 _Subscribers = dict[tuple[ClientSession, str], Subscription]
 """The subscriptions to one filter, keyed by session and share group, oldest first."""
@@ -106,7 +108,8 @@ class Router:
             subscribers = {}
             self._tree.add(subscription.filter, subscribers)
         subscribers.pop((session, group), None)
-        subscribers[session, group] = session.subscriptions[name] = subscription
+        subscribers[session, group] = subscription
+        session.subscriptions[name] = subscription
         self._clear_cache()
         return is_new
 

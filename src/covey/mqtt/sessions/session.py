@@ -36,7 +36,8 @@ MAX_QUEUED_BYTES = 64 << 20
 _MAX_UNACKNOWLEDGED_BYTES = MAX_QUEUED_BYTES // 2
 _MAX_REPLAY_BYTES = 256 << 20
 """Memory limit for the retained messages queued for one client; enough for all that a broker can retain."""
-_DELIVERY_OVERHEAD = _IDENTIFIER_OVERHEAD = 100
+_DELIVERY_OVERHEAD = 100
+_IDENTIFIER_OVERHEAD = 100
 _MAX_SUBSCRIPTION_IDS = 100
 _WRONG_ACKNOWLEDGEMENT = "an acknowledgement does not match the QoS of its message"
 
@@ -137,7 +138,8 @@ class _Delivery:
         self.qos = first >> 1 & 3
         self.ids = ids
         self.memory = batch.memory
-        self.next = self.unacknowledged = 0
+        self.next = 0
+        self.unacknowledged = 0
 
     @property
     def remaining(self) -> int:
@@ -156,7 +158,8 @@ class _Queue:
 
     def __init__(self) -> None:
         self.deliveries: deque[_Delivery] = deque()
-        self.count = self.memory = 0
+        self.count = 0
+        self.memory = 0
 
 
 class ClientSession:
@@ -186,7 +189,8 @@ class ClientSession:
         self.guest = guest
         self.key = session_key(guest, client)
         self.version = 4
-        self.expiry = self.connected_at = 0.0
+        self.expiry = 0.0
+        self.connected_at = 0.0
         self.outlet: Outlet | None = None
         self.will: Will | None = None
         self.subscriptions: dict[str, Subscription] = {}
@@ -528,7 +532,8 @@ class ClientSession:
                 self._sent[identifier] = None
             elif self.accepts(entry.batch.topic):
                 delivery = self._hold(*entry)
-                delivery.next = delivery.unacknowledged = 1
+                delivery.next = 1
+                delivery.unacknowledged = 1
                 self._sent[identifier] = delivery, 0
                 self._sent_memory += delivery.memory
         everything = (*inherited, *filter(None, unacknowledged.values()))
