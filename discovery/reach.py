@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, ip_address
+from itertools import chain
 
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, OptionError
@@ -37,28 +38,34 @@ async def address_towards(endpoint: str, pins: Sequence[str] = ()) -> str:
         return own_address(pins)
 
 
-def own_address(pins: Sequence[str] = (), towards: Iterable[SocketAddress] = ()) -> str:
+def own_address(
+    pins: Sequence[str] = (), towards: Iterable[SocketAddress] = (), clients: Iterable[SocketAddress] = ()
+) -> str:
     """Return an address at which others can reach us, or the loopback address if there is none.
 
     Args:
         pins: names or addresses of interfaces to choose from; empty for all.
-        towards: addresses of nodes that must reach us, the most important first; if empty, the default route decides.
+        towards: addresses of our seeds or stores, the most important first.
+        clients: addresses of the nodes whose seed we are. Without either, the default route decides.
     """
     preferred, others = routable_addresses(pins)
-    for_guests = ""
-    for target in towards:
-        source = source_towards(target)
+    routable = (*preferred, *others)
+    seed_sources = [source for source in map(source_towards, towards) if source in routable]
+    first_inner = ""
+    for source in chain(seed_sources, map(source_towards, clients)):
         if source in others and _is_inner(source):
             # Only this machine's containers reach that address, whereas they also reach its other ones.
-            for_guests = for_guests or source
-        elif source in preferred or source in others:
+            first_inner = first_inner or source
+        elif source in routable:
             return source
-    if for_guests:
-        return for_guests
+    if seed_sources:
+        # The mesh lives in this machine's containers, which may have no route out. The bridge also outlasts a change
+        # of Wi-Fi. A client in a container proves no such thing, because the next one may come from another machine.
+        return first_inner
     for target in _DEFAULT_ROUTE_TARGETS:
         if (source := source_towards(target)) in (preferred or others):
             return source
-    return next(iter((*preferred, *others)), _LOOPBACK)
+    return next(filter(None, (*preferred, first_inner, *others)), _LOOPBACK)
 
 
 def _is_inner(address: str) -> bool:

@@ -249,8 +249,7 @@ class GossipSource:
 
     def _announce(self) -> None:
         """Publish this node if its address has changed."""
-        towards = (*self.hubs.addresses, *self._client_addresses.values())
-        host = own_address(self.network.interfaces, towards)
+        host = own_address(self.network.interfaces, self.hubs.addresses, self._client_addresses.values())
         has_no_network = host.startswith("127.")  # The address is kept until there is a network again.
         if host != self._announced and not (self._announced and has_no_network):
             self._publish(self._announcement, host)

@@ -21,19 +21,42 @@ async def test_an_invalid_endpoint_is_a_usage_error() -> None:
         await address_towards("nonsense")
 
 
-@pytest.mark.parametrize(
-    ("sources", "expected"),
-    [
-        (["172.17.0.1", "10.1.0.5"], "10.1.0.5"),
-        (["172.17.0.1", "10.8.0.1"], "10.8.0.1"),
-        (["10.8.0.1", "10.1.0.5"], "10.8.0.1"),
-        (["172.17.0.1", ""], "172.17.0.1"),
-    ],
-)
-def test_a_bridge_for_containers_is_the_last_choice(monkeypatch, sources, expected):
-    addresses = {"eth0": "10.1.0.5", "docker0": "172.17.0.1", "tun0": "10.8.0.1"}
-    rows = [Interface(name, 2, Flag.UP, 1, 4, address, 24) for name, address in addresses.items()]
-    for module in ("covey.system.interfaces", "covey.discovery.interfaces"):
-        monkeypatch.setattr(f"{module}.list_interfaces", lambda: rows)
+LAN, BRIDGE, SECOND_BRIDGE, TUNNEL = "10.1.0.5", "172.17.0.1", "172.18.0.1", "10.8.0.1"
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    """Return a function that sets the interfaces. Each target then stands for the source address towards it."""
+
+    def set_interfaces(**addresses):
+        rows = [Interface(name, 2, Flag.UP, 1, 4, address, 24) for name, address in addresses.items()]
+        for module in ("covey.system.interfaces", "covey.discovery.interfaces"):
+            monkeypatch.setattr(f"{module}.list_interfaces", lambda: rows)
+
     monkeypatch.setattr("covey.discovery.reach.source_towards", lambda source: source)
-    assert own_address(towards=sources) == expected
+    return set_interfaces
+
+
+@pytest.mark.parametrize("role", ["towards", "clients"])
+@pytest.mark.parametrize(
+    ("sources", "expected"), [([BRIDGE, LAN], LAN), ([BRIDGE, TUNNEL], TUNNEL), ([TUNNEL, LAN], TUNNEL)]
+)
+def test_a_bridge_for_containers_is_the_last_choice(machine, role, sources, expected):
+    machine(eth0=LAN, docker0=BRIDGE, tun0=TUNNEL)
+    assert own_address(**{role: sources}) == expected
+
+
+def test_a_seed_keeps_its_address_when_its_own_container_joins(machine):
+    machine(eth0=LAN, docker0=BRIDGE)
+    assert own_address() == own_address(clients=[BRIDGE]) == LAN
+
+
+def test_a_seed_without_a_network_announces_the_bridge_of_its_client(machine):
+    machine(docker0=BRIDGE, docker1=SECOND_BRIDGE)
+    assert own_address(clients=[SECOND_BRIDGE]) == SECOND_BRIDGE
+
+
+def test_a_node_whose_only_seed_is_in_its_own_container_announces_the_bridge(machine):
+    machine(wlan0=LAN, docker0=BRIDGE)
+    assert own_address(towards=[BRIDGE, ""]) == BRIDGE
+    assert own_address(towards=[BRIDGE], clients=[LAN]) == LAN
