@@ -15,6 +15,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.discovery.announce.wire import Advertisement
+from covey.discovery.relay.wire import MAGIC as RELAY_MAGIC
 from covey.discovery.sighting import Sighting
 from covey.errors import HandshakeTimeout, MechanismMismatch, PeerRefused, RemoteError, Tampered
 from covey.messaging.events import Disconnected, HandshakeFailure, SocketEvent
@@ -25,6 +26,7 @@ from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Action
 from covey.security.z85 import decode_z85
 from covey.transports.zmtp.events import PeerProperties, WrongListener
+from covey.transports.zmtp.greeting import ForeignProtocol
 from covey.unexpected import contained, keep_running
 
 from ..events import Entered, Event, Exited, Offence, Refused, Whisper
@@ -356,8 +358,11 @@ def _is_offence(error: Exception) -> bool:
     """Whether this node refused the peer, as opposed to a broken connection or a refusal by the peer.
 
     A handshake also times out when a member is suspended or its NAT mapping expires, and members dial a port for
-    some time after its owner has died. Neither is an offence.
+    some time after its owner has died. Neither is an offence. Nor is a relay message that has reached the handshake,
+    because its busy sender was silent for too long, or because the port is no longer a mailbox.
     """
+    if isinstance(error, ForeignProtocol) and error.first_bytes.startswith(RELAY_MAGIC):
+        return False
     return isinstance(error, RemoteError) and not isinstance(
         error, PeerRefused | HandshakeTimeout | WrongListener
     )

@@ -22,6 +22,16 @@ MECHANISM_END = 32
 """Offset of the end of the mechanism's name, which is padded with NUL."""
 
 
+class ForeignProtocol(HandshakeFailed):
+    """The peer does not speak ZMTP.
+
+    Attributes:
+        first_bytes: what it sent in place of the signature.
+    """
+
+    first_bytes = b""
+
+
 class Greeting(Value):
     """The fields of a greeting."""
 
@@ -57,7 +67,9 @@ def check_signature(data: bytes) -> None:
     """Validate as much of the signature as has arrived.
 
     Raises:
-        HandshakeFailed: the peer does not speak ZMTP.
+        ForeignProtocol: the peer does not speak ZMTP.
     """
     if data[0] != 0xFF or (len(data) >= SIGNATURE_SIZE and not data[9] & 1):
-        raise HandshakeFailed("the peer does not speak ZMTP: its first bytes are not a signature")
+        error = ForeignProtocol("the peer does not speak ZMTP: its first bytes are not a signature")
+        error.first_bytes = data[:SIGNATURE_SIZE]
+        raise error
