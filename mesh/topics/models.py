@@ -6,6 +6,7 @@ modules only after the application has imported the package.
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections import deque
@@ -13,13 +14,18 @@ from collections.abc import Callable, Iterable
 from functools import cache, lru_cache
 from importlib import import_module
 from operator import is_
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
-_SCALARS = frozenset({bytes, str, bool, int, float, type(None)})
-_SEQUENCES = (list, tuple, set, frozenset)
+PLAIN_TYPES: Final = frozenset({bytes, str, bool, int, float, type(None)})
+"""Encoding these runs no application code."""
+COLLECTIONS: Final = (list, tuple, set, frozenset)
+"""The built-in types that are sent as lists."""
+_CONTAINERS = frozenset({dict, *COLLECTIONS})
+_MAX_SEARCH_DEPTH = 32
+"""A value that is nested deeper may contain itself."""
 _CACHE_SIZE = 256
 
 
@@ -67,7 +73,7 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool) -> None:
     is_in_model = is_in_model or hasattr(kind, "model_fields")
     pairs: Iterable[tuple[Any, Any]] = ()
     if isinstance(value, (list, tuple, deque)) and isinstance(dumped, (list, tuple, deque)):
-        if not _SCALARS.issuperset(map(type, value)):
+        if not PLAIN_TYPES.issuperset(map(type, value)):
             pairs = zip(value, dumped, strict=False)
     elif isinstance(value, dict) and isinstance(dumped, dict):
         pairs = zip(value.values(), dumped.values(), strict=False)
@@ -83,7 +89,7 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool) -> None:
         if not _validates_by_name():
             _use_validation_aliases(kind, dumped)
     for part, dumped_part in pairs:
-        if type(part) not in _SCALARS:
+        if type(part) not in PLAIN_TYPES:
             _complete(part, dumped_part, is_in_model=is_in_model)
 
 
@@ -146,26 +152,57 @@ def _dumped_fields(kind: Any) -> dict[str, str] | None:
     return {} if is_pydantic(kind) else None
 
 
+def may_hold_dataclass(value: Any) -> bool:
+    """Return whether `replace_dataclasses` may find anything, at a fraction of its cost.
+
+    The garbage collector lists the parts of a whole level in one call. It tracks every dataclass, but no scalars, so
+    most of a value is never looked at in Python.
+    """
+    if not gc.is_tracked(value):
+        return isinstance(value, Struct)  # With `gc=False`, it is untracked whatever it holds.
+    level = [value]
+    for depth in range(_MAX_SEARCH_DEPTH):
+        if not _CONTAINERS.issuperset(map(type, level)):
+            kinds = set(filter(_has_parts, set(map(type, level))))
+            if any(map(is_pydantic, kinds)):
+                return True
+            level = [part for part in level if type(part) in kinds]
+        if depth > 1:  # Repeated parts would multiply with each level of a value that contains itself.
+            level = [*{id(part): part for part in level}.values()]
+        level = [*filter(gc.is_tracked, gc.get_referents(*level))]
+        if not level:
+            return False
+    return True
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _has_parts(kind: Any) -> bool:
+    """Return whether msgspec encodes the parts of such a value without calling its hook."""
+    if issubclass(kind, type):  # The collector lists an object's class among its parts.
+        return False
+    return issubclass(kind, tuple(_CONTAINERS)) or bool(_field_names(kind))
+
+
 def replace_dataclasses(value: Any, convert: Callable[[Any], object]) -> Any:
     """Return a value in which each pydantic dataclass is converted, because msgspec would skip its serializers.
 
     Only the containers around those are copied.
     """
     kind = type(value)
-    if kind in _SCALARS:
+    if kind in PLAIN_TYPES:
         return value
     names: list[str] = []
     parts: Iterable[Any]
     if isinstance(value, dict):
         parts = value.values()
-    elif isinstance(value, _SEQUENCES):
+    elif isinstance(value, COLLECTIONS):
         parts = value
     elif is_pydantic(kind):
         return convert(value)
     else:
         names = [name for name in _field_names(kind) if hasattr(value, name)]
         parts = [getattr(value, name) for name in names]
-    if _SCALARS.issuperset(map(type, parts)):
+    if PLAIN_TYPES.issuperset(map(type, parts)):
         return value
 
     replaced = [replace_dataclasses(part, convert) for part in parts]
@@ -248,7 +285,7 @@ def validate_dataclasses(value: Any) -> Any:
     parts: Iterable[Any] = fields.values()
     if isinstance(value, dict):
         parts = value.values()
-    elif isinstance(value, _SEQUENCES):
+    elif isinstance(value, COLLECTIONS):
         parts = value
     for part in parts:
         validate_dataclasses(part)

@@ -21,11 +21,13 @@ from covey.errors import InvalidValue, OptionError
 from .arrays import encode_array, encode_ndarray, from_extension, is_instance, is_ndarray, to_extension
 from .deferred import DeferredType, Encoded, Unconverted
 from .models import (
+    PLAIN_TYPES,
     dump_protobuf,
     dump_pydantic,
     dump_pydantic_field,
     is_protobuf,
     is_pydantic,
+    may_hold_dataclass,
     parse_protobuf,
     replace_dataclasses,
     validate_dataclasses,
@@ -43,8 +45,6 @@ DECODING_ERRORS: Final = (
     RecursionError,
     struct.error,
 )
-PLAIN_TYPES: Final = frozenset({bytes, str, bool, int, float, type(None)})
-"""Encoding these runs no application code."""
 _CACHE_SIZE = 256
 _Codec: TypeAlias = tuple[int, Callable[[Any], bytes]]
 _PLAIN = (bool, int, float, str, bytes)
@@ -189,7 +189,7 @@ def _decode_any(data: bytes, kind: Any) -> Any:
 
 def _encode_msgpack(value: object) -> bytes:
     # Only a program that may have such classes pays for the search.
-    if "pydantic.dataclasses" in sys.modules:
+    if "pydantic.dataclasses" in sys.modules and may_hold_dataclass(value):
         value = replace_dataclasses(value, _encode_other)
     return _encoder.encode(value)
 

@@ -230,6 +230,46 @@ def test_a_nested_pydantic_dataclass_uses_its_serializers():
     assert decode_value(*encode_value(collections.deque([Register(16)]))) == [{"address": "0x10"}]
 
 
+def test_values_without_a_pydantic_dataclass_are_not_taken_apart(monkeypatch):
+    import pydantic.dataclasses
+
+    @dataclasses.dataclass
+    class Row:
+        cells: list
+
+    class Table(msgspec.Struct):
+        rows: list
+
+    monkeypatch.setattr("covey.mesh.topics.values.replace_dataclasses", None)
+    model = pydantic.create_model("Model", number=(int, 1))()
+    row = {"at": datetime.datetime.now(datetime.UTC), "id": uuid.uuid4(), "parts": [(1, {2})], "model": model}
+    for value in ([{"a": 1}] * 3, [row, row], Table([Row([row])])):
+        encode_value(value)
+
+
+def test_a_pydantic_dataclass_is_found_at_any_depth():
+    import pydantic
+
+    @pydantic.dataclasses.dataclass(slots=True)
+    class Register:
+        address: Annotated[int, pydantic.PlainSerializer(lambda number: hex(number))]
+
+    value, expected = Register(16), {"address": "0x10"}
+    for _ in range(20):
+        value = collections.OrderedDict(other=[1], inner=(value,))
+        expected = {"other": [1], "inner": [expected]}
+        assert decode_value(*encode_value(value)) == expected
+
+
+def test_a_value_that_contains_itself_is_refused():
+    import pydantic.dataclasses  # noqa: F401 - It turns on the search.
+
+    root = {}
+    root["children"] = [{"parent": root} for _ in range(100)]
+    with pytest.raises(TypeError, match="cannot be published"):
+        encode_value(root)
+
+
 def test_a_secret_is_not_replaced_by_asterisks():
     import pydantic
 
