@@ -13,10 +13,12 @@ from covey.security.mechanism import AuthenticationReply
 from tests.blocking.test_hosts import run
 from tests.waiting import blocking_until
 
+SECRET = covey.Secret.generate()
+
 
 @pytest.fixture(scope="module")
 def nodes():
-    options = {"secret": covey.Secret.generate(), "interface": "lo"}
+    options = {"secret": SECRET, "interface": "lo"}
     with covey.Node("provider", **options) as provider, covey.Node("user", **options) as user:
         yield provider, user
 
@@ -94,6 +96,46 @@ def test_a_callback_may_wait_for_a_lock_and_for_the_node(nodes, serve):
             assert entered.wait(60)
             assert user.call(echo, 2, timeout=60) == 2
         assert answers.get(timeout=60) == 1
+
+
+@pytest.mark.parametrize("method", ["call", "stream", "call_all", "map"])
+def test_a_coroutine_that_would_block_the_service_it_calls_is_told_the_remedy(nodes, serve, method):
+    provider, user = nodes
+    inner = serve(is_locked)
+
+    async def outer(_):
+        with pytest.raises(covey.StateError, match="to_thread"):
+            getattr(user, method)(inner, [1], timeout=60)
+        return await asyncio.to_thread(user.call, inner, timeout=60)
+
+    with user.serve(f"outer {method}", outer) as service:
+        provider.wait_for_service(service.name, timeout=60)
+        assert provider.call(service.name, timeout=60) is False
+
+
+def test_a_coroutine_may_call_another_provider_of_an_async_service(nodes, serve):
+    provider, user = nodes
+
+    async def forward(call):
+        return provider.call(call.service, timeout=60), user.call(call.service, peer="plain", timeout=60)
+
+    name = serve(forward)
+    with (
+        covey.Node("plain", secret=SECRET, interface="lo") as other,
+        other.serve(name, lambda _: 7),
+    ):
+        provider.wait_for_service(name, timeout=60)
+        user.wait_for_service(name, 2, timeout=60)
+        assert user.call(name, peer="provider", timeout=60) == [7, 7]
+
+
+def test_a_coroutine_cannot_map_jobs_that_its_own_loop_produces(nodes, serve):
+    async def handler(_):
+        with pytest.raises(covey.StateError, match="as a list"):
+            nodes[0].map("any", yield_is_locked())
+        return "refused"
+
+    assert nodes[1].call(serve(handler), timeout=60) == "refused"
 
 
 def test_errors_reach_the_caller(nodes, serve):

@@ -77,6 +77,17 @@ def test_nodes_cooperate_with_gevent(before):
     assert "gevent" in run(before + PATCH + GEVENT)
 
 
+@pytest.mark.needs("gevent")
+def test_under_gevent_a_running_node_imports_nothing_in_the_background():
+    program = """
+import sys, covey.blocking as covey
+from covey.mesh import preload
+with covey.Node(secret=covey.Secret.generate(), interface="lo"):
+    print([name for name in preload.CONNECTING + preload.PROTECTED + preload.MDNS if name not in sys.modules])
+"""
+    assert run(PATCH + program) == "[]\n"
+
+
 def test_its_first_use_may_be_in_a_thread_that_outlives_the_main_thread():
     program = """
 import threading, covey.blocking as covey

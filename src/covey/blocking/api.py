@@ -25,7 +25,7 @@ from covey.transports.authentication import with_authenticator
 
 from .iterators import Reader
 from .messages import FAST_PATHS, as_dict
-from .program import Program, in_application_loop, in_threads, program
+from .program import Program, in_application_loop, in_threads, is_node, program
 from .reruns import Run, current_run
 from .signals import signals
 from .socket import BlockingSocket
@@ -158,6 +158,10 @@ class Blocking:
         running = self._program
         if threading.current_thread() is threading.main_thread():
             running.watch_signals()
+        if is_node(inner) and greenlets.can_switch():
+            from covey.mesh import preload
+
+            preload.load_at_once()
 
         async def enter() -> None:
             await inner.__aenter__()
@@ -473,16 +477,25 @@ def _with_code_outside_loop(
         "takes values": conversions.encode_values,
     }
     adapt = adapters.get(role)
+    calls_service = "service" in signature.parameters
 
     def converting(
         self: Blocking, arguments: tuple[Any, ...], options: dict[str, Any], timeout: float | None
     ) -> Any:
+        if calls_service and self._program.application.is_current:
+            _check_call_from_coroutine(self, arguments[0] if arguments else options.get("service"), options)
         if "properties" in options:
             options["properties"] = as_dict(options["properties"])
         if role == "takes data":  # `_adapted` would be too slow for `Node.call`.
             arguments = conversions.encode_data(arguments, options)
         elif adapt is not None:
             arguments, options = _adapted(adapt, signature, arguments, options)
+        if role == "takes handler":
+            service = call(self, arguments, options, timeout)
+            if not options.get("thread"):  # `_serve_in_threads` sets it for every plain handler.
+                with self._program.lock:
+                    self._program.async_services[service._inner] = self._inner.uuid
+            return service
         if not takes_type:
             return call(self, arguments, options, timeout)
 
@@ -517,6 +530,27 @@ def _serve_in_threads(arguments: dict[str, Any]) -> None:
 
     if callable(arguments["handler"]) and not is_async(arguments["handler"]):
         arguments["thread"] = True
+
+
+def _check_call_from_coroutine(node: Any, service: object, options: dict[str, Any]) -> None:
+    """Raise StateError if a call may reach an async handler of this process, whose event loop the caller blocks."""
+    if options.get("tags"):  # They may exclude this process.
+        return
+    with node._program.lock:
+        services = node._program.async_services.items()
+        own = {uuid for serving, uuid in services if serving.name == service and serving.is_offered}
+    own.discard(node.uuid)
+    if not own:
+        return
+    node.wait_settled()  # The provider may be in another mesh, or not be discovered yet.
+    chosen = options.get("peer")
+    for peer in node.services().get(service, ()):
+        is_chosen = chosen is None or chosen in (peer, peer.name, peer.uuid, str(peer.uuid), peer.uuid.hex)
+        if peer.uuid in own and is_chosen:
+            raise StateError(
+                f"this call would block the event loop that the async handler of {service!r} needs; "
+                "write `def` instead of `async def`, or make the call with `await asyncio.to_thread(...)`"
+            )
 
 
 def _blocking_function(original: Callable[..., Any]) -> Callable[..., Any]:

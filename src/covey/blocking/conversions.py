@@ -14,14 +14,15 @@ from typing import Any, Self
 
 from msgspec.structs import replace
 
+from covey.errors import StateError
 from covey.mesh.topics.arrays import is_ndarray
 from covey.mesh.topics.deferred import DeferredType, Encoded, Unconverted
-from covey.mesh.topics.values import PLAIN_TYPES, check_type, encode_early
+from covey.mesh.topics.models import COLLECTIONS, PLAIN_TYPES
+from covey.mesh.topics.values import check_type, encode_early
 from covey.system.threads import ThreadedIterator, run_in_thread
 
 from .program import Program, program
 
-_COLLECTIONS = (list, tuple, set, frozenset)
 _MAX_JOBS_AHEAD = 128
 _MAX_BYTES_AHEAD = 1 << 20
 _MAX_DEPTH = 8
@@ -49,12 +50,14 @@ def encode_jobs(arguments: dict[str, Any]) -> None:
     if _is_built_in(jobs, _MAX_DEPTH):
         return
     if isinstance(jobs, AsyncIterable):
+        if program().application.is_current:
+            raise StateError("`map` would block the event loop that produces its jobs; pass them as a list")
         unowned = (job async for job in jobs)  # Closing this leaves the application's iterator open.
         convert = (lambda job: job) if arguments.get("encoding") else encode_early
         arguments["jobs"] = program().application.iterate(unowned, convert)
     elif arguments.get("encoding"):
         arguments["jobs"] = ThreadedIterator(iter(jobs), "covey jobs")
-    elif type(jobs) in _COLLECTIONS:
+    elif type(jobs) in COLLECTIONS:
         arguments["jobs"] = _EncodedJobs(iter(jobs))
     else:
         arguments["jobs"] = ThreadedIterator(map(encode_early, jobs), "covey jobs")
@@ -92,7 +95,7 @@ def _is_built_in(value: Any, depth: int) -> bool:
     kind = type(value)
     if kind is dict:
         parts = [*value, *value.values()]
-    elif kind in _COLLECTIONS:
+    elif kind in COLLECTIONS:
         parts = value
     else:
         return kind in PLAIN_TYPES or kind is range or is_ndarray(kind)

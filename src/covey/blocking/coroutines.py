@@ -15,6 +15,7 @@ from contextvars import copy_context
 from typing import Any, Final, TypeVar
 
 from covey.native import native, start_thread
+from covey.system.loops import running_loop
 
 from .loop import NativeLoop
 from .selector import Selector
@@ -35,6 +36,11 @@ class ApplicationLoop:
         """Held while the thread runs."""
         self._producers: set[asyncio.Task[None]] = set()
         """Keeps the tasks of `iterate` alive until the iterators that nobody reads any more are closed."""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs in this loop, so that no other coroutine runs while it waits."""
+        return self._loop is not None and self._loop is running_loop()
 
     async def run(self, awaitable: Awaitable[T]) -> T:
         """Await something in the application's loop.

@@ -15,6 +15,7 @@ from contextlib import suppress
 from functools import partial
 from time import monotonic
 from typing import Any, Final, TypeVar, TypeVarTuple
+from weakref import WeakKeyDictionary
 
 from covey import timers
 from covey.errors import ResourceError, StateError
@@ -47,6 +48,7 @@ class Program(Loop):
     Attributes:
         is_usable: False once the program has begun to exit, and in a forked child.
         application: runs the application's coroutines.
+        async_services: the services whose handlers run there, each with its node's id. The lock protects it.
         bursts: tells whether the program is likely to publish again at once.
         reruns: what earlier runs of notebook cells have left open.
         main_blocks: the `id` of each asynchronous object whose `with` block the main thread is in.
@@ -72,6 +74,7 @@ class Program(Loop):
         self._is_aborted = False
         self._watches_signals = False
         self.application = ApplicationLoop()
+        self.async_services: WeakKeyDictionary[Any, object] = WeakKeyDictionary()
         self.bursts = BurstPredictor()
         self.reruns = Reruns(lambda subscription: self.spawn(subscription.aclose()), self._close_one)
         self.main_blocks: set[int] = set()
@@ -146,7 +149,7 @@ class Program(Loop):
         return done
 
     async def _drain_all(self) -> None:
-        nodes = [opened for opened in self._open.values() if _is_node(opened)]
+        nodes = [opened for opened in self._open.values() if is_node(opened)]
         with contained("draining at exit"):
             await asyncio.gather(*(node._drain(self._failure(node)) for node in nodes))
 
@@ -154,7 +157,7 @@ class Program(Loop):
         deadline = self.time() + _EXIT_TIMEOUT
         for opened in reversed(list(self._open.values())):
             # A node has its own limit, for readers of `wait=True` messages.
-            may_drain = _is_node(opened) and not _was_interrupted()
+            may_drain = is_node(opened) and not _was_interrupted()
             try:
                 async with timers.timeout_at(None if may_drain else deadline):
                     await _close(opened, self._failure(opened))
@@ -169,7 +172,7 @@ class Program(Loop):
 
     def _failure(self, opened: object) -> BaseException | None:
         """Return the error with which a node leaves at the end of the program, if any."""
-        if not _is_node(opened):
+        if not is_node(opened):
             return None
         if self._is_aborted and id(opened) in self.main_blocks:
             return SystemExit(1)  # The real status is unknown.
@@ -308,7 +311,7 @@ def _was_interrupted() -> bool:
     return getattr(sys, "last_type", None) is KeyboardInterrupt
 
 
-def _is_node(opened: object) -> bool:
+def is_node(opened: object) -> bool:
     """Return whether an object drains before it leaves. Programs with only sockets do not import `Node`."""
     return role_of(type(opened), "_drain") == "drains"
 
