@@ -1,10 +1,11 @@
 """Measures the delay of a small topic while a camera topic fills the link: covey next to zenoh (Linux only).
 
-    python -m benchmarks.full_link [PROGRAM ...] [--frame 200000] [--seconds 10] [--rounds 3]
+    python -m benchmarks.full_link [PROGRAM ...] [--frame 200000] [--seconds 10] [--rounds 3] [--stations 1]
 
 A robot publishes frames at 30 Hz and an alarm at 20 Hz. The switch's port to the station carries 20 Mbit/s and queues
-50 ms. Each figure is the median of the rounds. An alarm that has not arrived at the end counts with its age then.
-Only covey encrypts. zenoh blocks instead of dropping, and gives the alarm its highest priority.
+50 ms. With several stations, which covey serves by multicast, the robot's own interface is that slow instead, and the
+figures are those of the first. Each figure is the median of the rounds. An alarm that has not arrived at the end counts
+with its age then. Only covey encrypts. zenoh blocks instead of dropping, and gives the alarm its highest priority.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class Run(NamedTuple):
     program: str
     frame_size: int
     seconds: float
-    station: str
+    stations: list[str]
     secret: covey.Secret
 
 
@@ -106,7 +107,7 @@ async def _covey_robot(pipe: Connection, run: Run) -> None:
     alarms = Source("alarm", run)
     async with covey.Node("robot", secret=run.secret) as node, asyncio.TaskGroup() as tasks:
         for topic in _RATES:
-            await node.wait_subscribed(topic)
+            await node.wait_subscribed(topic, len(run.stations))
         pipe.send(until := time.monotonic() + _WARM_UP + run.seconds)
         tasks.create_task(publish(Source("frame", run), until, **_COVEY_OPTIONS[run.program][0]))
         await publish(alarms, until)
@@ -125,10 +126,11 @@ async def _covey_station(pipe: Connection, run: Run) -> None:
 
 def _open_zenoh(role: str, run: Run) -> tuple[Any, Any]:
     zenoh = importlib.import_module("zenoh")
+    addresses = run.stations if role == "connect" else ["0.0.0.0"]
     settings = {
         "scouting": {"multicast": {"enabled": False}},
         "listen": {"endpoints": []},
-        role: {"endpoints": [f"tcp/{run.station}:7447"]},
+        role: {"endpoints": [f"tcp/{address}:7447" for address in addresses]},
         "transport": {"shared_memory": {"enabled": False}},  # Real hosts would not share memory.
     }
     return zenoh, zenoh.open(zenoh.Config.from_json5(json.dumps(settings)))
@@ -167,18 +169,23 @@ def _zenoh_station(pipe: Connection, run: Run) -> None:
         pipe.send(arrivals)
 
 
-def measure(program: str, frame_size: int, seconds: float) -> Result:
+def measure(program: str, frame_size: int, seconds: float, stations: int) -> Result:
     """Run a program on a new network."""
-    ends = (_zenoh_robot, _zenoh_station) if program == "zenoh" else (_covey_robot, _covey_station)
-    with Lan(2) as lan, ExitStack() as stack:
+    sends, receives = (_zenoh_robot, _zenoh_station) if program == "zenoh" else (_covey_robot, _covey_station)
+    with Lan(1 + stations) as lan, ExitStack() as stack:
         # A real switch queues single packets, not the kernel's offloaded segments.
         lan.hosts[0].shell("ip link set eth0 gso_max_segs 1")
-        port = lan.hosts[1].links["eth0"].port
-        lan.switch.run(f"tc qdisc replace dev {port} root tbf rate {_LINK_RATE} burst 16k latency 50ms")
-        run = Run(program, frame_size, seconds, lan.hosts[1].address, covey.Secret.generate())
-        robot, station = (Worker(host, end, run) for host, end in zip(lan.hosts, ends, strict=True))
-        stack.callback(robot.kill)
-        stack.callback(station.kill)
+        limit = f"root tbf rate {_LINK_RATE} burst 16k latency 50ms"
+        if stations == 1:
+            lan.switch.run(f"tc qdisc replace dev {lan.hosts[1].links['eth0'].port} {limit}")
+        else:
+            lan.hosts[0].shell(f"tc qdisc replace dev eth0 {limit}")
+        addresses = [host.address for host in lan.hosts[1:]]
+        run = Run(program, frame_size, seconds, addresses, covey.Secret.generate())
+        workers = [Worker(host, receives if number else sends, run) for number, host in enumerate(lan.hosts)]
+        for worker in workers:
+            stack.callback(worker.kill)
+        robot, station = workers[:2]
         until = robot.receive()
         time.sleep(max(0.0, until + _GRACE - time.monotonic()))
         station.send("report")
@@ -212,15 +219,21 @@ def main() -> None:
     parser.add_argument("--frame", type=int, default=200_000, help="its size in bytes; default: %(default)s")
     parser.add_argument("--seconds", type=float, default=10, help="of each round; default: %(default)s")
     parser.add_argument("--rounds", type=int, default=3, help="default: %(default)s")
+    parser.add_argument("--stations", type=int, default=1, help="that subscribe; default: %(default)s")
     arguments = parser.parse_args()
     if unknown := {*arguments.programs} - {*PROGRAMS}:
         parser.error(f"unknown program: {', '.join(sorted(unknown))}")
     if arguments.frame < _TIME.size or arguments.seconds < 1 or arguments.rounds < 1:
         parser.error("a run needs frames of at least 8 bytes, and at least one round of one second")
+    if arguments.stations < 1:
+        parser.error("a run needs at least one station")
     print("| program | alarm: median, ms | 99th percentile | lost | link used by frames, % | their age, ms |")
     print("| --- |" + " ---: |" * len(Result._fields))
     for program in arguments.programs or PROGRAMS:
-        rounds = [measure(program, arguments.frame, arguments.seconds) for _ in range(arguments.rounds)]
+        rounds = [
+            measure(program, arguments.frame, arguments.seconds, arguments.stations)
+            for _ in range(arguments.rounds)
+        ]
         medians = [statistics.median(column) for column in zip(*rounds, strict=True)]
         print(f"| {program} |", *(f"{median:.0f} |" for median in medians), flush=True)
 

@@ -25,9 +25,13 @@ class DatagramSender:
         sock: the socket.
         on_drained: called when `send` may be called again after it returned False.
         batches: whether to try segmentation offload.
+
+    Attributes:
+        on_writable: called with the seconds for which the socket's buffer was full, before more is sent.
     """
 
     def __init__(self, sock: socket.socket, on_drained: Callable[[], None], *, batches: bool = True) -> None:
+        self.on_writable: Callable[[float], None] = lambda _seconds: None
         self._sock = sock
         self._on_drained = on_drained
         self._output = OffloadedSender(sock, batches=batches)
@@ -64,6 +68,10 @@ class DatagramSender:
         self._wait()
         return False
 
+    def set_buffer_size(self, size: int) -> None:
+        """Limit the bytes that wait for the link in the kernel."""
+        self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size)
+
     def close(self) -> None:
         """Close the socket, and drop any queued datagrams."""
         self._close_socket()
@@ -84,7 +92,11 @@ class DatagramSender:
         if self._output.is_queue_full:
             self._retry = self._loop.call_later(_QUEUE_FULL_DELAY, self._flush)
         else:
-            self._watcher.add_writer(self._sock.fileno(), self._flush)
+            self._watcher.add_writer(self._sock.fileno(), self._handle_writable, self._loop.time())
+
+    def _handle_writable(self, blocked_at: float) -> None:
+        self.on_writable(self._loop.time() - blocked_at)
+        self._flush()
 
     def _stop_waiting(self) -> None:
         self._watcher.remove_writer(self._sock.fileno())

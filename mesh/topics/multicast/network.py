@@ -82,14 +82,30 @@ class SendingSockets:
     def __init__(self, link: Interface, group: int, on_drained: Callable[[], None]) -> None:
         self._link = link
         self._on_drained = on_drained
+        self._buffer_size = tuning.MIN_SEND_BUFFER
         self.current = self._open(group)
         self.group = group
         self._former: list[GroupSender] = []
 
     def _open(self, group: int) -> GroupSender:
-        options = StreamOptions(multicast_loop=False, sndbuf=tuning.SEND_BUFFER)
+        options = StreamOptions(multicast_loop=False, sndbuf=self._buffer_size)
         # A datagram that the interface's queue dropped silently would have to be repaired for every member.
-        return GroupSender(_endpoint(self._link, group), options, self._on_drained, reports_drops=True)
+        sender = GroupSender(_endpoint(self._link, group), options, self._on_drained, reports_drops=True)
+        sender.on_writable = self._adapt_buffer
+        return sender
+
+    def _adapt_buffer(self, blocked_for: float) -> None:
+        """Give the socket the smallest buffer that keeps the link busy."""
+        has_run_dry = not self.current.is_busy
+        if has_run_dry or blocked_for < tuning.SHORT_BLOCK:
+            size = min(2 * self._buffer_size, tuning.MAX_SEND_BUFFER)
+        elif blocked_for > tuning.LONG_BLOCK:
+            size = max(self._buffer_size // 2, tuning.MIN_SEND_BUFFER)
+        else:
+            return
+        if size != self._buffer_size:
+            self._buffer_size = size
+            self.current.set_buffer_size(size)
 
     @property
     def is_busy(self) -> bool:

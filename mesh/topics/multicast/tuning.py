@@ -119,8 +119,12 @@ drops the end of each burst, which would all have to be repaired."""
 MAX_RECORDS_AT_ONCE = 16
 LARGE_RECORD = 48 << 10
 """Records that leave together wake the members only once (`40`). Only large ones show that the link takes them."""
-SEND_BUFFER = 128 << 10
-"""Small enough that a feed neither overflows the interface's queue nor delays other traffic by much."""
+MIN_SEND_BUFFER = 16 << 10
+MAX_SEND_BUFFER = 128 << 10
+SHORT_BLOCK = 0.0025
+LONG_BLOCK = 0.01
+"""The socket's buffer doubles after it was full for a short time, and halves after a long one. On a slow link, a large
+one overflows the interface's queue, and the repairs take the link from all other traffic (`benchmarks.full_link`)."""
 REST_BYTES = 64 << 10
 """Small frames are resent in groups of this size, so that they occupy few places in a connection's queue."""
 WIDE_WINDOW = 768
