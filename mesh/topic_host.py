@@ -6,6 +6,7 @@ import asyncio
 import socket
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -89,6 +90,10 @@ class NodeTopicHost(TopicHost):
     def is_responsive(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)
         return record is not None and not record.is_evasive
+
+    def may_be_leaving(self, uuid: UUID) -> bool:
+        record = self._connections.table.records.get(uuid)
+        return record is not None and record.leaving.confirm_at < inf
 
     def public_key_of(self, uuid: UUID) -> bytes | None:
         record = self._connections.table.records.get(uuid)

@@ -93,6 +93,10 @@ class TopicHost:
         """Return whether a node is known and not evasive."""
         return False
 
+    def may_be_leaving(self, uuid: UUID) -> bool:
+        """Return whether a peer's goodbye has arrived, and is still being verified."""
+        return False
+
     def public_key_of(self, uuid: UUID) -> bytes | None:
         """Return the key that a known node has proved; None in an open mesh."""
         return None

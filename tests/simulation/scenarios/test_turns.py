@@ -361,12 +361,25 @@ async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_port
     assert robot.node.statistics().multicast_subscribers == 0
     assert len(alarms.messages) == 20
     assert max(alarms.delays) < 0.5  # The first datagrams flood its port.
-    await asyncio.sleep(6 if ending == "waiting" else 1)
+    await asyncio.sleep(6 if ending == "waiting" else 0)
     await robot.exit()
     await asyncio.sleep(5)
     assert (recorder.accounted, recorder.is_in_order(), recorder.messages[-1].value) == (51, True, "offline")
     assert (frames.accounted, alarms.accounted) == (30, 21)
     assert (recorder.subscription.missed > 0) == (ending == "leaving")
+
+
+@simulated
+async def test_a_feed_keeps_little_data_in_front_of_a_slow_interface(world):
+    robot, *stations = await start_nodes(world, stations=2, multicast=True)
+    alarms = await Listener.start(stations[0], "alarm")
+    frames, _ = [await Listener.start(station, "cam/") for station in stations]
+    await asyncio.sleep(0.5)
+    robot.run(film(robot.node, frames=60))
+    await robot.run(raise_alarms(robot.node, 40))
+    assert robot.node.statistics().multicast_subscribers == 2
+    assert max(alarms.delays[10:]) < 0.04
+    assert len(frames.messages) == 60  # They need 85 % of the link.
 
 
 @simulated
