@@ -100,6 +100,7 @@ class Completeness:
         self._has_given_up = False
         """Whether `wait_for_known` has ended although a neighbour had not answered."""
         self._unverified_since = inf
+        self._was_outdated = False
         self._silent_servers = 0
         self._changed = asyncio.Event()
         self._census = census = connections.announcer.census
@@ -239,6 +240,8 @@ class Completeness:
         # A node that has just been heard is making progress. With certificates, it needs another round trip.
         if self._unverified_since <= now < self._unverified_since + _MAX_WAIT:
             return True
+        if self._census.wants_only_subscribers and self._expects_unreadable():
+            return now < self._started_at + timeouts.FIRST_PEER.at(self._link_round_trip)
         if peers and not self._census.count_missing(peers):
             return False
         # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
@@ -247,6 +250,14 @@ class Completeness:
         if peers:
             return now < self._neighbours_end()
         return now < self._started_at + self._listening_time
+
+    def _expects_unreadable(self) -> bool:
+        """Return whether members with a newer revocation list are about to enter. They connect instead of answering."""
+        trust = self._connections.config.trust
+        if trust is not None and trust.hears_newer_list():
+            self._was_outdated = True
+            return True
+        return self._was_outdated and self._connections.membership.dialing.count_connecting(inf) > 0
 
     @cached_property
     def _listening_time(self) -> float:

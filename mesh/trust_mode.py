@@ -126,6 +126,10 @@ class Trust(MediaCodecs, ABC):
         """Return the number of other members whose announcements arrive, responsive or not."""
         return 0
 
+    def hears_newer_list(self) -> bool:
+        """Whether announcements arrive that only a newer revocation list opens."""
+        return False
+
     # -- signatures for forwarded messages
 
     def sign(self, purpose: str, message: bytes) -> bytes:

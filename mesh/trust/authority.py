@@ -185,7 +185,10 @@ class AuthorityTrust(KeyTrust):
             self._verify_certificate(certificate, _key_in(certificate), self._now())
 
     def members_heard(self) -> int:
-        return super().members_heard() or int(self._epochs.missing() > 0)
+        return super().members_heard() or int(self.hears_newer_list())
+
+    def hears_newer_list(self) -> bool:
+        return self._epochs.missing() > 0
 
     def is_member(self, public_key: bytes) -> bool:
         """Whether a valid certificate is known for this key."""

@@ -54,6 +54,22 @@ async def test_a_member_that_missed_a_revocation_reads_the_records_that_came_bef
     await mesh.heals()
 
 
+@pytest.mark.parametrize("round_trip", [0.15, 0.3])
+@simulated
+async def test_a_short_program_that_missed_a_revocation_delivers(world, tmp_path, round_trip):
+    link, security = world.link(latency=round_trip / 2), Certificates(tmp_path)
+    for name in ("base", "sensor", "revoked"):
+        security.enroll(name, restricted=False)
+    base = await world.host("base", link).start_node(mesh=MESH, **security.credentials("base"))
+    readings = await base.enter(base.call(base.node.subscribe, "reading"))
+    security.revoke("revoked", base)
+    await asyncio.sleep(15)
+    sensor = await world.host("sensor", link).start_node(mesh=MESH, **security.credentials("sensor"))
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    await sensor.exit()
+    assert (await base.run(asyncio.wait_for(anext(readings), 5))).value == 21.5
+
+
 @pytest.mark.parametrize(("seconds", "evasive"), [(5, None), (11, None), (19, None), (45, None), (12, 60)])
 @simulated
 async def test_a_member_that_missed_a_revocation_and_could_not_connect_back_is_met(
