@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from covey.discovery.relay.sockets import abandon, connect, first_connected
 from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
 from covey.system.descriptors import closing_on_error
+from covey.system.sockets import kernel_round_trip
 from covey.transports.lookup import lookup
 from covey.transports.tcp import WATCHED_MAXRT, WATCHED_PATH, TcpTransport, with_slack
 from covey.transports.transport import StreamOptions, StreamTransport
@@ -44,6 +45,8 @@ _LOOKUP_INTERVAL = 1.0
 """Seconds between the lookups of an evasive peer that a hub knows, although its port is closed."""
 _POLL_INTERVAL = 0.3
 """Seconds until a dial-back is considered again, after it was held back, refused or not answered."""
+_QUIET_PATH: dict[str, Any] = {"tcp_keepalive_idle": 4, "tcp_keepalive_cnt": 2, "tcp_maxrt": 5500}
+"""Halves the idle packets of a direct connection for topics. It is the usual kind, and a dead path shows as soon."""
 
 
 class Dialer:
@@ -273,6 +276,8 @@ class _PeerTransport(TcpTransport):
         if not is_direct or (record is not None and record.is_remote):
             # These options find a dead path within seconds. A user timeout overrides keepalive, so it shrinks, too.
             options = replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, WATCHED_MAXRT))
+            if is_direct and self._target is Target.TOPICS:
+                options = replace(options, **_QUIET_PATH)
         if sock.family in (socket.AF_INET, socket.AF_INET6):
             slack = timeouts.DEAD_PATH.at(self._driver.table.round_trip(uuid))
             with closing_on_error(sock):
@@ -288,7 +293,7 @@ class _PeerTransport(TcpTransport):
         try:
             started_at = self._driver.clock()
             sock = await self._direct.dial(endpoint, options)
-            self._dialing.accepted(self._uuid, self._driver.clock() - started_at)
+            self._dialing.accepted(self._uuid, self._driver.clock() - started_at, kernel_round_trip(sock))
             query = self._dialing.owner_query(self._uuid, self._direct_at)
             if query and await has_other_owner(*query):
                 raise ConnectionRefusedError("another node has its port")

@@ -146,10 +146,13 @@ class Dialing:
                 return
         self._host.stop_expecting(uuid)
 
-    def accepted(self, uuid: UUID, seconds: float) -> None:
-        """Handle a direct connection that has taken this long."""
-        if (record := self._table.records.get(uuid)) is not None:
-            record.path.accepted_after(seconds)
+    def accepted(self, uuid: UUID, seconds: float, round_trip: float) -> None:
+        """Handle a direct connection that has taken this long. `round_trip` is the kernel's measurement, or 0."""
+        if (record := self._table.records.get(uuid)) is None:
+            return
+        record.path.accepted_after(seconds)
+        if round_trip > SLOW_RTT and not record.path.rtt:
+            record.path.confirm_round_trip(round_trip, self._host.clock())
 
     def unreached(self) -> list[PeerRecord]:
         """Return the nodes that were announced some time ago, and cannot be reached or do not connect back."""

@@ -248,3 +248,8 @@ class Path:
             self.round_trips = (min(seconds, _MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
             self.fastest = min(self.round_trips)
             self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0
+
+    def confirm_round_trip(self, seconds: float, now: float) -> None:
+        """Record a round trip that no busy process has prolonged, and that therefore needs no second sample."""
+        self.timed(seconds, now)
+        self.rtt = self.fastest

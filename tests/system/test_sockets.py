@@ -15,6 +15,7 @@ from covey.system import sockets
 from covey.system.sockets import (
     is_unacknowledged,
     keep_alive,
+    kernel_round_trip,
     knows_tipc,
     open_socket,
     set_option,
@@ -50,6 +51,13 @@ def test_without_tcp_info_a_connection_may_be_dead() -> None:
     one, other = socket.socketpair()
     with one, other:
         assert is_unacknowledged(one)
+
+
+@linux_only("only Linux has TCP_INFO")
+def test_the_kernel_times_only_connections(tcp_pair: tuple[socket.socket, socket.socket]) -> None:
+    assert kernel_round_trip(tcp_pair[0]) > 0
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        assert kernel_round_trip(udp) == 0
 
 
 def test_a_new_socket_does_not_block() -> None:

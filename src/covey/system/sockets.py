@@ -35,6 +35,8 @@ acknowledgement.
 """
 _RETRANSMITS_AT: Final = 2
 """The offset of the number of consecutive retransmission timeouts in `tcp_info`."""
+_ROUND_TRIP: Final = struct.Struct("=68xI")
+"""The smoothed round-trip time in `tcp_info`, in microseconds."""
 _FIRST_UNPRIVILEGED_PORT: Final = 1024
 _PROTOCOLS: Final = "/proc/net/protocols"
 _ACK_TIMEOUT: Final = 1.0
@@ -260,6 +262,18 @@ def unanswered_for(sock: socket.socket) -> float | None:
     except (OSError, struct.error):
         return None
     return silence / 1000 if probes or segments else 0.0
+
+
+def kernel_round_trip(sock: socket.socket) -> float:
+    """Return the seconds of a TCP connection's round trip, which no busy process prolongs; 0 if unknown."""
+    if sys.platform != "linux":
+        return 0.0
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ROUND_TRIP.size)
+        microseconds: int = _ROUND_TRIP.unpack(info)[0]
+    except (OSError, struct.error):
+        return 0.0
+    return microseconds / 1e6
 
 
 def is_unacknowledged(sock: socket.socket) -> bool:

@@ -422,6 +422,17 @@ async def test_members_meet_without_datagrams_at_a_round_trip_of_two_seconds(wor
 
 
 @simulated
+async def test_a_connection_shows_that_a_path_is_slow_when_datagrams_cannot(world):
+    far = world.link(routed=True, latency=1)
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    base = await world.host("base", world.backbone).start_node(relay=False)
+    robot = await world.host("robot", far).start_node(relay=False)
+    robot.run(robot.node.connect(base.call(lambda: base.node.endpoint), uuid=base.node.uuid))
+    await asyncio.sleep(6)
+    assert robot.node._running.connections.table.records[base.node.uuid].path.rtt > 1.9
+
+
+@simulated
 async def test_a_path_that_was_slow_does_not_delay_an_exit(world):
     site = await Site.build(world, "public", 2.8)
     await site.host.start_node(**site.options)

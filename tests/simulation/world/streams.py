@@ -16,8 +16,8 @@ from .tcp import Connection
 _TIOCOUTQ = 0x5411
 _NOTSENT_LOWAT = IPPROTO_TCP, 25
 _NO_LINGER = struct.pack("ii", 1, 0)
-_TCP_INFO = struct.Struct("=2xBB20xI28xI")
-"""Retransmissions, probes, unacknowledged segments, and milliseconds since the last acknowledgement."""
+_TCP_INFO = struct.Struct("=2xBB20xI28xI8xI")
+"""Retransmissions, probes, unacknowledged segments, milliseconds since the last acknowledgement, and the round trip."""
 
 
 class StreamSocket(Socket):
@@ -65,7 +65,7 @@ class StreamSocket(Socket):
             retransmissions = connection.retries if connection.in_flight else 0
             silence = int(1000 * (self.loop.now - connection.heard_at))
             counts = min(retransmissions, 255), min(connection.probes, 255), len(connection.in_flight)
-            return _TCP_INFO.pack(*counts, silence)[:size]
+            return _TCP_INFO.pack(*counts, silence, int(1e6 * connection.round_trip))[:size]
         return super().getsockopt(level, name, size)
 
     def ioctl(self, request):

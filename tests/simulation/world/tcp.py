@@ -85,7 +85,7 @@ class Connection:
         self._recovering_until = 0
         self._undo = None
         """The time of an unanswered retransmission timeout, and the congestion window and threshold before it."""
-        self._round_trip = 0.0
+        self.round_trip = 0.0
         self._waiting_since = self._opened_at = self._probed_at = self._loop.now
         self._retransmit_at = self._timer_at = inf
         self._host.connections[self._ends] = self
@@ -241,9 +241,9 @@ class Connection:
         self.is_established = True
         # With timestamps, Linux also times a handshake that it has repeated, as on every path slower than a second.
         if header.echo is not None:
-            self._round_trip = self._loop.now - header.echo
+            self.round_trip = self._loop.now - header.echo
         elif not self.retries:
-            self._round_trip = self._loop.now - self._opened_at
+            self.round_trip = self._loop.now - self._opened_at
         self.retries, self._retransmit_at = 0, inf
         self.set_timer()
         self.sock.wake()
@@ -299,7 +299,7 @@ class Connection:
         return self.sock.options.get((IPPROTO_TCP, name)) or default
 
     def _restart_retransmission(self):
-        timeout = min((_MIN_TIMEOUT + self._round_trip) * 2 ** min(self.retries, 10), _MAX_TIMEOUT)
+        timeout = min((_MIN_TIMEOUT + self.round_trip) * 2 ** min(self.retries, 10), _MAX_TIMEOUT)
         # Linux does not retransmit a segment that is still waiting for the interface.
         for left_at, sequence in self._leaving:
             if sequence >= self._acknowledged:
