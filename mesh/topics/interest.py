@@ -93,7 +93,7 @@ def read_answer(frame: bytes) -> Answer:
     return Answer(version, min(time, MAX_TIME), is_invitation)
 
 
-class Retries:
+class RetryTimers:
     """Calls a function for each peer with exponential backoff, until that peer is stopped.
 
     Args:

@@ -22,7 +22,7 @@ from covey.bounded import BoundedTable
 from covey.errors import OptionError, ProtocolError
 
 from ..host import AccessPolicy, TopicHost
-from ..interest import Answer, Interest, Retries, Use
+from ..interest import Answer, Interest, RetryTimers, Use
 from ..pattern import PatternIndex, TopicPattern
 from ..tombstones import TombstoneLog
 from .catch_up import evicted_since
@@ -91,7 +91,7 @@ class Invitations:
         self._index: PatternIndex[tuple[UUID, int]] = PatternIndex()
         self._versions: BoundedTable[UUID, int] = BoundedTable(_MAX_VERSIONS)
         self._prune_at = _MIN_PRUNED
-        self._retries = Retries(host, _FIRST_RETRY, self._retry)
+        self._retries = RetryTimers(host, _FIRST_RETRY, self._retry)
         table.on_new_topic = self._handle_new_topic
 
     def is_waiting(self, uuid: UUID) -> bool:

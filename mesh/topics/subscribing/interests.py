@@ -13,7 +13,7 @@ from covey.bounded import BoundedTable
 from covey.timers import EarliestTimer
 
 from ..host import TopicHost
-from ..interest import MAX_INTEREST_BYTES, Interest, Retries, Use
+from ..interest import MAX_INTEREST_BYTES, Interest, RetryTimers, Use
 from ..subscription import Subscription
 from .traffic import TrafficWatch
 
@@ -55,7 +55,7 @@ class Interests:
         self._offered: BoundedTable[UUID, int] = BoundedTable(_MAX_OFFERS)
         """The version that each node was sent while it was being met."""
         self._sender = EarliestTimer(self._send_unsent)
-        self._retries = Retries(host, _FIRST_RETRY, self._retry)
+        self._retries = RetryTimers(host, _FIRST_RETRY, self._retry)
 
     def add(self, subscription: Subscription[Any]) -> None:
         """Add a subscription. The caller then asks the publishers."""
