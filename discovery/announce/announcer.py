@@ -52,6 +52,9 @@ _LARGE_MESH_TIME = 1.5
 _REJOIN_LIMIT = (0.1, 1.0)
 """Rate per second and burst of `AnnouncementListener.rejoined`."""
 
+Forward = Callable[[UUID, bytes, UUID], None]
+"""Sends a datagram to a node through a hub. Its arguments are the node, the datagram and the hub."""
+
 
 class Announcer:
     """Sends one node's announcements, and verifies those of others.
@@ -90,7 +93,7 @@ class Announcer:
         self.replayed: Callable[[Place], None] | None = None
         self.on_heal: Callable[[float], None] = lambda _now: None
         self.on_off_ring: Callable[[float], None] = lambda _now: None
-        self.forward: Callable[[UUID, bytes, UUID], None] = lambda _uuid, _datagram, _hub: None
+        self.forward: Forward = lambda _uuid, _datagram, _hub: None
         self.handlers: dict[int, Callable[[Notice, float], None]] = {}
         self._returned = Quorum()
         self._dropped_by = Quorum()
@@ -274,17 +277,19 @@ class Announcer:
             self._reroute(self._known[uuid], place)
         return place is not None
 
-    def forward_goodbyes(self, now: float) -> bool:
+    def forward_goodbyes(self, forward: Forward, now: float) -> bool:
         """Say goodbye to the nodes that are reached through hubs, where no beacon arrives; return False if none is.
 
         That includes those that are still being queried, because they may have met this node already.
         """
         places = {uuid: challenge.place for uuid, challenge in self._challenges.items()}
         places |= {uuid: known.place for uuid, known in self._known.items()}
-        relayed = {uuid: place for uuid, place in places.items() if place.relay is not None}
-        for uuid, place in relayed.items():
-            self._post(uuid, place, self._body(wire.KIND_GOODBYE, 0, NO_TOKEN, b"", now))
-        return bool(relayed)
+        hubs = {uuid: place.relay for uuid, place in places.items() if place.relay is not None}
+        for uuid, hub in hubs.items():
+            goodbye = self._seal_for(uuid, self._body(wire.KIND_GOODBYE, 0, NO_TOKEN, b"", now))
+            if goodbye is not None:
+                forward(uuid, goodbye, hub)
+        return bool(hubs)
 
     def send_indirect_probe(self, member: UUID, uuid: UUID, now: float) -> None:
         """Send an indirect probe: ask a known node whether it has heard another one."""

@@ -100,7 +100,7 @@ class Forwarding(DatagramListener):
         """Say goodbye to the peers that are reached through hubs, and answer no more; return False if none is."""
         had_left = self._has_left
         self._has_left = True
-        has_peers = not had_left and self._announcer.forward_goodbyes(self._clock())
+        has_peers = not had_left and self._announcer.forward_goodbyes(self._forward_goodbye, self._clock())
         self.monitor.close()
         self._announcer.forward = lambda *_: None  # In an open mesh, a later ping would refute the goodbye.
         return has_peers and bool(self.datagrams.hubs)
@@ -168,15 +168,17 @@ class Forwarding(DatagramListener):
             self._host.reroute(record)
             self._host.reach(record.uuid)
 
-    def _forward(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
+    def _forward(self, uuid: UUID, datagram: bytes, hub: UUID, *, is_goodbye: bool = False) -> None:
         record = self._table.records.get(uuid)
         if record is not None and record.is_suspect and record.silence.report is not Suspicion.STALLED:
             self.datagrams.send_copies(uuid, datagram, but=record.path.hub)
             if record.path.hub is None:
                 return
-        # A node that was only queried may be stopped, and a goodbye from every such sender would fill its buffer.
-        is_goodbye = self._has_left and self._announcer.is_present(uuid)
         self.datagrams.send(uuid, datagram, hub, is_goodbye=is_goodbye)
+
+    def _forward_goodbye(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
+        # A node that was only queried may be stopped, and a goodbye from every such sender would fill its buffer.
+        self._forward(uuid, datagram, hub, is_goodbye=self._announcer.is_present(uuid))
 
     def rerouted(self, hub: UUID | None) -> None:
         """Tell the hubs to stop monitoring this node once none of its peers needs one."""

@@ -74,7 +74,7 @@ def test_a_forwarded_goodbye_counts_although_udp_has_overtaken_it(pair):
     b.said_goodbye = goodbyes.append
     a.announcer.query(b.uuid, Place.through(THIRD), pair.air.now)
     pair.deliver()
-    a.announcer.forward_goodbyes(pair.air.now)
+    a.announcer.forward_goodbyes(a.announcer.forward, pair.air.now)
     a.announcer.query(b.uuid, b.place, pair.air.now)
     pair.deliver()
     assert goodbyes == [a.uuid]
