@@ -475,7 +475,8 @@ class Announcer:
 
     def _challenge_successor(self, notice: Notice, place: Place, now: float) -> None:
         """Answer first, or the node takes our query for one that has crossed its own, and does not reply."""
-        if is_answered := bool(notice.flags & WANTS_REPLY) and self._reply_limit.take(now):
+        is_answered = bool(notice.flags & WANTS_REPLY) and self._reply_limit.take(now)
+        if is_answered:
             self._send_advertisement(notice.uuid, place, 0, notice.token, now)
         self._challenge(notice, place, now, at_once=is_answered)
 
@@ -615,7 +616,8 @@ class Announcer:
             known.seen_at = now
             if place.relay is not None and known.place.relay is None:
                 known.forwarded_at = now
-            if is_proven if place.relay is None else now > known.moved_at + _MOVED:
+            may_reroute = is_proven if place.relay is None else now > known.moved_at + _MOVED
+            if may_reroute:
                 self._reroute(known, place)
             elif known.is_off_link and place.port not in (0, known.place.port) and notice.flags & WANTS_REPLY:
                 self._ask_for_proof(known, notice, place, now)  # Its NAT has assigned another port.

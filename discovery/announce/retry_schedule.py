@@ -113,7 +113,8 @@ class Retries:
         self._entries: BoundedTable[UUID, _Entry] = BoundedTable(_MAX_NODES)
         self._rate = budget[0]
         self.budget = TokenBucket(*budget)
-        self._scan_interval = _SLOW_SCAN_INTERVAL if 1 < first < inf else _SCAN_INTERVAL
+        is_slow = 1 < first < inf
+        self._scan_interval = _SLOW_SCAN_INTERVAL if is_slow else _SCAN_INTERVAL
         self._scanned_at = -inf
         self._unlimited_until = -inf
 
@@ -169,14 +170,16 @@ class Retries:
     def cancel(self, uuid: UUID) -> bool:
         """Stop retrying, and reset the backoff; return whether an attempt was planned."""
         entry = self._entries.pop(uuid, None)
-        self.wake_at = self.wake_at if self._entries else inf
+        if not self._entries:
+            self.wake_at = inf
         return entry is not None
 
     def take(self, uuid: UUID, now: float) -> bool:
         """Return whether an attempt is allowed now, and count it if so."""
-        if is_allowed := not self.is_waiting(uuid, now):
-            self.back_off(uuid, now)
-        return is_allowed
+        if self.is_waiting(uuid, now):
+            return False
+        self.back_off(uuid, now)
+        return True
 
     def is_retrying_all(self, now: float) -> bool:
         """Whether the attempts of `retry_all` are being made, or their answers may still be arriving."""
@@ -187,8 +190,10 @@ class Retries:
         if now >= self._unlimited_until:
             self._unlimited_until = now + _SPREAD
             for number, (uuid, entry) in enumerate(self._entries.items()):
-                entry.due = entry.due if entry.due >= now else inf
-                self.hasten(uuid, now + _SPREAD / _BATCHES * (_BATCHES * number // len(self._entries)))
+                if entry.due < now:  # An overdue attempt waits for its batch, too.
+                    entry.due = inf
+                batch = _BATCHES * number // len(self._entries)
+                self.hasten(uuid, now + _SPREAD / _BATCHES * batch)
 
     def pop_due(self, now: float) -> list[tuple[UUID, int]]:
         """Return the nodes to try now, each with the number of its attempt from 1, and plan the next attempts."""
@@ -210,7 +215,8 @@ class Retries:
     def finish_due(self, now: float) -> list[Any]:
         """Return the subjects of the attempts to make now, and plan no further ones."""
         subjects = [self._entries.pop(uuid).subject for uuid, _ in self.pop_due(now)]
-        self.wake_at = self.wake_at if self._entries else inf
+        if not self._entries:
+            self.wake_at = inf
         return subjects
 
     def _advance(self, entry: _Entry, now: float) -> None:

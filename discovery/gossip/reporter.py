@@ -107,7 +107,8 @@ class SightingReporter:
             # An open tuple's key is the UUID, so a second key is another spelling of it.
             return self._keys.get(record.uuid, key) == key
         seal = hash(base64.b64decode(value.partition("|")[0]))
-        if is_new := seal not in self._seals:
+        is_new = seal not in self._seals
+        if is_new:
             self._seals[seal] = None
         return is_new
 

@@ -316,7 +316,8 @@ class Catalog:
         config = self._config
         connections = self._connections
         peer: Peer | None = connections.table.peer(uuid)
-        if is_own := uuid == config.uuid:
+        is_own = uuid == config.uuid
+        if is_own:
             groups = frozenset(connections.groups)
             services = self._services.provider.names
             peer = Peer(uuid, config.name, "", config.headers, groups, services=services)

@@ -87,8 +87,9 @@ class Health(Struct, eq=False):
     interval: float | None = None
     """Seconds between its announcements; None if it does not announce itself."""
     estimated_interval: float = 0.0
+    """The mean interval of its sightings, if it does not announce itself."""
     sighted_at: float = 0.0
-    """The mean interval and the time of the last sighting, for a peer that does not announce itself."""
+    """The time of the last of them."""
     probe_interval: float = 0.0
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
     is_on_ring: bool = False
@@ -98,8 +99,9 @@ class Health(Struct, eq=False):
     awaited_since: float = inf
     """Since when its connection has been waiting for a reply."""
     needs_ping: bool = False
+    """Whether to ping it even if it is not silent."""
     is_pinged: bool = False
-    """Whether to ping it even if it is not silent, and whether its connection has had a PING since it was heard."""
+    """Whether its connection has had a PING since it was heard."""
     pinged_at: float = -inf
     suspected_at: float = -inf
     reported_at: float = -inf
@@ -129,21 +131,23 @@ class Endpoints:
 
     def add(self, endpoint: str) -> bool:
         """Add a possible endpoint, and return whether it is new; the newest few are kept."""
-        if is_new := endpoint not in self.candidates:
-            self.candidates = [*self.candidates[: MAX_ENDPOINTS - 1], endpoint]
-        return is_new
+        if endpoint in self.candidates:
+            return False
+        self.candidates = [*self.candidates[: MAX_ENDPOINTS - 1], endpoint]
+        return True
 
     def use(self, endpoint: str) -> None:
         """Replace the endpoint in use, or confirm it."""
         self.candidates = [endpoint, *(known for known in self.candidates[1:] if known != endpoint)]
 
-    def turn(self, rank: Callable[[Sequence[str]], list[str]] = list) -> bool:
+    def rotate(self, rank: Callable[[Sequence[str]], list[str]] = list) -> bool:
         """Switch to the best untried endpoint; return True, and start over, once all have been tried."""
         self._tried.add(self.candidates[0])
-        if is_round := self._tried.issuperset(self.candidates):
+        has_tried_all = self._tried.issuperset(self.candidates)
+        if has_tried_all:
             self._tried = {self.candidates[0]}
         self.candidates = sorted(rank(self.candidates) or self.candidates, key=self._tried.__contains__)
-        return is_round
+        return has_tried_all
 
 
 class PeerRecord:
@@ -305,7 +309,11 @@ class OwnGroups:
 
     def change(self, group: str, *, is_member: bool) -> bool:
         """Join or leave a group; return whether that is a change."""
-        if is_change := is_member != (group in self.groups):
-            self.groups ^= {group}
-            self.status = (self.status + 1) % (1 << 32)
-        return is_change
+        if is_member == (group in self.groups):
+            return False
+        if is_member:
+            self.groups.add(group)
+        else:
+            self.groups.remove(group)
+        self.status = (self.status + 1) % (1 << 32)
+        return True

@@ -419,7 +419,11 @@ class Runner:
         self._end(execution, None)
 
     def _end(self, execution: Execution, outcome: Outcome) -> None:
-        if self.running.pop(execution, True) and self.waiting.pop(execution, True):
+        if execution in self.running:
+            del self.running[execution]
+        elif execution in self.waiting:
+            del self.waiting[execution]
+        else:
             return  # It has ended before.
         if execution.has_deadline:
             self._deadlines.discard(execution)

@@ -235,7 +235,7 @@ class Connector:
 
     def _advance(self, record: PeerRecord, now: float) -> None:
         if now >= self._redirect_at(record):
-            if record.endpoints.turn(self._outbound.own.rank):
+            if record.endpoints.rotate(self._outbound.own.rank):
                 self._turns.back_off(record.uuid, now)
             record.connection.since = now
             self._table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))

@@ -380,7 +380,8 @@ class ZreCore:
 
     def change_group(self, group: str, *, is_member: bool) -> bool:
         """Join or leave a group, and inform connected nodes; return whether that is a change."""
-        if is_change := self.outbound.own_groups.change(group, is_member=is_member):
+        is_change = self.outbound.own_groups.change(group, is_member=is_member)
+        if is_change:
             self.outbound.broadcast(Join if is_member else Leave, group)
         return is_change
 

@@ -112,7 +112,8 @@ class DnsServer:
         if is_loopback(source):
             return True  # Local programs share this address, so one of them could lock out all others.
         now = time.monotonic()
-        if is_admitted := self._admission.admits(source, now):
+        is_admitted = self._admission.admits(source, now)
+        if is_admitted:
             self._admission.failed(source, now)
         return is_admitted
 

@@ -44,13 +44,12 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
         candidates = choose(rows)
         selection_error = str(error)
     used = [candidate.interface for candidate in candidates if candidate.is_used]
+    up = [row for row in rows if row.has(Flag.UP)]
     tipc = probe_tipc()
     return HostFacts(
         candidates=tuple(candidates),
         selection_error=selection_error,
-        without_carrier=tuple(
-            row.name for row in rows if row.has(Flag.UP) and not row.has(Flag.RUNNING | Flag.LOOPBACK)
-        ),
+        without_carrier=tuple(row.name for row in up if not row.has(Flag.RUNNING | Flag.LOOPBACK)),
         join_errors=_join_errors(used),
         mtus={row.name: mtu for row in rows if (mtu := _read_int(_NET / row.name / "mtu")) is not None},
         port=PORT,

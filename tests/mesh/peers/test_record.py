@@ -148,7 +148,7 @@ def test_an_unreachable_endpoint_is_replaced_by_the_next() -> None:
     report(peer, "tcp://10.0.0.9:1", 100.0)
     assert not can_turn(peer, 100.5)
     assert can_turn(peer, 101.0)
-    peer.endpoints.turn()
+    peer.endpoints.rotate()
     assert peer.endpoint == "tcp://10.0.0.9:1"
 
 

@@ -100,7 +100,6 @@ OF_CONNECT: Final = frozenset(
         PACKET_MAX,
     )
 )
-OF_CONNACK: Final = frozenset(_KINDS) - OF_WILL | {USER}
 """The properties that each packet may have."""
 _NOT_FORWARDED: Final = frozenset((ALIAS, EXPIRY, SUBSCRIPTION_ID, WILL_DELAY))
 _NOT_ZERO: Final = frozenset((RECEIVE_MAX, PACKET_MAX, SUBSCRIPTION_ID))
