@@ -81,18 +81,8 @@ class Zone:
         current = current_interfaces(self._pins, ipv6=self._ipv6)
         self.interfaces = tuple(current or usable_interfaces(self._pins))
         await run_with_subprocess(partial(import_between_forks, "zeroconf.asyncio"))
-        from zeroconf.asyncio import AsyncZeroconf
-
         try:
-            try:
-                self.responder = AsyncZeroconf(**self._socket_arguments())
-            except OSError:
-                # For IPv6, zeroconf lists the interfaces over netlink, which a sandbox may forbid.
-                self._ipv6 = False
-                self.interfaces = tuple(interface for interface in self.interfaces if interface.family == 4)
-                if not self.interfaces:
-                    raise
-                self.responder = AsyncZeroconf(**self._socket_arguments())
+            self.responder = self._open_responder()
         except OSError as error:
             raise ResourceError.of("mDNS (UDP port 5353)", error) from error
         _zeroconf_log.addFilter(self._should_log)
@@ -103,6 +93,19 @@ class Zone:
             raise
         self._task = asyncio.create_task(self._watch_interfaces(), name="mdns interfaces")
         return self
+
+    def _open_responder(self) -> AsyncZeroconf:
+        from zeroconf.asyncio import AsyncZeroconf
+
+        try:
+            return AsyncZeroconf(**self._socket_arguments())
+        except OSError:
+            # For IPv6, zeroconf lists the interfaces over netlink, which a sandbox may forbid.
+            self._ipv6 = False
+            self.interfaces = tuple(interface for interface in self.interfaces if interface.family == 4)
+            if not self.interfaces:
+                raise
+            return AsyncZeroconf(**self._socket_arguments())
 
     async def __aexit__(self, *_: object) -> None:
         """Send a goodbye for the registered service, if any, and close; the goodbye takes about 0.3 s."""
@@ -174,7 +177,7 @@ class Zone:
             except Error as error:
                 reason = f"{service.name!r} cannot be registered: {type(error).__name__}"
                 raise OptionError("name", reason) from error
-            self._service = named  # from now on it is updated when interfaces change
+            self._service = named  # From now on, it is updated when interfaces change.
             await sent
             has_won = None if is_unique else await self._wins_conflict(named, full)
             if has_won is False:
@@ -184,7 +187,7 @@ class Zone:
                 continue
             if has_won:
                 await asyncio.sleep(_CACHE_FLUSH_DELAY)
-                await (await self.responder.async_update_service(_info(self._service, weight=1)))
+                await self._announce(_info(self._service, weight=1))
             return self._service
         raise OptionError("name", f"{service.name!r} is taken, and so are all numbered variants")
 
@@ -212,7 +215,9 @@ class Zone:
         records = self.zeroconf.cache.async_entries_with_name(f"{service.name}.{full}".lower())
         hosts = {server.lower() for record in records if (server := getattr(record, "server", ""))}
         others = hosts - {service.host.lower()}
-        return _rank(service.host.lower()) < min(map(_rank, others)) if others else None
+        if not others:
+            return None
+        return _rank(service.host.lower()) < min(map(_rank, others))
 
     async def _watch_interfaces(self) -> None:
         """Adapt to changes of interfaces and addresses."""
@@ -228,7 +233,7 @@ class Zone:
         try:
             interfaces = tuple(usable_interfaces(self._pins, ipv6=self._ipv6))
         except InterfaceError:
-            return  # wait for the next change
+            return  # The next change may bring a usable one.
         is_same = interfaces == self.interfaces
         self.interfaces = interfaces
         if is_same and (self._service is None or self._service.addresses == self._addresses()):
@@ -240,7 +245,7 @@ class Zone:
             self.zeroconf.registry.async_update(_info(service))
         await self.responder.async_update_interfaces(**self._socket_arguments())
         if service is not None:
-            await (await self.responder.async_update_service(_info(service)))
+            await self._announce(_info(service))
         if self.on_interfaces_changed is not None:
             await self.on_interfaces_changed()
 
@@ -248,7 +253,12 @@ class Zone:
         """Replace the properties of the registered service."""
         if self._service is not None:
             self._service = replace(self._service, properties=properties)
-            await (await self.responder.async_update_service(_info(self._service)))
+            await self._announce(_info(self._service))
+
+    async def _announce(self, info: AsyncServiceInfo) -> None:
+        """Update a registered service, and wait until its announcements have been sent."""
+        sent = await self.responder.async_update_service(info)
+        await sent
 
     def _addresses(self) -> tuple[str, ...]:
         """Return the addresses of our services: those of the interfaces in use."""

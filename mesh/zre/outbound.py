@@ -38,9 +38,8 @@ class Outbound:
         session = record.session
         speaks_covey = record.speaks_covey
         if isinstance(message, _CONTENT):
-            sequence = session.next_sequence(
-                is_content=True, is_own=not is_application_message(message.content)
-            )
+            is_own = not is_application_message(message.content)
+            sequence = session.next_sequence(is_content=True, is_own=is_own)
         else:
             sequence = session.next_sequence()
         frames = encode(message, sequence)
@@ -99,7 +98,7 @@ class Outbound:
 
     def readdress(self, frame: bytes, endpoint: str) -> list[bytes]:
         """Update a HELLO that has waited for a connection. A peer that has dropped us may know no other address."""
-        (hello, sequence) = decode([frame])
+        hello, sequence = decode([frame])
         own = self.own
         hello = replace(hello, endpoint=own.endpoint_towards(endpoint), headers=own.headers_towards(endpoint))
         return encode(hello, sequence)
@@ -133,8 +132,10 @@ class Outbound:
     def is_stale_hello(self, uuid: UUID, number: int) -> bool:
         """Whether a HELLO predates the node's latest one; an abandoned connection may deliver it late."""
         record = self.table.records.get(uuid)
-        (former, _) = self.table.former_sessions.get(uuid, (0, 0))
-        return 0 < number < max(former, record.session.heard if record and record.is_connected else 0)
+        latest, _ = self.table.former_sessions.get(uuid, (0, 0))
+        if record is not None and record.is_connected:
+            latest = max(latest, record.session.heard)
+        return 0 < number < latest
 
     def adopt_session(self, record: PeerRecord, number: int, now: float) -> None:
         """Start or continue the session in a peer's HELLO."""

@@ -164,9 +164,8 @@ class GroupSender:
         and leave repeatedly cannot delay the removal of others.
         """
         self._discard_inherited_keys()
-        self._switch_at = (
-            min(self._switch_at, now + SWITCH_AFTER) if self._next is not None else now + SWITCH_AFTER
-        )
+        deadline = now + SWITCH_AFTER
+        self._switch_at = min(self._switch_at, deadline) if self.is_renewing else deadline
         self._next = self._new_epoch()
         self._unacknowledged = set(self._members) if self._on_sealed_while_suspended is None else set()
         for member in self._members:
@@ -193,9 +192,10 @@ class GroupSender:
         if self._next is not None:
             if now >= self._switch_at:
                 self._switch()
-        elif self._expires_at is not None and (
-            now >= self._expires_at or self._number >= self._renew_at_number
-        ):
+            return
+        if self._expires_at is None:  # Nothing has been sealed in this epoch.
+            return
+        if now >= self._expires_at or self._number >= self._renew_at_number:
             self.renew(now)
 
     def next_timeout(self) -> float | None:

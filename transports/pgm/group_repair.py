@@ -69,8 +69,8 @@ class GroupRepair:
         """Total size of the stored parity packets."""
         self._pace = 0.0
         """Smoothed inter-packet interval in seconds; 0.0 until known."""
-        self._lead_changed_at: tuple[int, float] | None = None
-        """The newest group, and the time at which it began."""
+        self._newest_group: int | None = None
+        self._newest_began_at = 0.0
 
     def group_of(self, sequence: int) -> int:
         """Return the first sequence of the group that contains `sequence`."""
@@ -96,15 +96,19 @@ class GroupRepair:
     def lead_advanced(self, before: int, lead: int, now: float) -> None:
         """Record that the newest packet is `lead`, and request parity for groups that have ended."""
         group = self.group_of(lead)
-        if self._lead_changed_at is None:
-            self._lead_changed_at = (group, now)
-        elif group > self._lead_changed_at[0]:
-            pace = (now - self._lead_changed_at[1]) / (group - self._lead_changed_at[0])
-            self._pace = self._pace + (pace - self._pace) * _PACE_DECAY if self._pace else pace
-            self._lead_changed_at = (group, now)
+        if self._newest_group is None or group > self._newest_group:
+            self._begin_group(group, now)
         group = self.group_of(before + 1)
         if self.end_of(group) <= lead:
             self._expedite(group, now)
+
+    def _begin_group(self, group: int, now: float) -> None:
+        """Record a new newest group, and update the pace with the time that the previous one took."""
+        if self._newest_group is not None:
+            pace = (now - self._newest_began_at) / (group - self._newest_group)
+            self._pace = self._pace + (pace - self._pace) * _PACE_DECAY if self._pace else pace
+        self._newest_group = group
+        self._newest_began_at = now
 
     def _expedite(self, group: int, now: float, *, again: bool = False) -> None:
         """Request a group after a back-off that shrinks with the number of missing packets.
@@ -148,7 +152,7 @@ class GroupRepair:
                 plan.individually.append(sequence)
             elif self.end_of(group) <= lead:
                 groups[group] = None
-            elif now < (until := self._wait(group, lead, now)):
+            elif now < (until := self._deadline(group, lead, now)):
                 self._detector.postpone(sequence, until)
             else:
                 plan.individually.append(sequence)
@@ -160,7 +164,7 @@ class GroupRepair:
             self._detector.mark_requested(range(group, self.end_of(group) + 1), now)
         return plan
 
-    def _wait(self, group: int, lead: int, now: float) -> float:
+    def _deadline(self, group: int, lead: int, now: float) -> float:
         """Return the deadline for the end of an incomplete group, or `now` if waiting would take too long."""
         known = self._get_or_create(group)
         if known.waits_until is None:
@@ -186,16 +190,15 @@ class GroupRepair:
         done: set[int] = set()
         for position, wire in enumerate(nak.sequences):
             low = wire & (self.group_size - 1)
-            group = unwrap(wire - low & c.SEQUENCE_MASK, lead)
+            group = unwrap((wire - low) & c.SEQUENCE_MASK, lead)
             if group in done or not self.group_of(expected) <= group <= lead:
                 continue
             done.add(group)
             if group >= self._floor:
                 known = self._get_or_create(group)
-                total = (reported[position] if position < len(reported) else known.seen) + low + 1
-                known.confirmed_count = max(
-                    known.confirmed_count, min(total, max_parity_packets(self.group_size))
-                )
+                already_seen = reported[position] if position < len(reported) else known.seen
+                total = min(already_seen + low + 1, max_parity_packets(self.group_size))
+                known.confirmed_count = max(known.confirmed_count, total)
             if self._is_confirmed(group):
                 for sequence in range(max(group, expected), self.end_of(group) + 1):
                     self._detector.confirmed(sequence, now, is_ours=is_ours)

@@ -77,10 +77,8 @@ def encode_messages(messages: Sequence[Message]) -> list[bytes]:
     if len(messages) == 1:
         if type(first) is bytes:
             if (size := len(first)) < _JOIN_LIMIT:
-                return [
-                    (_SHORT_HEADERS[0][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size))
-                    + first
-                ]
+                header = _SHORT_HEADERS[0][size] if size <= SHORT_FRAME_MAX else encode_frame_header(size)
+                return [header + first]
         elif type(first) is list and sum(map(len, first)) < _JOIN_LIMIT:
             return [b"".join(encode_individually(messages))]
     if len(messages) < RUN_MIN:
@@ -193,11 +191,11 @@ class FrameDecoder:
 
     __slots__ = (
         "_body",
+        "_body_flags",
         "_data",
         "_is_sealed",
         "_is_skipping",
         "_missing",
-        "_more",
         "_on_command",
         "_parts",
         "_position",
@@ -224,7 +222,7 @@ class FrameDecoder:
         self._parts: list[bytes] | None = None  # frames of a message that is not complete
         self._body = BytesIO()  # the start of a large frame that is not complete
         self._missing = 0  # bytes that this frame still needs
-        self._more = 0  # that frame's flags
+        self._body_flags = 0  # that frame's flags
         self.at_limit = False  # whether the last feed stopped at the message limit
 
     @property
@@ -257,7 +255,8 @@ class FrameDecoder:
                 messages.append(bytes(data[_SHORT_HEADER_SIZE:]))
                 return
             if not self._is_sealed and len(messages) < limit:
-                used = split_messages(data := bytes(data), 0, messages, 1, size)
+                data = bytes(data)
+                used = split_messages(data, 0, messages, 1, size)
                 if used == size:
                     return
                 data = data[used:]
@@ -332,14 +331,14 @@ class FrameDecoder:
         parts = self._parts
         end = len(data)
         max_body_size = self.max_size if self.max_size >= 0 else MAX_FRAME_SIZE
-        stretch = min(limit - len(messages), _RUN_RETRY) + len(messages)
+        stop_at = min(limit, len(messages) + _RUN_RETRY)
         is_bytes = type(data) is bytes
         unusual = 0xFF & ~LONG if self._is_sealed else 0xFF & ~(LONG | MORE)
         can_split = is_bytes and parts is None and not self._is_sealed
         if can_split and max_body_size >= SHORT_FRAME_MAX:
-            count = stretch - len(messages)
+            count = stop_at - len(messages)
             position = split_messages(cast("bytes", data), position, messages, count, max_body_size)
-        while len(messages) < stretch and position < end:
+        while len(messages) < stop_at and position < end:
             flags = data[position]
             begin = position + (LONG_HEADER_SIZE if flags & LONG else _SHORT_HEADER_SIZE)
             if begin > end:
@@ -375,7 +374,7 @@ class FrameDecoder:
         """Buffer the start of a frame. Allocate only for received data, never for the size that the header claims."""
         self._check_sealed(flags)
         self._missing = size - self._body.write(self._data[begin:])
-        self._more = flags
+        self._body_flags = flags
         return len(self._data)
 
     def _continue_body(self, messages: list[Message]) -> bool:
@@ -393,14 +392,14 @@ class FrameDecoder:
         body = SKIPPED if self._is_skipping else self._body.getvalue()
         self._body = BytesIO()
         self._is_skipping = False
-        self._handle_frame(self._more, body, messages)
+        self._handle_frame(self._body_flags, body, messages)
         return True
 
     def _append_body(self, piece: bytes | memoryview) -> None:
         """Store a piece of a large frame, or begin to skip the frame."""
         stored = self._body.tell()
         is_long_enough = stored >= _SKIP_START and stored + self._missing >= _SKIP_MIN
-        if not self._skips or self._more != LONG or not is_long_enough:
+        if not self._skips or self._body_flags != LONG or not is_long_enough:
             self._body.write(piece)
             return
         start = bytes(self._body.getbuffer()[:_SKIP_START])  # a buffer that fails to grow loses its content
