@@ -65,7 +65,8 @@ def printable(text: bytes) -> str:
     """Return the first 255 bytes of a peer's text, escaping any character that could control a terminal."""
     shown = text[:_MAX_TEXT_LENGTH].decode("utf-8", "backslashreplace")
     escaped = (c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in shown)
-    return "".join(escaped) + "..." * (len(text) > _MAX_TEXT_LENGTH)
+    ending = "..." if len(text) > _MAX_TEXT_LENGTH else ""
+    return "".join(escaped) + ending
 
 
 MAX_METADATA = 65_536

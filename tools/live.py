@@ -134,7 +134,7 @@ class AgentView:
         matching = [row for row in rows if row.matches(words)]
         events = [line for line in self._events if all(word in line.lower() for word in words)]
         events = events[-max(1, min(_SHOWN_EVENTS, height // 4)) :]
-        problem = text_of(f"no other node found: {why_alone}" * bool(why_alone), "yellow")
+        problem = text_of(f"no other node found: {why_alone}" if why_alone else "", "yellow")
         problem_height = -(-len(problem) // width) + bool(why_alone)
         room = max(1, height - problem_height - len(events) - 4)
         shown = self._scroller.window(matching, room)

@@ -100,7 +100,8 @@ def write_progress(text: str) -> None:
     columns = os.get_terminal_size(sys.stderr.fileno()).columns or 80  # Serial consoles report no size.
     text = printable(text)[: columns - 1]
     # Pad with spaces, because older Windows consoles would print an escape sequence literally.
-    sys.stderr.write(f"\r{text}{' ' * (_progress - len(text))}" + "\r" * (not text))
+    line = text.ljust(_progress)
+    sys.stderr.write(f"\r{line}" if text else f"\r{line}\r")
     sys.stderr.flush()
     _progress = len(text)
 

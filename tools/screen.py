@@ -68,9 +68,9 @@ class Scroller:
 
     def footer(self, shown: int, matching: int, more: str = "") -> Text:
         """Return a line with the visible range and the available keys."""
-        part = f"{self.first + 1}-{self.first + shown} of {matching}; arrow keys scroll; " * (
-            shown < matching
-        )
+        part = ""
+        if shown < matching:
+            part = f"{self.first + 1}-{self.first + shown} of {matching}; arrow keys scroll; "
         filtered = f"filter: {self.filter} (Esc clears it)" if self.filter else "type to filter"
         return line_of(f"{part}{filtered}; {more}Ctrl-C exits", "reverse")
 

@@ -80,7 +80,8 @@ class Option(Generic[T]):
     ) -> None:
         self.default = default
         self.doc = doc
-        self.__doc__ = f"{doc} Default: {default!r}{' ' * bool(unit)}{unit}."  # what `help` shows
+        shown = f"{default!r} {unit}" if unit else repr(default)
+        self.__doc__ = f"{doc} Default: {shown}."  # what `help` shows
         self.unit = unit
         self.number = number
         self.low = low

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Network
 
 from covey.discovery.beacon.codec import MULTICAST_V4
@@ -42,7 +42,7 @@ def diagnose_host(facts: HostFacts) -> list[Finding]:
         *_carrier(facts, used),
         *_multicast(facts, used),
         *_loopback(facts),
-        *map(_misroute_diagnoser(facts), facts.misroutes),
+        *(_misroute(misroute, facts) for misroute in facts.misroutes),
         *_shared_networks(used),
         *_settings(facts, used),
         *_port(facts),
@@ -52,7 +52,7 @@ def diagnose_host(facts: HostFacts) -> list[Finding]:
         *_files(facts),
         *_neighbour_tables(facts),
         *_bridges(facts),
-        Finding("tipc", Verdict(not facts.tipc_available), facts.tipc or "TIPC: unknown"),
+        Finding("tipc", Verdict.OK if facts.tipc_available else Verdict.NOTE, facts.tipc or "TIPC: unknown"),
     ]
 
 
@@ -67,11 +67,12 @@ def _interfaces(facts: HostFacts) -> Iterator[Finding]:
         return
     for candidate in facts.candidates:
         row = candidate.interface
-        if candidate.is_used:
-            yield ok(
-                "interface", f"{row.name} ({row.address}/{row.prefix_length}) is used: it {candidate.reason}"
-            )
-        if candidate.is_used and row.address.startswith("169.254."):
+        if not candidate.is_used:
+            continue
+        yield ok(
+            "interface", f"{row.name} ({row.address}/{row.prefix_length}) is used: it {candidate.reason}"
+        )
+        if row.address.startswith("169.254."):
             text = f"{row.name} assigned itself the address {row.address}, because no DHCP server answered"
             remedy = (
                 "check the DHCP server or set an address; hosts with a leased address are on another subnet"
@@ -173,32 +174,28 @@ def _bridges(facts: HostFacts) -> Iterator[Finding]:
 # -- routes
 
 
-def _misroute_diagnoser(facts: HostFacts) -> Callable[[Misroute], Finding]:
-    """Return a function that reports packets to neighbours that are not sent directly."""
+def _misroute(misroute: Misroute, facts: HostFacts) -> Finding:
+    """Report packets to neighbours that are not sent directly."""
     rows = [candidate.interface for candidate in facts.candidates]
     lengths = {row.name: row.prefix_length for row in rows if row.family == 4}
     kinds = {row.name: row.kind for row in rows}
-
-    def diagnose(misroute: Misroute) -> Finding:
-        link = misroute.interface
-        network = misroute.network
-        is_whole = network.endswith(f"/{lengths.get(link)}")
-        hosts = f"hosts on the subnet of {link}" if is_whole else network.removesuffix("/32")
-        if not misroute.egress:
-            return _unroutable(misroute, hosts, is_whole=is_whole)
-        if misroute.egress == link:
-            text = f"packets to {hosts} go to the gateway {misroute.gateway} instead of directly to them"
-            return fault("route", text, f"ip route replace {network} dev {link} src {misroute.address}")
-        if is_whole:
-            text = (
-                f"packets to {hosts} leave by {misroute.egress}: their beacons arrive, but nothing else works"
-            )
-            return fault("route", text, vpn_remedy(link, network))
-        text = f"packets to {hosts} leave by {misroute.egress}, although the subnet of {link} contains that address"
-        verdict = Verdict.NOTE if kinds.get(misroute.egress) in _CONTAINER_LINKS else Verdict.FAULT
-        return Finding("route", verdict, text, f"if it is on {link}: ip route del {network}")
-
-    return diagnose
+    link = misroute.interface
+    network = misroute.network
+    is_whole = network.endswith(f"/{lengths.get(link)}")
+    hosts = f"hosts on the subnet of {link}" if is_whole else network.removesuffix("/32")
+    if not misroute.egress:
+        return _unroutable(misroute, hosts, is_whole=is_whole)
+    if misroute.egress == link:
+        text = f"packets to {hosts} go to the gateway {misroute.gateway} instead of directly to them"
+        return fault("route", text, f"ip route replace {network} dev {link} src {misroute.address}")
+    if is_whole:
+        text = f"packets to {hosts} leave by {misroute.egress}: their beacons arrive, but nothing else works"
+        return fault("route", text, vpn_remedy(link, network))
+    text = (
+        f"packets to {hosts} leave by {misroute.egress}, although the subnet of {link} contains that address"
+    )
+    verdict = Verdict.NOTE if kinds.get(misroute.egress) in _CONTAINER_LINKS else Verdict.FAULT
+    return Finding("route", verdict, text, f"if it is on {link}: ip route del {network}")
 
 
 def _unroutable(misroute: Misroute, hosts: str, *, is_whole: bool) -> Finding:
@@ -297,11 +294,13 @@ def _queue(queue: Queue) -> Finding:
         remedy = f"check whether it matches covey's packets: tc filter show dev {name} ingress"
         return warning("queue", f"a filter of `tc` on {name} drops packets", remedy)
     is_bad = queue.loss > _BAD_LOSS or queue.delay > _BAD_DELAY or 0 < queue.rate < _BAD_RATE
-    effects = [
-        f"{queue.loss:.0%} packet loss" * (queue.loss > 0),
-        f"{queue.delay * 1000:.0f} ms delay" * (queue.delay > 0),
-        f"limited to {queue.rate * 8 / 1000:.0f} kbit/s" * (queue.rate > 0),
-    ]
+    effects = []
+    if queue.loss > 0:
+        effects.append(f"{queue.loss:.0%} packet loss")
+    if queue.delay > 0:
+        effects.append(f"{queue.delay * 1000:.0f} ms delay")
+    if queue.rate > 0:
+        effects.append(f"limited to {queue.rate * 8 / 1000:.0f} kbit/s")
     if is_bad:
         verdict = Verdict.FAULT
     elif queue.kind == "tbf":
@@ -311,7 +310,7 @@ def _queue(queue: Queue) -> Finding:
     return Finding(
         "queue",
         verdict,
-        f"{name} has a {queue.kind} queue: {', '.join(filter(None, effects)) or 'it alters traffic'}",
+        f"{name} has a {queue.kind} queue: {', '.join(effects) or 'it alters traffic'}",
         f"tc qdisc del dev {name} root",
     )
 
@@ -323,18 +322,19 @@ def _port(facts: HostFacts) -> Iterator[Finding]:
     port = facts.port
     owners = ", ".join(facts.port_owners)
     if not facts.port_error:
-        yield ok("port", f"UDP port {port} can be used{f', shared with {owners}' * bool(owners)}")
+        sharing = f", shared with {owners}" if owners else ""
+        yield ok("port", f"UDP port {port} can be used{sharing}")
         return
-    text = f"UDP port {port} cannot be used: {facts.port_error}{f'; {owners} uses it' * bool(owners)}"
+    text = f"UDP port {port} cannot be used: {facts.port_error}"
+    if owners:
+        text += f"; {owners} uses it"
     program = owners or f"that program (as root, `ss -ulpn sport = {port}` names it)"
     yield fault("port", text, f"stop {program}, or let it share the port (SO_REUSEADDR and SO_REUSEPORT)")
 
 
 def _names(facts: HostFacts) -> Iterator[Finding]:
     local = facts.localhost_addresses
-    if local is not None and not any(
-        map(_is_loopback, [address for address in local if ":" not in address] or local)
-    ):
+    if local is not None and not _leads_to_loopback(local):
         text = f"localhost resolves to {', '.join(local) or 'nothing'} instead of 127.0.0.1"
         yield fault("names", text, "put it first in /etc/hosts: sed -i '1i 127.0.0.1 localhost' /etc/hosts")
     name = facts.host_name
@@ -351,6 +351,12 @@ def _names(facts: HostFacts) -> Iterator[Finding]:
         yield warning("names", text, "correct it in /etc/hosts, or in DNS")
     else:
         yield ok("names", f"{name} resolves to {', '.join(addresses)}")
+
+
+def _leads_to_loopback(addresses: Sequence[str]) -> bool:
+    """Whether a name's addresses include a loopback one. IPv6 counts only if there is no IPv4 address."""
+    ipv4 = [address for address in addresses if ":" not in address]
+    return any(map(_is_loopback, ipv4 or addresses))
 
 
 def _is_loopback(address: str) -> bool:

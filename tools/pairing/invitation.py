@@ -155,17 +155,19 @@ class Invitation:
     ) -> None:
         self._connections += 1
         try:
-            if self._connections <= _MAX_CONNECTIONS:
-                async with timers.timeout(self.timeout):
-                    channel = await PairingChannel.answer(reader, writer, self.code)
-                    guess = await channel.sealed(MAX_FIRST_BYTES)
-                if not self.is_used:
-                    self.is_used = True
-                    channel.origin = f"through {seed}" if seed else f"at {_peer_address(writer)}"
-                    try:
-                        self._outcome.set_result(await self._admit(channel, guess))
-                    except Exception as error:  # `joined` raises it
-                        self._outcome.set_exception(error)
+            if self._connections > _MAX_CONNECTIONS:
+                return
+            async with timers.timeout(self.timeout):
+                channel = await PairingChannel.answer(reader, writer, self.code)
+                guess = await channel.sealed(MAX_FIRST_BYTES)
+            if self.is_used:  # A code allows only one guess.
+                return
+            self.is_used = True
+            channel.origin = f"through {seed}" if seed else f"at {_peer_address(writer)}"
+            try:
+                self._outcome.set_result(await self._admit(channel, guess))
+            except Exception as error:  # `joined` raises it.
+                self._outcome.set_exception(error)
         except (OSError, EOFError, ProtocolError):
             pass  # The peer left before its guess, so the code is still valid.
         finally:
@@ -207,9 +209,8 @@ def _listen(interfaces: tuple[str, ...], ports: PortRange) -> list[socket.socket
     except OSError as error:
         if ports.first != ports.last:
             raise ResourceError("a TCP port", error.strerror or "", error.errno) from error
-        raise ResourceError(
-            f"TCP port {ports}", os.strerror(error.errno or 0).lower(), error.errno
-        ) from error
+        reason = os.strerror(error.errno or 0).lower()
+        raise ResourceError(f"TCP port {ports}", reason, error.errno) from error
 
 
 def _listen_at(hosts: Sequence[str], port: int) -> list[socket.socket]:

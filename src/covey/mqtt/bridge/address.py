@@ -38,7 +38,8 @@ class BrokerAddress(Value):
         except ValueError:
             is_valid = False
         if not is_valid:
-            shown = "...@" * ("@" in url) + url.rpartition("@")[2]
+            _, at, rest = url.rpartition("@")
+            shown = f"...@{rest}" if at else rest  # The URL may contain a password.
             raise OptionError("broker", f"must be mqtt://HOST[:PORT] or mqtts://USER@HOST; got {shown!r}")
         is_encrypted = parts.scheme == "mqtts"
         user = unquote(parts.username) if parts.username else None

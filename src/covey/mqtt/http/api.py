@@ -341,7 +341,7 @@ class WebApi:
                 await output.add(b"[")
                 for index, message in enumerate(found):
                     with self._holding(len(entry := message_json(message, message.missed))):
-                        await output.add(b"," * (index > 0), entry)
+                        await output.add(b"," if index else b"", entry)
                 await output.add(b"]")
             return output.response
 
