@@ -51,12 +51,11 @@ def choose(
         return Choice(tuple(passing))
     hosts = details.hosts
     is_translated = _is_behind_nat(details, route)
-    ranks = {
-        host: rank
-        for host in passing
-        if (rank := _rank(host, details, route, networks)) is not None
-        and (not is_translated or ip_address(host).is_global)
-    }
+    ranks: dict[str, int] = {}
+    for host in passing:
+        rank = _rank(host, details, route, networks)
+        if rank is not None and (not is_translated or ip_address(host).is_global):
+            ranks[host] = rank
     is_reached_at_other_address = route.port and route.seen and route.seen not in hosts
     if is_reached_at_other_address and hosts[0] in passing:
         ranks[route.seen] = _TRANSLATED  # Such as the public address of a machine in a cloud.
@@ -66,16 +65,22 @@ def choose(
     for host in sorted(ranks, key=ranks.__getitem__):
         if route.is_heard and host == route.seen and host in hosts:
             usable.append(host)
-        elif any((":" in host) == (":" in other) for other in usable):
+        elif any(_is_same_family(host, other) for other in usable):
             if ranks[host] <= _IN_TUNNEL and answers(host):
                 spare.append(host)
         elif verdict := answers(host):
             usable.append(host)
         elif verdict is None:
             is_pending = True
-    if usable or is_pending:
-        return Choice((*usable, *spare), "" if usable else CHECKING)
+    if usable:
+        return Choice((*usable, *spare))
+    if is_pending:
+        return Choice(reason=CHECKING)
     return Choice(reason=BEHIND_NAT if is_translated and not route.port else _why_unreachable(passing))
+
+
+def _is_same_family(host: str, other: str) -> bool:
+    return (":" in host) == (":" in other)
 
 
 def _why_unreachable(hosts: Sequence[str]) -> str:

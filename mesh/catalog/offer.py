@@ -99,7 +99,7 @@ def offer_settings(
         check_interval,
         check_timeout,
     )
-    settings.service(is_up=False)
+    settings.service(is_up=False)  # This raises if the service's name would be too long.
     return settings
 
 
@@ -196,6 +196,7 @@ class Offer:
     def reconfigure(self, settings: OfferSettings) -> None:
         """Change the tags and the check, but keep the state; the name, address and port must be the same."""
         kept = tuple(tag for tag in self._reported_tags if tag.partition("=")[0] in settings.check_tags)
+        # This raises if the tags no longer fit into the service's name.
         replace(settings, tags=(*settings.tags, *kept)).service(is_up=False)
         self._settings = self._offers.authorize(settings)
         self._reported_tags = kept
@@ -354,7 +355,8 @@ class Offer:
             return service, details
         passing = [host for host in hosts if host in self._passing] or hosts
         # Earlier releases read no details. Unless the name has an address, they use the IPv4 address of the node.
-        if ":" in passing[0] or any(":" not in host and host not in passing for host in hosts):
+        has_failing_ipv4 = any(":" not in host and host not in passing for host in hosts)
+        if ":" in passing[0] or has_failing_ipv4:
             settings = replace(settings, address=passing[0])
             with suppress(OptionError):  # The address does not fit.
                 named = settings.service(is_up=self.is_healthy)
@@ -402,10 +404,14 @@ class _Health:
 
     def record(self, failure: CheckFailed | None) -> None:
         """Record the result of a check, and change the state if it is confirmed."""
+        has_passed = failure is None
+        if has_passed == self.is_up:
+            self._streak = 0
+            return
+        self._streak += 1
         is_conclusive = not self._was_up if failure is None else failure.is_conclusive
-        self._streak = self._streak + 1 if (failure is not None) == self.is_up else 0
-        if self._streak >= (1 if is_conclusive else _THRESHOLD):
-            self.is_up = failure is None
+        if is_conclusive or self._streak >= _THRESHOLD:
+            self.is_up = has_passed
             self._was_up = True
             self._streak = 0
 

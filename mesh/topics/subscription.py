@@ -113,7 +113,7 @@ class Subscription(Generic[T]):
         self.max_bytes = _MAX_QUEUED_BYTES
         self.since = since
         """Keepers send all messages from this time on, in nanoseconds; 0 for only the newest values."""
-        self.wants = WANTS_KEPT | WANTS_HISTORY * bool(since)
+        self.wants = WANTS_KEPT | WANTS_HISTORY if since else WANTS_KEPT
         """The flags of its request (`wire.py`)."""
         self.opened_at = 0.0
         """The monotonic time at which it was opened."""
@@ -172,8 +172,9 @@ class Subscription(Generic[T]):
         """Whether it is complete only when the node's other subscriptions have all earlier messages."""
         self._callback: CallbackRunner | None = None
         self._lost_before_new = Losses()
+        """Messages that were lost in transit, and are still to be reported."""
         self._lost_before_queued = Losses()
-        """Losses still to be reported: messages lost in transit, and messages dropped from the queue."""
+        """The same for messages that were dropped from the queue."""
         self._lost_before_expired = Losses()
         """Losses that expired messages were going to report."""
         self._readers = ResumingQueue()
@@ -256,7 +257,8 @@ class Subscription(Generic[T]):
             messages, size, waits = self._batches[0]
             excess_bytes = self._bytes - self._reserved_bytes - self.max_bytes
             excess = self._waiting - self._reserved_count - MESSAGES_LIMIT
-            count = min(len(messages), max(excess, excess_bytes * len(messages) // max(1, size)))
+            excess_by_size = excess_bytes * len(messages) // max(1, size)
+            count = min(len(messages), max(excess, excess_by_size))
             if count <= 0:
                 return
             if waits:
@@ -303,7 +305,11 @@ class Subscription(Generic[T]):
         """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
         if not self.wants_stored:
             return
-        if self.ledger.admit_history(message) if self.since else self.ledger.admit_stored(message, position):
+        if self.since:
+            is_admitted = self.ledger.admit_history(message)
+        else:
+            is_admitted = self.ledger.admit_stored(message, position)
+        if is_admitted:
             self.put_many([message], waits=True)
 
     def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
@@ -461,10 +467,11 @@ class Subscription(Generic[T]):
 
     def _read_batch(self) -> list[TopicMessage[T]]:
         """Remove the next messages from the queue, and return those with the expected type."""
-        is_reported = bool(self._reserved)
+        is_reserved = bool(self._reserved)  # A reserved batch already reports the losses before it.
         batch = self._next_batch()
         try:
-            taken = [*(batch if is_reported or not self._lost_before_queued else self._report_dropped(batch))]
+            has_losses_to_report = self._lost_before_queued and not is_reserved
+            taken = [*(self._lost_before_queued.report(batch) if has_losses_to_report else batch)]
             if self._converts:
                 taken = self._read_all(taken)
             if self.drain_callbacks:
