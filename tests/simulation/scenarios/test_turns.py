@@ -379,7 +379,7 @@ async def test_a_feed_keeps_little_data_in_front_of_a_slow_interface(world):
     await robot.run(raise_alarms(robot.node, 40))
     assert robot.node.statistics().multicast_subscribers == 2
     assert max(alarms.delays[10:]) < 0.04
-    assert len(frames.messages) == 60  # They need 85 % of the link.
+    assert frames.size > 0.85 * 4 * RATE
 
 
 @simulated
