@@ -232,10 +232,16 @@ def _refuse_garbled_search(mesh: str) -> None:
     """Raise OptionError if a membership may have been missed because a name or a folder is garbled."""
     for variable in ("XDG_CONFIG_HOME", SYSTEM_VARIABLE):
         check_path_variable(variable)
+    is_variable = mesh == _setting({}, "mesh")
+    if is_variable and mesh.startswith("$"):  # Neither Docker nor systemd expands variables in such a file.
+        raise OptionError(
+            "mesh",
+            f"{VARIABLES['mesh']}={mesh!r} was not expanded; write the name itself, or give --trust open for an open"
+            " mesh of this name",
+        )
     meant = ungarbled(mesh)
     if meant == mesh:
         return
-    is_variable = mesh == _setting({}, "mesh")
     if is_variable or meant in memberships():
         source = f"{VARIABLES['mesh']}={mesh!r}" if is_variable else repr(mesh)
         raise OptionError(

@@ -407,6 +407,13 @@ def test_a_garbled_name_gives_no_open_mesh(monkeypatch, name):
                 make()
 
 
+def test_an_unexpanded_variable_gives_no_open_mesh(monkeypatch):
+    monkeypatch.setenv("COVEY_MESH", "${MESH}")
+    with pytest.raises(OptionError, match="not expanded"):
+        covey.Node.from_environment()
+    assert covey.Node.from_environment(trust="open").mesh == "${MESH}"
+
+
 @pytest.mark.parametrize("variable", ["XDG_CONFIG_HOME", "COVEY_SYSTEM_DIR", "COVEY_SECRET_FILE"])
 @pytest.mark.parametrize("garbled", ['"{}"', "{}\r"])
 def test_a_garbled_path_is_named(monkeypatch, tmp_path, variable, garbled):
