@@ -606,6 +606,7 @@ class Subscription(Generic[T]):
     async def aclose(self) -> None:
         """Unsubscribe. Queued messages are dropped, and a running callback gets its `drain` time to finish."""
         if self._is_open:
+            check_loop(self._loop)
             self._is_open = False
             self._closed(self)
         self.end()

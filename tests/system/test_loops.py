@@ -28,6 +28,7 @@ async def node():
         lambda node: node.__aexit__(None, None, None),
         lambda node: node.subscribe("topic").__anext__(),
         lambda node: node.subscribe("topic", latest=True).next_many(),
+        lambda node: aiter(node.subscribe("topic")).aclose(),
         lambda node: node.map("service", [1]).__anext__(),
         lambda node: node.call_all("service").__anext__(),
         lambda node: node.stream("service").__anext__(),
@@ -44,6 +45,23 @@ async def test_a_call_from_another_loop_is_refused_with_the_remedy(node, prepare
     await asyncio.sleep(0)
     with pytest.raises(covey.StateError, match="run_coroutine_threadsafe"):
         await asyncio.to_thread(asyncio.run, prepare(node))
+
+
+@pytest.mark.parametrize(
+    "create",
+    [
+        lambda node: node.subscribe("topic"),
+        lambda node: node.serve("service", print),
+        lambda node: node.offer("port", 9, check="none"),
+        lambda node: node.follow("port"),
+    ],
+)
+async def test_another_loop_cannot_create_objects_that_would_belong_to_it(node, create):
+    async def attempt():
+        create(node)
+
+    with pytest.raises(covey.StateError, match="run_coroutine_threadsafe"):
+        await asyncio.to_thread(asyncio.run, attempt())
 
 
 async def test_another_loop_may_read_the_state_of_a_node(node):
