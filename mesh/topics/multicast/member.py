@@ -67,8 +67,10 @@ class Member:
         self.received = self.heard = self.after = self.window = self.holding = 0
         self.failure: Failure | None = None
         self._repaired_until = self._round_start = self._lost = 0
-        self._unheard_ticks = self._stalled_ticks = 0
-        """Ticks for which `heard` and `received` have been overdue."""
+        self._unheard_ticks = 0
+        """Ticks for which `heard` has been overdue."""
+        self._stalled_ticks = 0.0
+        """Ticks for which `received` has been overdue. Those in which the link was congested count only in part."""
         self._is_polled = self._has_lost = False
 
     @property
@@ -176,12 +178,13 @@ class Member:
             is_link_busy: whether datagrams are waiting for the link.
         """
         is_admitted = self.first_frame is not None
+        patience = tuning.CONGESTED_PATIENCE if is_link_busy or self.awaits_backlog else 1
         if not self.is_reached:
             self._unheard_ticks += self.has_joined
-            self._stalled_ticks += is_admitted
+            self._stalled_ticks += is_admitted / patience
         elif self.is_started:
             self._unheard_ticks = self._unheard_ticks + 1 if self.heard < ack_mark else 0
-            self._stalled_ticks = self._stalled_ticks + 1 if self.received < ack_mark else 0
+            self._stalled_ticks = self._stalled_ticks + 1 / patience if self.received < ack_mark else 0
         if not is_admitted:
             if self._unheard_ticks > tuning.MAX_OFFER_TICKS:
                 self.fail(Failure.UNREACHED)
@@ -192,8 +195,7 @@ class Member:
             self.holding += held_others if self.holding else 1
         else:
             self.holding = max(0, self.holding - 1)
-        patience = tuning.CONGESTED_PATIENCE if is_link_busy or self.awaits_backlog else 1
-        if self._stalled_ticks > patience * tuning.MAX_STALLED_TICKS:
+        if self._stalled_ticks > tuning.MAX_STALLED_TICKS:
             self.fail(Failure.STUCK)
         elif self.holding > tuning.MAX_HOLDING_TICKS or lag > tuning.MAX_LAG_TICKS:
             self.fail(Failure.SLOW)
