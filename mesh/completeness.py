@@ -61,10 +61,12 @@ _QUIET_REDUCTION = 0.3
 """`settle` minus these seconds is how long after a new peer further ones are expected."""
 _MDNS_AFTER = 0.35
 """Seconds after the start at which beacons have had their chance, because their initial burst is over."""
-_REFRESH_INTERVAL, _REFRESH_FANOUT = 0.25, 3
+_REFRESH_INTERVAL = 0.25
+_REFRESH_FANOUT = 3
 """How often, and from how many members, a new census is requested while a node in it is missing. It may have left."""
-_POLL_INTERVAL, _SLOW_POLL_INTERVAL = 0.05, 0.5
-"""Seconds between checks for the changes that cause no event, while callers are delayed and afterwards."""
+_POLL_INTERVAL = 0.05
+"""Seconds between checks for the changes that cause no event, while callers are delayed."""
+_SLOW_POLL_INTERVAL = 0.5
 
 
 class _Gap(Value):
@@ -88,22 +90,28 @@ class Completeness:
         self._settle = settle
         self._quiet_period = max(0.0, settle - _QUIET_REDUCTION)
         self._loop = asyncio.get_running_loop()
-        self._started_at = self._listed_at = self._refreshed_at = self._loop.time()
-        self._entered_at = self._services_due = -inf
+        self._started_at = self._loop.time()
+        self._listed_at = self._started_at
+        self._refreshed_at = self._started_at
+        self._entered_at = -inf
+        self._services_due = -inf
         self._link_round_trip = 0.0
         """The slowest round trip to a neighbour, when it entered."""
         self._arrival_round_trip = 0.0
         """The slowest round trip to a node while it was about to enter."""
         self._has_found_all = False
         """Set once only servers are left to wait for. Nodes that start later do not make discovery incomplete."""
-        self._is_confirmed = self._is_closed = self._has_warned = False
+        self._is_confirmed = False
+        self._is_closed = False
+        self._has_warned = False
         self._has_given_up = False
         """Whether `wait_for_known` has ended although a neighbour had not answered."""
         self._unverified_since = inf
         self._was_outdated = False
         self._silent_servers = 0
         self._changed = asyncio.Event()
-        self._census = census = connections.announcer.census
+        self._census = connections.announcer.census
+        census = connections.announcer.census
         census.members = self._members_for
         census.may_subscribe = self._may_subscribe
         census.on_census = self._wake
@@ -286,7 +294,9 @@ class Completeness:
 
     def start(self) -> None:
         """Start the clock, and ask members for a census. Call this just before the node announces itself."""
-        self._started_at = self._listed_at = self._refreshed_at = self._loop.time()
+        self._started_at = self._loop.time()
+        self._listed_at = self._started_at
+        self._refreshed_at = self._started_at
         self._census.wanted_until = self._started_at + _MAX_WAIT
 
     def expect_servers(self) -> None:

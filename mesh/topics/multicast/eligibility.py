@@ -90,7 +90,8 @@ class Eligibility:
                 continue
             # A feed that floods its port delays its light subscriptions, so it gets only one such try.
             would_block_turns = subscriber.lanes is not None and self._candidates[subscriber].was_admitted
-            if _is_admitted(subscriber) or subscriber not in slow or (is_link_full and not would_block_turns):
+            may_be_slow = _is_admitted(subscriber) or (is_link_full and not would_block_turns)
+            if may_be_slow or subscriber not in slow:
                 eligible[subscriber] = link
             elif not self.has_failed(subscriber):
                 self.explain(subscriber, Failure.SLOW.value)

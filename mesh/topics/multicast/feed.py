@@ -95,7 +95,10 @@ class MulticastFeed:
         self.opened_at = self._loop.time()
         self.state = State.YIELDING
         self._state_ends_at = inf
-        self.is_full = self._is_scheduled = self._is_waited_for = self._must_move = False
+        self.is_full = False
+        self._is_scheduled = False
+        self._is_waited_for = False
+        self._must_move = False
         self._records_at_once = 1
         self._waiting_since: float | None = None
         """When the last attempt to send ended, if it left frames in the queue."""
@@ -105,8 +108,10 @@ class MulticastFeed:
         """How much later than planned the last tick came."""
         self._newest_end = 0
         """The number after the last frame that the conflator has written."""
-        self._overdraft = self._overdraft_since = 0
-        """The weight of the `wait=True` messages admitted to a long queue, and the frame at which that count began."""
+        self._overdraft = 0
+        """The weight of the `wait=True` messages that were admitted to a long queue."""
+        self._overdraft_since = 0
+        """The frame at which that count began."""
         self.conflator.set_paused(is_paused=True)
 
     @property
@@ -133,7 +138,8 @@ class MulticastFeed:
             self._move(self.sender.feed)
             if self._sockets.group != self.sender.feed:
                 return
-        subscriber.feed_slot = slot = FeedSlot(self, subscriber, subscriber.pipe, member_id)
+        slot = FeedSlot(self, subscriber, subscriber.pipe, member_id)
+        subscriber.feed_slot = slot
         self.slots[slot.member] = slot
         self.sender.offer(slot.member)
         if self._sockets.group != self.sender.feed:

@@ -249,7 +249,8 @@ class Feeds:
         audience = topic.pipes, topic.conflated
         route = self._routes.get(audience)
         if route is None:
-            route = self._routes[audience] = _Route(topic, self._feeds)
+            route = _Route(topic, self._feeds)
+            self._routes[audience] = route
         return route
 
     def _feeds_of(self, topic: Topic) -> list[tuple[MulticastFeed, list[FeedSlot], bool]]:
@@ -287,7 +288,8 @@ class Feeds:
         if len(topic.pipes) < self._min_members and not self._feeds:
             return
         audience = topic.pipes, topic.conflated
-        self._loads[audience] = load = self._loads.get(audience, 0) + size + writes * tuning.COST_OF_WRITE
+        load = self._loads.get(audience, 0) + size + writes * tuning.COST_OF_WRITE
+        self._loads[audience] = load
         if load >= tuning.BUSY_LOAD and not self._is_leaving:
             if audience not in self._busy:
                 self._busy[audience] = _Load(topic, load, self._loop.time() + tuning.BUSY_FOR)

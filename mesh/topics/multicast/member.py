@@ -62,16 +62,26 @@ class Member:
 
     def __init__(self, member_id: int) -> None:
         self.id = member_id
-        self.has_joined = self.is_reached = self.is_started = self.awaits_backlog = False
+        self.has_joined = False
+        self.is_reached = False
+        self.is_started = False
+        self.awaits_backlog = False
         self.first_frame: int | None = None
-        self.received = self.heard = self.after = self.window = self.holding = 0
+        self.received = 0
+        self.heard = 0
+        self.after = 0
+        self.window = 0
+        self.holding = 0
         self.failure: Failure | None = None
-        self._repaired_until = self._round_start = self._lost = 0
+        self._repaired_until = 0
+        self._round_start = 0
+        self._lost = 0
         self._unheard_ticks = 0
         """Ticks for which `heard` has been overdue."""
         self._stalled_ticks = 0.0
         """Ticks for which `received` has been overdue. Those in which the link was congested count only in part."""
-        self._is_polled = self._has_lost = False
+        self._is_polled = False
+        self._has_lost = False
 
     @property
     def limit(self) -> int:
@@ -97,7 +107,10 @@ class Member:
     def start(self, number: int) -> None:
         """Set the datagram at which its first frame begins."""
         self.is_started = True
-        self.received = self.heard = self._repaired_until = self._round_start = number
+        self.received = number
+        self.heard = number
+        self._repaired_until = number
+        self._round_start = number
 
     def fail(self, failure: Failure) -> None:
         """Record why it must leave, unless there is a reason already."""
@@ -139,8 +152,10 @@ class Member:
         has_everything = self.heard < report.heard == sent == report.received > self.received
         if not has_everything or self.window != _max_window_in(report):
             return False
-        self.heard = self.received = sent
-        self._unheard_ticks = self._stalled_ticks = 0
+        self.heard = sent
+        self.received = sent
+        self._unheard_ticks = 0
+        self._stalled_ticks = 0
         self._is_polled = False
         if sent - self._round_start >= max(tuning.MIN_ROUND, self.window // 2):
             self._round_start = sent

@@ -45,7 +45,10 @@ class Merger:
         self.ready: list[Message] = []
         self._direct: deque[Message] = deque()
         self._fed: deque[Message] = deque()
-        self.fed = self.direct_bytes = self.fed_bytes = self._permits = 0
+        self.fed = 0
+        self.direct_bytes = 0
+        self.fed_bytes = 0
+        self._permits = 0
 
     @property
     def waiting(self) -> list[Message]:

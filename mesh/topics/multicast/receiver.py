@@ -103,11 +103,17 @@ class FeedReceiver:
         self._pieces: list[bytes] = []
         self._records: deque[tuple[int, int, bytes]] = deque()
         """Complete records that are not opened yet, each with its first number and the one after its last."""
-        self._received = self._next = self._heard = 0
-        """Datagram numbers: the first that is not verified, not in `_pieces`, and not seen. The first two are 0
-        until the first KEY."""
+        self._received = 0
+        """The number of the first datagram that is not verified; 0 until the first KEY."""
+        self._next = 0
+        """The number of the first that is not in `_pieces`; 0 until the first KEY."""
+        self._heard = 0
+        """The number after the last that was seen."""
         self._gaps: list[tuple[int, int]] = []
-        self._ack_mark = self._reported = self._completed = self._published = 0
+        self._ack_mark = 0
+        self._reported = 0
+        self._completed = 0
+        self._published = 0
         self._report_due: Status | None = Status.OK
 
     @property
@@ -148,7 +154,8 @@ class FeedReceiver:
         """Give up on multicast, and ask for the rest of the feed."""
         if self.is_listening:
             self.stop_listening()
-            self.status = self._report_due = status
+            self.status = status
+            self._report_due = status
 
     def stop_listening(self) -> None:
         """Discard all unverified data, because the publisher will send the rest of the feed."""
@@ -198,7 +205,8 @@ class FeedReceiver:
                 self._store(DATAGRAM.unpack_from(frame, at)[1], frame[at : at + self._size])
 
     def _handle_key(self, frame: bytes) -> None:
-        (_, epoch, first, completed), keys = wire.KEY.unpack_from(frame), frame[wire.KEY.size :]
+        (_, epoch, first, completed) = wire.KEY.unpack_from(frame)
+        keys = frame[wire.KEY.size :]
         if not self.is_listening:
             return
         if len(self._epochs) >= _MAX_EPOCHS or not first:
@@ -214,8 +222,11 @@ class FeedReceiver:
 
     def _start(self, first: int, completed: int) -> None:
         """Begin at a datagram. Later ones may have overtaken the key."""
-        self._received = self._next = self._reported = first
-        self._completed = self._published = completed
+        self._received = first
+        self._next = first
+        self._reported = first
+        self._completed = completed
+        self._published = completed
         early = self._stored
         self._stored = {}
         if not self._heard:
@@ -269,7 +280,9 @@ class FeedReceiver:
         # The low bytes of their numbers show whether the datagrams before the last one are in order.
         if data[_FLAGS_AT - 1 : last_at : size] != _LOW_BYTES[low : low + full]:
             return False
-        self._next = self._heard = end = number + 1
+        end = number + 1
+        self._next = end
+        self._heard = end
         if flags & ASK:
             self._ask(end)
         self._records.append((first, end, b"".join(wire.slicer(size, full + 1, _HEADER)(memoryview(data)))))

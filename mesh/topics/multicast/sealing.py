@@ -53,7 +53,8 @@ class Sealer:
     def __init__(self, random_bytes: Callable[[int], bytes]) -> None:
         self._random_bytes = random_bytes
         self._cipher = suite_by_names(fast_cipher(), "SHA256").cipher
-        self.overhead = self._members = 0
+        self.overhead = 0
+        self._members = 0
         self._record_size = 0.0
         """A moving average."""
         self._signer: Signer | None = None
@@ -72,7 +73,8 @@ class Sealer:
 
     def rotate(self, members: int) -> list[bytes]:
         """Start an epoch with new keys, and return each member's."""
-        self._members, shared = members, self._random_bytes(_KEY_SIZE)
+        self._members = members
+        shared = self._random_bytes(_KEY_SIZE)
         self._aead = self._cipher.aead(shared)
         own = [self._random_bytes(_KEY_SIZE) for _ in range(members if self._prefers_macs else 0)]
         self._mac_keys = [*map(self._cipher.aead, own)]

@@ -42,7 +42,12 @@ class SendQueue:
         self._entries: deque[Entry] = deque()
         self._buffers: deque[bytes | memoryview] = deque()
         """The remainder of the first entry, if it was partly taken."""
-        self.frames = self.published = self.taken = self.completed = self.size = self.offset = 0
+        self.frames = 0
+        self.published = 0
+        self.taken = 0
+        self.completed = 0
+        self.size = 0
+        self.offset = 0
 
     def __len__(self) -> int:
         return len(self._entries)

@@ -113,11 +113,24 @@ class FeedSender:
         self._wanted_end = 0
         """The limit that they must reach."""
         self._epoch = bytes(EPOCH_SIZE)
-        self._next = self._announced = self._sent_at_tick = 1
-        """Datagram numbers: the next one to send, and its value at the last heartbeat and at the last tick."""
-        self._limit = self._window = self._announced_messages = self._ask_until = 0
-        self._ticks = self._idle_ticks = self._ask_at = self._key_ticks = self._key_end = 0
-        self._wants_heartbeat = self._wants_probe = self._has_new_reports = False
+        self._next = 1
+        """The number of the next datagram."""
+        self._announced = 1
+        """Its value at the last heartbeat."""
+        self._sent_at_tick = 1
+        """Its value at the last tick."""
+        self._limit = 0
+        self._window = 0
+        self._announced_messages = 0
+        self._ask_until = 0
+        self._ticks = 0
+        self._idle_ticks = 0
+        self._ask_at = 0
+        self._key_ticks = 0
+        self._key_end = 0
+        self._wants_heartbeat = False
+        self._wants_probe = False
+        self._has_new_reports = False
         self.is_current = False
 
     # -- members
@@ -129,7 +142,8 @@ class FeedSender:
 
     def admit(self, member: Member) -> None:
         """Admit a member: it receives all frames written from now on."""
-        member.first_frame = member.after = self.queue.frames
+        member.first_frame = self.queue.frames
+        member.after = self.queue.frames
         self._waiting.append(member)
         self._fenced[member] = None
 
@@ -360,7 +374,8 @@ class FeedSender:
         flags = LAST
         if (taken < self._ask_until and entries) or self._is_request_due(entries):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
-            self._announced = self._asked = self._next
+            self._announced = self._next
+            self._asked = self._next
             self._marks.append(self._next)
             self._ask_at = self._ticks + tuning.REPORT_TICKS
         datagrams = _split(self.feed, first, record, piece, flags)
@@ -368,7 +383,8 @@ class FeedSender:
         return datagrams
 
     def _heartbeat(self) -> bytes:
-        published = self._announced_messages = self.queue.published
+        published = self.queue.published
+        self._announced_messages = self.queue.published
         self._wants_heartbeat = False
         self._announced = self._next
         self._asked = self._ack_mark

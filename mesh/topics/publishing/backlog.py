@@ -38,8 +38,10 @@ class Backlog:
         self._pipe = pipe
         self._frames: deque[tuple[Message | Iterator[Message], int]] = deque()
         """Frames and catch-ups, each with the number of live messages in it."""
-        self._messages = self.written = 0
-        self.is_behind = self._is_feeding = False
+        self._messages = 0
+        self.written = 0
+        self.is_behind = False
+        self._is_feeding = False
 
     def check_length(self, queued: int = 0) -> None:
         """Check the number of waiting frames plus `queued` others.
@@ -52,7 +54,8 @@ class Backlog:
 
     def add_catch_up(self, frames: Iterator[Message]) -> None:
         """Queue a catch-up, and start sending."""
-        self.is_behind = self._pipe.full = True
+        self.is_behind = True
+        self._pipe.full = True
         self._frames.append((frames, 0))
         self.feed()
 

@@ -63,7 +63,8 @@ class BaseConflator(ABC):
         self._output = output
         self._held: OrderedDict[bytes, tuple[Message, int]] = OrderedDict()
         """The topic that has waited longest comes first."""
-        self.replaced = self._sent = 0
+        self.replaced = 0
+        self._sent = 0
 
     def offer(self, topic: bytes, frame: Message, skipped: int) -> None:
         """Send a message, or hold it back. `skipped` counts the skipped messages immediately before it."""
@@ -130,8 +131,9 @@ class Conflator(BaseConflator):
         super().__init__(connection)
         self._connection = connection
         self._window = _INITIAL_WINDOW
-        self._synced = self._acknowledged = 0
-        """Of the bytes sent so far, those followed by a SYNC, and those acknowledged."""
+        self._synced = 0
+        """The bytes that were sent before the last SYNC."""
+        self._acknowledged = 0
         self._syncs: deque[tuple[int, int]] = deque()
         """The unanswered tokens, each with the bytes sent before it."""
         self._min_round_trip = inf

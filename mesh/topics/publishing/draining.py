@@ -122,7 +122,9 @@ async def wait_while_progressing(
             now >= stable_at[pipe] and delivered[pipe] != before[pipe] and _has_unsent(pipe) for pipe in pipes
         ):
             last_progress = now
-        if other != (other := other_progress()):
+        other_before = other
+        other = other_progress()
+        if other != other_before:
             last_progress = now
         if now >= last_progress + stall_timeout:
             return

@@ -20,8 +20,9 @@ from ..wire import Kind
 from .lane import scope_of
 from .lanes import Lanes
 
-_BUDGET, _PERIOD = 128 << 10, 1.0
-"""The bytes that a member's detached subscriptions may take together within this many seconds."""
+_BUDGET = 128 << 10
+"""The bytes that a member's detached subscriptions may take together within `_PERIOD` seconds."""
+_PERIOD = 1.0
 _COST_OF_WRITE = 300
 
 

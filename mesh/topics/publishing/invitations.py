@@ -240,7 +240,8 @@ class Invitations:
             permitted = self._access.topics_permitted_to_key(self._host.public_key_of(uuid))
             if permitted == former.permitted:
                 continue
-            self._prospects[uuid] = prospect = former._replace(permitted=permitted)
+            prospect = former._replace(permitted=permitted)
+            self._prospects[uuid] = prospect
             topics = set(self._matching(prospect.patterns, prospect))
             if uuid in self.pending:
                 self.pending[uuid].keep_only(topics)
@@ -259,7 +260,8 @@ class Invitations:
 
     def _invitation_for(self, uuid: UUID, topics: Iterable[Topic]) -> Invitation:
         if (invitation := self.pending.get(uuid)) is None:
-            self.pending[uuid] = invitation = Invitation(self._count_dropped)
+            invitation = Invitation(self._count_dropped)
+            self.pending[uuid] = invitation
             self._table.recent.on_evict = self._hold
             self._retries.start(uuid)
         for topic in topics:

@@ -430,7 +430,8 @@ class Lanes:
         return is_unknown
 
     def _report_lost(self, lane: Lane) -> None:
-        lost, lane.lost = lane.lost, {}
+        lost = lane.lost
+        lane.lost = {}
         for topic, messages in lost.items():
             self._add_report(lane, topic, messages)
 
@@ -732,7 +733,8 @@ class Lanes:
 
     def _write_control(self, frame: Message, messages: int = 0, *, bypasses: bool = True) -> None:
         """Write a frame at once. It may flush the connection, but that starts no turn."""
-        was_sending, self._is_sending = self._is_sending, True
+        was_sending = self._is_sending
+        self._is_sending = True
         self._pipe.flushes_immediately = False
         self._write(frame, message_size(frame), messages, bypasses=bypasses)
         self._is_sending = was_sending

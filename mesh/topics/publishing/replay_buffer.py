@@ -153,7 +153,8 @@ class ReplayBuffer:
         """Release all frames."""
         self._entries.clear()
         self._drop_index()
-        self._bytes = self._bundled = 0
+        self._bytes = 0
+        self._bundled = 0
         if self._release is not None:
             self._release.cancel()
 

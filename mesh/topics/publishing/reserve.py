@@ -12,7 +12,8 @@ class Reserve:
     __slots__ = ("_bytes", "_messages")
 
     def __init__(self) -> None:
-        self._messages = self._bytes = 0
+        self._messages = 0
+        self._bytes = 0
 
     def take(self, messages: int, size: int) -> bool:
         """Return whether these messages may be queued. The last ones may exceed the limit, so that large ones fit."""
@@ -24,4 +25,5 @@ class Reserve:
 
     def refill(self) -> None:
         """Start again, because the queue is below its limit."""
-        self._messages = self._bytes = 0
+        self._messages = 0
+        self._bytes = 0

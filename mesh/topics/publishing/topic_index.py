@@ -39,7 +39,8 @@ class _Levels:
             return
         for key in self._keys_of(topic.encoded):
             if key not in self._by_key:
-                self._by_key[key], self._is_sorted = [], False
+                self._by_key[key] = []
+                self._is_sorted = False
                 self._keys.append(key)
             self._by_key[key].append(topic)
 
@@ -111,7 +112,8 @@ class TopicIndex:
         """Return the topics that share the pattern's prefix or its rarest levels, whichever are fewer."""
         order = self._sort()
         span = _range(order, pattern.prefix)
-        fewest = with_prefix = span.stop - span.start
+        fewest = span.stop - span.start
+        with_prefix = fewest
         choices: list[tuple[int, list[list[Topic]]]] = []
         for keys_of, keys in ((level_keys, pattern.keys), (end_keys, pattern.end_keys)):
             for key in reversed(keys):
@@ -124,7 +126,8 @@ class TopicIndex:
 
     def _levels_by(self, keys_of: _KeysOf) -> _Levels:
         if keys_of not in self._levels:
-            self._levels[keys_of] = levels = _Levels(keys_of)
+            levels = _Levels(keys_of)
+            self._levels[keys_of] = levels
             for topic in self._topics.values():
                 levels.add(topic)
         return self._levels[keys_of]
