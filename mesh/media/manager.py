@@ -181,7 +181,7 @@ class Sources:
 async def configured_media(discover: Discover, context: DiscoveryContext) -> tuple[Medium, ...]:
     """Return the configured backends that this machine supports. Raises ResourceError if it lacks the only one."""
     media: list[Medium] = []
-    if "beacon" in discover.media:
+    if "beacon" in discover.media or discover.uses_servers:
         media.append(partial(_beacons, discover, context))
     if "tipc" in discover.media:
         media += await _tipc_media(discover, context)
@@ -284,9 +284,15 @@ class DelayedMdns:
 def _beacons(
     discover: Discover, context: DiscoveryContext, own: Announcement, sink: SightingSink
 ) -> BeaconService:
-    """Return the UDP beacon backend: ZRE's own beacons, or sealed ones in a protected mesh."""
+    """Return the UDP beacon backend: ZRE's own beacons, or sealed ones in a protected mesh.
+
+    If it is not selected, it only exchanges datagrams with the nodes that servers report. That saves their connections.
+    """
     codec = context.sealing.beacons() if context.sealing is not None else None
-    service = BeaconService(own, sink, codec=codec, interfaces=context.interfaces, port=context.port)
+    modes = None if "beacon" in discover.media else ()
+    service = BeaconService(
+        own, sink, codec=codec, interfaces=context.interfaces, port=context.port, modes=modes
+    )
     service.replayed = context.replayed
     service.overheard = context.overheard
     service.is_only_backend = not discover.uses_servers

@@ -653,3 +653,17 @@ async def test_an_invitation_reveals_no_forbidden_topic_until_that_is_permitted(
     assert await publish(a, "to/n1/private", "after") == 1
     await asyncio.sleep(1)
     assert (b.values, b.subscription.missed) == (["after"], 0)
+
+
+@pytest.mark.parametrize("discover", [(), "beacon"])
+@simulated
+async def test_a_node_without_beacons_connects_by_interest_through_a_seed(world, discover):
+    lan = world.link()
+    await start(world.host("seed", lan), gossip_bind="tcp://*:5670")
+    quiet = await work(await start(world.host("quiet", lan), discover=(), seeds="seed"))
+    other = await work(await start(world.host("other", lan), discover=discover, seeds="seed"))
+    await asyncio.sleep(5)
+    assert connections(world) == 2  # Those are to the seed.
+    assert await publish(quiet, "to/other/x") == await publish(other, "to/quiet/x") == 1
+    await asyncio.sleep(1)
+    assert quiet.values == other.values == [1]
