@@ -346,10 +346,10 @@ def checked_sealed_group(group: str, trust: Trust | None) -> str:
     return group
 
 
+@lru_cache(maxsize=256)  # Every call is checked.
 def checked_service(name: str) -> str:
     """Return a service's name. Raises OptionError if it is empty or too long."""
-    is_usual = type(name) is str and name.isascii() and 0 < len(name) <= MAX_STRING  # Every call is checked.
-    if not is_usual and not (is_short_string("service", name) and name):
+    if not (is_short_string("service", name) and name):
         raise OptionError("name", f"a service name must have 1 to 255 bytes of UTF-8; got {name[:40]!r}")
     return name
 
