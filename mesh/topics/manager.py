@@ -47,6 +47,8 @@ _LOOKBACK = 2.0
 entered. Programs that start together thus get each other's first messages, even on a busy machine."""
 _FIRST_MESSAGE_GRACE = 1.0
 """Seconds after its first message during which a leaving node waits for subscribers to connect."""
+_NEIGHBOURS_TIMEOUT = 0.25
+"""Seconds after entering during which last words wait for discovery. On a LAN, that takes a few milliseconds."""
 _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
 _SUBSCRIBER_QUEUE_LENGTH = 10_000
@@ -228,6 +230,7 @@ class Topics:
             self.publisher.notices.withdraw_will(topic)
             return
         self.publisher.notices.set_will(topic, *message, always=always)
+        await self._wait_for_neighbours()
         if not (lacking := self._lacking_will(topic)):
             return
         round_trip = max(map(self._host.round_trip, lacking))
@@ -237,6 +240,15 @@ class Topics:
                 await self.publisher.confirm(lacking)
         except TimeoutError:
             self._unreachable |= self._lacking_will(topic)
+
+    async def _wait_for_neighbours(self) -> None:
+        """Let a node that has just started hear its neighbours, without delaying a lone one for long."""
+        left = self._host.entered_at() + _NEIGHBOURS_TIMEOUT - time.monotonic()
+        if left <= 0:
+            return
+        with suppress(TimeoutError):
+            async with timers.timeout(left):
+                await self._host.wait_for_discovery()
 
     def _lacking_will(self, name: str) -> set[UUID]:
         """Return the reachable peers that are invited for a topic, or whose patterns are still unknown."""

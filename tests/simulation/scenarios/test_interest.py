@@ -352,6 +352,17 @@ async def test_a_first_message_survives_the_end_of_its_publisher(world, way, lat
     assert b.values == [1]
 
 
+@pytest.mark.parametrize("small_mesh", [0, 16])
+@simulated
+async def test_last_words_of_a_node_that_has_just_started_survive_its_crash(world, small_mesh):
+    a, b = await mesh(world, small_mesh=small_mesh)
+    new = await start(neighbour(world, a, "new"), small_mesh=small_mesh)
+    await new.run(new.node.last_words("to/n1/status", "offline"))
+    new.host.crash()
+    await asyncio.sleep(10)
+    assert b.values == ["offline"]
+
+
 @simulated
 async def test_last_words_wait_only_once_for_a_subscriber_that_cannot_be_reached(world):
     a, b = await mesh(world)
