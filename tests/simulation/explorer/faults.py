@@ -81,6 +81,8 @@ class Faults:
         self._scenario, self._world, self._random = scenario, scenario.world, random
         self._note = scenario.timeline.note
         self._disturbances = []
+        self._gaps = []
+        """The host, the start and the end of each time in which a host loses all packets."""
         self._by_hosts = {}
         """By pair of hosts, the faults that affect it, and how many of all faults have been examined for that."""
         self._taken = set()
@@ -128,6 +130,10 @@ class Faults:
         """Return the seconds for which a host may lose all packets, because its members have announced more."""
         runs = [member.run for member in self._scenario.members if member.host is host and member.runs]
         return _SAFE_SHARE * min((run.announced_silence for run in runs), default=0.0)
+
+    def was_silent(self, host, at):
+        """Return whether a host has lost all packets at some time."""
+        return any(silent is host and began <= at <= ended for silent, began, ended in self._gaps)
 
     def troubled_since(self, first, second):
         """Return when the series of faults began that may have separated two runs just now."""
@@ -270,6 +276,7 @@ class Faults:
     async def _silence(self, member, seconds):
         host = member.host
         rule = self._world.drop(lambda packet, to: host in (packet.sender, to))
+        self._gaps.append((host, self._scenario.now, self._scenario.now + seconds))
         await self._during(
             rule, seconds, host, harm=Harm.severe_if(seconds > self.longest_gap(host), Harm.MILD)
         )

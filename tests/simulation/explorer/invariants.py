@@ -137,11 +137,13 @@ class Invariants:
             self._fail("exits", f"{run.name} drops {peer.name} after {seconds:.1f} s, not {expired:g}")
 
     def _has_dropped_goodbye(self, run, peer):
-        """Return whether a full receive buffer has dropped the goodbye beacon, a limit that the manual states."""
+        """Return whether a gap or a full receive buffer has dropped the goodbye beacon, as the manual allows."""
         if run.uuid in peer.connected_at_end:
             return False
         if self._exit_reasons[run, peer.name] not in ("link lost", "expired", "replaced"):
             return False
+        if any(self._scenario.faults.was_silent(one.host, peer.ended_at) for one in (run, peer)):
+            return True
         dropped_at = run.process.overflowed_at.get((peer.process, 5670), -inf)
         return self._scenario.world.loop.now - dropped_at <= self._scenario.now - peer.left_at
 

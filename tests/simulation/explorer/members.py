@@ -90,6 +90,7 @@ class Run:
         self.unnumbered_topics = set()
         self.small_mesh = self.random.choice(self.scenario.small_meshes)
         self.connected_at_end = set()
+        self.ended_at = inf
         """The nodes to which it could say goodbye over a connection."""
         self.present, self.entries, self.exits, self.exit_counts = set(), {}, {}, Counter()
         self.losses, self.services, self.shouts = Counter(), set(), defaultdict(list)
@@ -158,6 +159,7 @@ class Run:
         self._ending.set_result(fails)
         self.scenario.signal("goodbye", self)
         await asyncio.wait([self.process.task], timeout=self.scenario.invariants.LEAVING_TIME)
+        self.ended_at = self.scenario.now
         await self.scenario.invariants.check_departure(self)
         self.process.kill()
 
