@@ -95,3 +95,8 @@ def _key_file_remedy(error: KeyFileError) -> str:
     if isinstance(cause, PermissionError):
         return "run as its owner, or choose another file"
     return REMEDIES.get(cause.errno or 0, "") if isinstance(cause, OSError) else ""
+
+
+def count_text(count: int, noun: str) -> str:
+    """Return a number with its noun, such as `1 message` or `2 messages`."""
+    return f"1 {noun}" if count == 1 else f"{count} {noun}s"

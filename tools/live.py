@@ -17,6 +17,7 @@ from rich.text import Text
 
 from covey.mesh.events import Entered, Exited
 from covey.mesh.peer import Liveness
+from covey.tools.advice import count_text
 
 from .nodes import mesh_title, version_of
 from .reports import ORDERLY, event_line, shown_services, state_text
@@ -149,7 +150,7 @@ class AgentView:
 
     def _headline(self, peers: Sequence[Peer], lost: int) -> Text:
         silent = sum(peer.liveness is not Liveness.ALIVE for peer in peers)
-        text = line_of(f"{self._title}, {len(peers)} peer{'s' * (len(peers) != 1)}", "bold")
+        text = line_of(f"{self._title}, {count_text(len(peers), 'peer')}", "bold")
         if silent:
             text.append(f", {silent} silent", "yellow")
         if lost:

@@ -11,7 +11,7 @@ import click
 
 from covey.errors import CoveyError, InvalidValue
 from covey.mesh.environment import PLAYBACK_MESH
-from covey.tools.advice import printable
+from covey.tools.advice import count_text, printable
 from covey.tools.nodes import mesh_title, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_line, write_notice
@@ -100,7 +100,7 @@ def command(
                 while loop:
                     await player.play(node)
             why = "" if player.deliveries else no_peers_text(node) or "no node has subscribed to these topics"
-        write_line(f"{player.messages} messages published")
+        write_line(f"{count_text(player.messages, 'message')} published")
         too_large = f"{player.too_large} messages are larger than nodes accept" if player.too_large else ""
         for text in (why, too_large, player.problem if has_view else ""):  # the view has hidden the log
             if text:

@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from covey import timers
-from covey.tools.advice import printable
+from covey.tools.advice import count_text, printable
 from covey.tools.input import messages_from
 from covey.tools.nodes import (
     incomplete_text,
@@ -73,7 +73,7 @@ class Receipt(msgspec.Struct):
 
     def line(self) -> str:
         """Return the receipt as a line of text."""
-        what = f"{self.messages} message{'s' * (self.messages != 1)} on {printable(self.topic)}"
+        what = f"{count_text(self.messages, 'message')} on {printable(self.topic)}"
         receivers = str(self.fewest) if self.fewest == self.most else f"{self.fewest} to {self.most}"
         parts = [f"{what}, received by {receivers} node{'s' * (self.most != 1)}"]
         if self.dropped:

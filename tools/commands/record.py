@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import click
 
-from covey.tools.advice import one_line, printable
+from covey.tools.advice import count_text, one_line, printable
 from covey.tools.durations import Duration
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
@@ -283,4 +283,4 @@ def _line(writer: RecordingWriter) -> str:
     count = len(writer.paths)
     where = printable(str(writer.paths[0])) + (f" and {count - 1} more" if count > 1 else "")
     missed = f", {writer.missed} missed" if writer.missed else ""
-    return f"{writer.messages} messages, {size_text(writer.size)} in {where}{missed}"
+    return f"{count_text(writer.messages, 'message')}, {size_text(writer.size)} in {where}{missed}"

@@ -21,7 +21,7 @@ from covey.system.processes import kill_group, read_output, release_pipes, start
 from covey.system.terminal import unbuffered
 from covey.system.threads import run_in_thread
 from covey.tools import nodes
-from covey.tools.advice import printable
+from covey.tools.advice import count_text, printable
 from covey.tools.calls import drain_option
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import data_fields, data_text, write_json, write_line, write_notice
@@ -137,7 +137,7 @@ def program_handler(
                 async for line in lines:
                     count += 1
                     yield line
-        _print_call(call, {"lines": count}, f"{count} line{'s' * (count != 1)}", as_json=as_json)
+        _print_call(call, {"lines": count}, count_text(count, "line"), as_json=as_json)
 
     return send_lines if stream else answer
 

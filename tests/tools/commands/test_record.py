@@ -95,7 +95,7 @@ def test_the_last_messages_are_written_on_demand(start: Start, options: list[str
     recorder = start("record", "data", "-o", str(path), "--last", "60s", "--trigger", "alarm")
     for topic in ("data", "alarm"):
         assert run_covey("pub", topic, "1", "--wait", str(TIMEOUT), *options).returncode == 0
-    assert recorder.line().startswith("1 messages")
+    assert recorder.line().startswith("1 message,")
     recorder.process.send_signal(signal.SIGUSR1)
     assert "run-2.mcap" in recorder.line()
     assert [message.topic for message in covey.open_recording(path, tmp_path / "run-2.mcap")] == [
