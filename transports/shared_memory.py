@@ -152,11 +152,8 @@ class MemoryWriter:
             if replacement is None:
                 break
             placed.append(replacement)
-            if (
-                replacement is message
-                and isinstance(message, list)
-                and len(message[-1]) > _MAX_RING_FRAME_SIZE
-            ):
+            needs_arena = isinstance(message, list) and len(message[-1]) > _MAX_RING_FRAME_SIZE
+            if needs_arena and replacement is message:
                 break  # The arena may be available by the time that the socket has taken this frame.
         return placed
 

@@ -108,7 +108,8 @@ class PeerDriver(MembershipHost, ABC):
                 await work()
             del tasks[key]
 
-        if key not in (tasks := self._background.setdefault(kind, {})) and len(tasks) < limit:
+        tasks = self._background.setdefault(kind, {})
+        if key not in tasks and len(tasks) < limit:
             tasks[key] = asyncio.create_task(run(), name=kind)
 
     # -- actions, events and time
@@ -126,7 +127,8 @@ class PeerDriver(MembershipHost, ABC):
                         self._perform(action)
                 except Exception as error:
                     note("an action for a peer", error)
-                    if not isinstance(action, SendPing | SendIndirectProbe | Probe | SendReport):
+                    is_repeated = isinstance(action, SendPing | SendIndirectProbe | Probe | SendReport)
+                    if not is_repeated:
                         table.departures.abandon(action.uuid)
             if table.changes:
                 self.membership.handle_changes()
@@ -161,9 +163,10 @@ class PeerDriver(MembershipHost, ABC):
             self._on_event(event)
         except Exception as error:
             note("a peer event", error)
-            if isinstance(event, Entered) or (
-                isinstance(event, Whisper) and not is_application_message(event.frames)
-            ):
+            if isinstance(event, Whisper) and is_application_message(event.frames):
+                return
+            # This node's state for the peer may now be incomplete, so the two start again.
+            if isinstance(event, Entered | Whisper):
                 self.table.departures.abandon(event.peer.uuid)
 
     def is_late(self) -> bool:
@@ -253,7 +256,7 @@ class PeerDriver(MembershipHost, ABC):
                 report(await port_failure(place, timeout, owner))
             self.flush()
 
-        self._spawn("the check of a port", check, check)
+        self._spawn("the check of a port", key=object(), work=check)
 
     def has_relays(self, besides: UUID | None = None) -> bool:
         hubs = () if self.relays is None else self.relays.hubs

@@ -135,7 +135,9 @@ class Ledger:
                 or hidden by last words.
         """
         received_until = self._out_of_order.get(_key(messages[0]), -1)
-        after = max(received_until, -1 if ignore_position or not position else position)
+        after = received_until
+        if position and not ignore_position:
+            after = max(received_until, position)
         fresh = [message for message in messages if message.published > after]
         superseded = sum(
             position < message.published < received_until and not message.kept for message in messages

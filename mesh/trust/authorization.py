@@ -178,16 +178,18 @@ class Authorization:
         if not isinstance(event, Whisper):
             return False
         first = event.frames[0] if event.frames else b""
-        if MAGIC.startswith(first[: len(MAGIC)]) and (sealed_group := group_of(event.data)) is not None:
+        may_have_magic = MAGIC.startswith(first[: len(MAGIC)])  # It may continue in the next frame.
+        if may_have_magic and (sealed_group := group_of(event.data)) is not None:
             # A key message: the group consumes it if this node is a member. Applications must never see it.
             return SEALED_GROUP_PREFIX + sealed_group.decode(errors="replace") not in self._groups()
         if self._exchange is None:
             return False
         if self._renewals is not None:
-            reason = self._renewals.handle_whisper(event.peer, event.frames)
-            if reason:
-                self.report_ignored_node(event.peer.endpoint, reason)
-            if reason is not None:
+            refusal = self._renewals.handle_whisper(event.peer, event.frames)
+            is_renewal = refusal is not None
+            if refusal:
+                self.report_ignored_node(event.peer.endpoint, refusal)
+            if is_renewal:
                 return True
         before = self.trust.list_number
         is_consumed = self._exchange.handle_whisper(event.peer, event.frames)

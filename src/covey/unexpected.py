@@ -108,13 +108,13 @@ async def keep_running(where: str, work: Callable[[], Awaitable[None]], reset_af
     The delay doubles each time, and is reset once `work` has run for `reset_after` seconds.
     """
     delay = _MIN_RESTART_DELAY
-    time = asyncio.get_running_loop().time
+    clock = asyncio.get_running_loop().time
     while True:
-        started_at = time()
+        started_at = clock()
         with contained(where):
             await work()
             return
-        if time() > started_at + reset_after:
+        if clock() > started_at + reset_after:
             delay = _MIN_RESTART_DELAY
         await asyncio.sleep(delay)
         delay = min(2 * delay, _MAX_RESTART_DELAY)

@@ -70,7 +70,9 @@ class WindowValidator:
             self._jump_from = lead
             self._jump_at = now
         if is_confirmed:
-            self._jump.confirms(sequence)
+            self._jump.confirms(
+                sequence
+            )  # A confirmation forgets the jump, but the next packet has to match it too.
         return is_confirmed and now - self._jump_at >= _CONFIRMATION_TIME
 
     def returns(self, advertised: int, expected: int, limit: int) -> bool:

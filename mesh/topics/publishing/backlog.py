@@ -102,7 +102,8 @@ class Backlog:
         while self._frames and size < _CHUNK_BYTES:
             first, messages = self._frames[0]
             frame = next(first, None) if isinstance(first, Iterator) else first
-            if frame is None or frame is first:
+            is_used_up = frame is None or not isinstance(first, Iterator)
+            if is_used_up:
                 self._frames.popleft()
                 self._messages -= messages
             if frame is not None:

@@ -8,14 +8,14 @@ from time import monotonic
 
 from ..wire import published_in
 from .replay_buffer import ReplayEntry
+from .subscriber import FROZEN_AFTER
 from .topic import Topic
 
 _MAX_FRAMES = 10_000
 _MAX_BYTES = 256 << 20
 """The limits of a connected subscriber's queue. The replay buffer comes on top."""
 _RELIABLE_BYTES = 16 << 20
-_FROZEN_AFTER = 1.0
-"""`wait=True` blocks at this many bytes for this many seconds. A later subscriber may be waiting for this program."""
+"""`wait=True` blocks at this many bytes, until `FROZEN_AFTER`. A later subscriber may be waiting for this program."""
 _MAX_TOMBSTONES = 10_000
 _MAX_RETRIES = 12
 """A responsive subscriber that ignores more repetitions is unreachable. They take about 10 s on a fast path. A clock
@@ -89,7 +89,7 @@ class Invitation:
     @property
     def is_congested(self) -> bool:
         """Whether messages with `wait=True` must wait."""
-        is_frozen = monotonic() > self._created_at + _FROZEN_AFTER
+        is_frozen = monotonic() > self._created_at + FROZEN_AFTER
         max_bytes = _MAX_BYTES // 2 if is_frozen else _RELIABLE_BYTES
         return len(self.frames) >= _MAX_FRAMES // 2 or self._bytes >= max_bytes
 

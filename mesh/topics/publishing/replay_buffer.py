@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import chain, takewhile
 from operator import attrgetter, itemgetter
-from typing import Any
+from typing import NamedTuple, cast
 
 from covey.transports.link import Message
 
@@ -30,6 +30,18 @@ _MAX_AGE = 30.0
 _MAX_UNCOUNTED_HEAD = 200
 """A bundle has each topic's name once, but the frames that replace it repeat the name. Long ones count for each."""
 _head_of = attrgetter("head")
+_time_of = itemgetter(0)
+_size_of = itemgetter(3)
+
+
+class _Bundle(NamedTuple):
+    """Several messages in a BUNDLE frame. The time and the size have the same places as in a `ReplayEntry`."""
+
+    last_at: int
+    topics: list[Topic]
+    frame: bytes
+    size: int
+    messages: int
 
 
 class ReplayBuffer:
@@ -43,8 +55,7 @@ class ReplayBuffer:
     """
 
     def __init__(self, now: Callable[[], int]) -> None:
-        self._entries: deque[Any] = deque()
-        """A `ReplayEntry` for each frame. That of a bundle has a list of topics, and ends with its message count."""
+        self._entries: deque[ReplayEntry | _Bundle] = deque()
         self._bundled = 0
         """The number of messages in bundles, minus the number of bundles."""
         self._now = now
@@ -64,8 +75,8 @@ class ReplayBuffer:
         if self._bundled:
             self._entries = deque(chain.from_iterable(map(_unbundle, self._entries)))
             self._bundled = 0
-            self._bytes = sum(map(itemgetter(3), self._entries))
-        return self._entries
+            self._bytes = sum(map(_size_of, self._entries))
+        return cast("deque[ReplayEntry]", self._entries)
 
     def add_bundle(self, batch: Batch) -> None:
         """Append several messages as a BUNDLE frame. Retaining their many small objects would evict the CPU cache."""
@@ -74,27 +85,23 @@ class ReplayBuffer:
         if max(map(len, map(_head_of, batch.distinct))) > _MAX_UNCOUNTED_HEAD:
             size += sum(map(len, map(_head_of, batch.topics)))
         self._bundled += len(batch) - 1
-        self.add([(batch.times[-1], batch.distinct, frame, size, len(batch))], size)
+        self.add(_Bundle(batch.times[-1], batch.distinct, frame, size, len(batch)))
 
-    def add(self, frames: Iterable[Any], size: int) -> None:
-        """Append frames whose total size is `size`, and evict the oldest ones that no longer fit."""
-        held = self._entries
-        size = self._bytes + size
-        held.extend(frames)
-        while size > self._max_bytes or len(held) + self._bundled > _MAX_FRAMES:
-            if self.on_evict is not None:
-                self._pass_on(held[0])
-            _, topic, _, freed, count = held.popleft()
-            size -= freed
-            if type(topic) is list:
-                self._bundled -= count - 1
-        self._bytes = size
+    def add(self, entry: ReplayEntry | _Bundle) -> None:
+        """Append an entry, and evict the oldest ones that no longer fit."""
+        self._entries.append(entry)
+        self._bytes += _size_of(entry)
+        while self._bytes > self._max_bytes or len(self._entries) + self._bundled > _MAX_FRAMES:
+            self._evict_oldest()
         if self._release is None:
             self._release = self._loop.call_later(_MAX_AGE, self._release_old)
 
-    def _pass_on(self, entry: Any) -> None:
-        topics = entry[1] if type(entry[1]) is list else [entry[1]]
-        if self.on_evict is not None and any(topic.invited for topic in topics):
+    def _evict_oldest(self) -> None:
+        entry = self._entries.popleft()
+        self._bytes -= _size_of(entry)
+        if isinstance(entry, _Bundle):
+            self._bundled -= entry.messages - 1
+        if self.on_evict is not None and any(topic.invited for topic in _topics_of(entry)):
             for message in _unbundle(entry):
                 self.on_evict(message)
 
@@ -102,15 +109,15 @@ class ReplayBuffer:
         """Return the entries of some topics, oldest first."""
         if not self.frames:
             return []
-        new = [*takewhile(lambda entry: entry[0] > self._indexed_until, reversed(self.frames))]
+        new = [*takewhile(lambda entry: _time_of(entry) > self._indexed_until, reversed(self.frames))]
         for entry in reversed(new):
             self._by_topic.setdefault(entry[1], []).append(entry)
-        oldest = self.frames[0][0]
-        self._indexed_until = self.frames[-1][0]
+        oldest = _time_of(self.frames[0])
+        self._indexed_until = _time_of(self.frames[-1])
         if self._index_expiry is None:
             self._index_expiry = self._loop.call_later(_INDEX_LIFETIME, self._drop_index)
-        found = (entry for topic in topics for entry in self._by_topic.get(topic, ()) if entry[0] >= oldest)
-        return sorted(found, key=itemgetter(0))
+        indexed = chain.from_iterable(self._by_topic.get(topic, ()) for topic in topics)
+        return sorted((entry for entry in indexed if _time_of(entry) >= oldest), key=_time_of)
 
     def _drop_index(self) -> None:
         if self._index_expiry is not None:
@@ -144,9 +151,8 @@ class ReplayBuffer:
         self._max_bytes = _MAX_BYTES
         held = self.frames
         old = self._now() - int(_MAX_AGE * 1e9)
-        while held and (held[0][0] < old or self._bytes > self._max_bytes):
-            self._pass_on(held[0])
-            self._bytes -= held.popleft()[3]
+        while held and (_time_of(held[0]) < old or self._bytes > self._max_bytes):
+            self._evict_oldest()
         self._release = self._loop.call_later(_MAX_AGE, self._release_old) if held else None
 
     def close(self) -> None:
@@ -159,8 +165,12 @@ class ReplayBuffer:
             self._release.cancel()
 
 
-def _unbundle(entry: Any) -> list[ReplayEntry]:
-    if type(entry[1]) is not list:
+def _topics_of(entry: ReplayEntry | _Bundle) -> list[Topic]:
+    return entry.topics if isinstance(entry, _Bundle) else [entry[1]]
+
+
+def _unbundle(entry: ReplayEntry | _Bundle) -> list[ReplayEntry]:
+    if not isinstance(entry, _Bundle):
         return [entry]
-    messages = Batch.from_bundle(entry[2], entry[1]).messages()
+    messages = Batch.from_bundle(entry.frame, entry.topics).messages()
     return [(at, topic, frame, len(frame), bool(flags & KEEP)) for topic, at, flags, frame in messages]

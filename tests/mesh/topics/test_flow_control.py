@@ -218,7 +218,7 @@ async def test_large_messages_with_wait_queue_up_only_a_few_megabytes(subscribe,
 
 
 async def test_a_frozen_reader_gets_the_whole_queue(subscribe, reader, publisher, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.publisher._FROZEN_AFTER", 0.02)
+    monkeypatch.setattr("covey.mesh.topics.publishing.publisher.FROZEN_AFTER", 0.02)
     heard = await subscribe("t")
     link_of(reader).pause_reading()
     for number in range(40):
