@@ -89,6 +89,8 @@ class BeaconService:
         interfaces: names or addresses to use; empty for all suitable ones.
         port: UDP port; the only thing that separates open meshes.
         modes: broadcast, multicast or both; None for all suitable ones: IPv6 only where IPv4 is missing.
+        is_unicast: whether to neither send nor receive beacons, and only carry the announcer's datagrams to single
+            nodes. They still follow the interfaces.
         settings: intervals and rate limits.
 
     Raises:
@@ -105,6 +107,7 @@ class BeaconService:
         interfaces: Sequence[str] = (),
         port: int = PORT,
         modes: Collection[Mode] | None = None,
+        is_unicast: bool = False,
         settings: BeaconSettings = DEFAULTS,
     ) -> None:
         self.replayed: Callable[[str], None] | None = None
@@ -118,6 +121,7 @@ class BeaconService:
         self._phase = phase_of(announcement.uuid)
         self._pins = tuple(interfaces)
         self._modes = modes
+        self._is_unicast = is_unicast
         self._routes: tuple[Route, ...] = ()
         self._listen_routes: tuple[Route, ...] = ()
         """Routes on which this node only listens and answers, for IPv6-only nodes and nodes in containers."""
@@ -128,6 +132,7 @@ class BeaconService:
             self._transmit,
             own_port=announcement.port if self._announcer is not None else None,
             anywhere=not interfaces,
+            hears_broadcasts=not is_unicast,
             read_delay=self._read_delay,
         )
         self._calm_after = settings.calm_after
@@ -171,14 +176,19 @@ class BeaconService:
         for route in self._bridge_routes():
             self._sockets.send(self._announcer.announcement(self._clock()), route)
 
+    def _beacon_routes(self) -> tuple[Route, ...]:
+        return () if self._is_unicast else self._routes
+
     def _bridge_routes(self) -> list[Route]:
+        if self._is_unicast:
+            return []
         routes = (route for route in self._listen_routes if route.mode is Mode.BROADCAST)
         return [route for route in routes if route.interface.has(Flag.RUNNING)]
 
     @property
     def links(self) -> set[str]:
         """The names of the interfaces on which other nodes may answer."""
-        interfaces = (route.interface for route in (*self._routes, *self._bridge_routes()))
+        interfaces = (route.interface for route in (*self._beacon_routes(), *self._bridge_routes()))
         return {interface.name for interface in interfaces if interface.has(Flag.RUNNING | Flag.LOOPBACK)}
 
     async def __aexit__(self, kind: object, error: object, trace: object) -> None:
@@ -204,7 +214,8 @@ class BeaconService:
     @property
     def is_loopback_only(self) -> bool:
         """Whether only the nodes of this machine can be reached."""
-        return all(route.interface.has(Flag.LOOPBACK) for route in self._routes) and bool(self._routes)
+        routes = self._beacon_routes()
+        return bool(routes) and all(route.interface.has(Flag.LOOPBACK) for route in routes)
 
     def statistics(self) -> BeaconStatistics:
         """Return a snapshot of the counters."""
@@ -215,7 +226,7 @@ class BeaconService:
         now = self._clock()
         self._changed_at = now
         self._sent_at = now
-        self._core.start(self._routes, now)
+        self._core.start(self._beacon_routes(), now)
         self._transmit()
 
     def _plan(self) -> tuple[Route, ...]:
@@ -296,7 +307,7 @@ class BeaconService:
             routes = self._plan()
             if not routes:
                 usable_interfaces(self._pins)  # raises an error with the reason
-            elif not self._pins and routes[0].interface.has(Flag.LOOPBACK):
+            elif not (self._pins or self._is_unicast) and routes[0].interface.has(Flag.LOOPBACK):
                 reason = explain_loopback_only()
         except InterfaceError as error:
             if may_raise and not isinstance(error, InterfaceUnavailable):

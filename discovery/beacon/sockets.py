@@ -49,6 +49,7 @@ class BeaconSockets:
             from the shared port.
         anywhere: also accept answers on interfaces without a route: nodes beyond the link may answer through a
             tunnel, for example.
+        hears_broadcasts: whether to open the shared port. If not, `own_port` is required.
         read_delay: called when all datagrams have been read; returns how many seconds broadcasts may now wait in the
             kernel, so that several are read at a time. Answers to us never wait.
         full_wakeups: rate per second and burst of wake-ups that may hit the read limit without a pause.
@@ -64,6 +65,7 @@ class BeaconSockets:
         *,
         own_port: int | None = None,
         anywhere: bool = False,
+        hears_broadcasts: bool = True,
         read_delay: Callable[[], float] = float,
         full_wakeups: tuple[float, float] = _FULL_WAKEUPS,
         flood_pause: float = 0.002,
@@ -71,6 +73,7 @@ class BeaconSockets:
         self._port = port
         self._own_port = own_port
         self.anywhere = anywhere
+        self._hears_broadcasts = hears_broadcasts
         self._on_datagram = on_datagram
         self._after_batch = after_batch
         self._read_delay = read_delay
@@ -105,7 +108,7 @@ class BeaconSockets:
         interfaces = [route.interface for route in (*routes, *heard)]
         families = dict.fromkeys(interface.family for interface in interfaces)
         for family in families:
-            if family not in self._shared:
+            if self._hears_broadcasts and family not in self._shared:
                 self._shared[family] = self._read(_open(family, self._port))
         if self._own_port is not None:
             # Always open IPv4, which is used to query nodes beyond the link, even if no interface can broadcast.

@@ -289,9 +289,9 @@ def _beacons(
     If it is not selected, it only exchanges datagrams with the nodes that servers report. That saves their connections.
     """
     codec = context.sealing.beacons() if context.sealing is not None else None
-    modes = None if "beacon" in discover.media else ()
+    is_unicast = "beacon" not in discover.media
     service = BeaconService(
-        own, sink, codec=codec, interfaces=context.interfaces, port=context.port, modes=modes
+        own, sink, codec=codec, interfaces=context.interfaces, port=context.port, is_unicast=is_unicast
     )
     service.replayed = context.replayed
     service.overheard = context.overheard

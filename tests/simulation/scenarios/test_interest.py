@@ -678,3 +678,34 @@ async def test_a_node_without_beacons_connects_by_interest_through_a_seed(world,
     assert await publish(quiet, "to/other/x") == await publish(other, "to/quiet/x") == 1
     await asyncio.sleep(1)
     assert quiet.values == other.values == [1]
+
+
+@simulated
+async def test_a_node_without_beacons_tells_its_peers_of_a_new_address(world):
+    lan = world.link()
+    await start(world.host("seed", lan), gossip_bind="tcp://*:5670", discover=())
+    a, b = [await work(await start(world.host(name, lan), discover=(), seeds="seed")) for name in "ab"]
+    await asyncio.sleep(5)
+    await publish(a, "to/b/x", "before")
+    await asyncio.sleep(1)
+    b.host.interface.change_address()
+    await publish(a, "to/b/x", "after")
+    await asyncio.sleep(2)
+    assert b.values == ["before", "after"]
+
+
+@simulated
+async def test_a_node_without_beacons_neither_broadcasts_nor_answers_on_other_interfaces(world):
+    inside, outside = world.link(), world.link()
+    await start(world.host("seed", inside), gossip_bind="tcp://*:5670")
+    host = world.host("quiet", inside)
+    outer = host.add_interface(outside)
+    packets = world.capture()
+    quiet = await start(host, discover=(), seeds="seed", interface=host.interface.name)
+    stranger = await start(world.host("stranger", outside))
+    port = quiet.call(lambda: quiet.node.endpoint).rpartition(":")[2]
+    await stranger.run(stranger.node.connect(f"tcp://{outer.address}:{port}", uuid=quiet.node.uuid))
+    await asyncio.sleep(5)
+    assert [peer.name for peer in quiet.node.peers()] == ["seed"]
+    receivers = {packet.destination[0] for _, packet in packets if packet.process is quiet}
+    assert receivers <= {world.hosts["seed"].address, host.address, "127.0.0.1"}
