@@ -45,8 +45,9 @@ _LOOKUP_INTERVAL = 1.0
 """Seconds between the lookups of an evasive peer that a hub knows, although its port is closed."""
 _POLL_INTERVAL = 0.3
 """Seconds until a dial-back is considered again, after it was held back, refused or not answered."""
-_QUIET_PATH: dict[str, Any] = {"tcp_keepalive_idle": 4, "tcp_keepalive_cnt": 2, "tcp_maxrt": 5500}
-"""Halves the idle packets of a direct connection for topics. It is the usual kind, and a dead path shows as soon."""
+_QUIET_PATH: dict[str, Any] = {"tcp_keepalive_idle": 3, "tcp_keepalive_cnt": 2}
+"""Saves idle packets on the usual kind of connection, a direct one for topics. A dead path shows as soon. Rarer probes
+would need a longer `tcp_maxrt`, which a request just before the verdict would double to more than 10 s."""
 
 
 class Dialer:

@@ -709,3 +709,25 @@ async def test_a_node_without_beacons_neither_broadcasts_nor_answers_on_other_in
     assert [peer.name for peer in quiet.node.peers()] == ["seed"]
     receivers = {packet.destination[0] for _, packet in packets if packet.process is quiet}
     assert receivers <= {world.hosts["seed"].address, host.address, "127.0.0.1"}
+
+
+@pytest.mark.parametrize("request_after", [2.5, 4.8, 5.8])
+@simulated
+async def test_a_request_on_a_dead_connection_does_not_delay_messages_beyond_ten_seconds(
+    world, request_after
+):
+    base = await start(world.host("base", world.backbone), gossip_bind="tcp://*:5670")
+    robot = await start(world.host("robot", world.link(routed=True)), seeds="base")
+    await publish(base, "command", "first")
+    _, values = await listen(robot, "command")
+    await asyncio.sleep(20)
+    packets = world.capture()
+    await publish(base, "command", "before")
+    await asyncio.sleep(0.01)
+    last = next(packet for _, packet in packets if packet.protocol is TCP and b"before" in packet.data)
+    world.drop(lambda packet, _: {packet.source, packet.destination} == {last.source, last.destination})
+    await publish(base, "command", "after")
+    await asyncio.sleep(request_after)
+    await listen(robot, "other")
+    await asyncio.sleep(10 - request_after)
+    assert values[-1] == "after"
