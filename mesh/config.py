@@ -258,6 +258,8 @@ def etcd_store(etcd: EtcdStore | str | Sequence[str] | None) -> EtcdStore | None
 
 def checked_timings(evasive: float | None, expired: float | None) -> Timings:
     """Return the timeouts; None is the default. Raises OptionError unless 0 < evasive <= expired."""
+    if expired is not None and not expired > 0:
+        raise OptionError("expired", f"must be more than 0 seconds; got {expired}")
     try:
         if expired is not None:
             suspect = min(EVASIVE_AFTER, expired / 2) if evasive is None else evasive
@@ -346,10 +348,10 @@ def checked_sealed_group(group: str, trust: Trust | None) -> str:
     return group
 
 
-@lru_cache(maxsize=256)  # Every call is checked.
 def checked_service(name: str) -> str:
     """Return a service's name. Raises OptionError if it is empty or too long."""
-    if not (is_short_string("service", name) and name):
+    is_usual = type(name) is str and name.isascii() and 0 < len(name) <= MAX_STRING  # Every call is checked.
+    if not is_usual and not (is_short_string("service", name) and name):
         raise OptionError("name", f"a service name must have 1 to 255 bytes of UTF-8; got {name[:40]!r}")
     return name
 
