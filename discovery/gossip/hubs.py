@@ -68,7 +68,7 @@ _PONG = encode(ControlMessage.PONG)
 _CLIENT_OPTIONS: dict[str, Any] = {
     "immediate": True,
     "reconnect_ivl_max": 1000,
-    "heartbeat_ivl": 2500,  # This starts `tcp_maxrt` soon after the path has died.
+    "heartbeat_ivl": 2900,  # This starts `tcp_maxrt` soon after the path has died.
     "heartbeat_timeout": 18_000,
 }
 """Extra client options. Only clients send heartbeats, so a busy member stays registered but leaves a stopped hub."""
