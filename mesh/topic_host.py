@@ -72,6 +72,9 @@ class NodeTopicHost(TopicHost):
     async def wait_for_discovery(self, spares_evasive: Callable[[], bool] | None = None) -> None:
         await self._wait_for_discovery(spares_evasive=spares_evasive)
 
+    async def wait_for_arrivals(self) -> None:
+        await self._connections.arrivals.wait()
+
     def subscribing_peers(self) -> Collection[UUID]:
         peers = self._connections.table.subscribers(asyncio.get_running_loop().time())
         # Nodes that are not reached yet may subscribe, too.

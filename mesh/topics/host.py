@@ -73,6 +73,9 @@ class TopicHost:
     async def wait_for_discovery(self, spares_evasive: Callable[[], bool] | None = None) -> None:
         """Wait until a new node has had time to find its peers. Only `get` passes `spares_evasive`, to skip some."""
 
+    async def wait_for_arrivals(self) -> None:
+        """Wait for the answers of seeds, and for the nodes that are announced but not reached yet."""
+
     def subscribing_peers(self) -> Collection[UUID]:
         """Return the peers that announce at least one subscription."""
         return ()

@@ -242,13 +242,14 @@ class Topics:
             self._unreachable |= self._lacking_will(topic)
 
     async def _wait_for_neighbours(self) -> None:
-        """Let a node that has just started hear its neighbours, without delaying a lone one for long."""
-        left = self._host.entered_at() + _NEIGHBOURS_TIMEOUT - time.monotonic()
-        if left <= 0:
-            return
-        with suppress(TimeoutError):
-            async with timers.timeout(left):
-                await self._host.wait_for_discovery()
+        """Let a node that has just started meet its peers, without delaying a lone one for long."""
+        age = time.monotonic() - self._host.entered_at()
+        if age < _NEIGHBOURS_TIMEOUT:
+            with suppress(TimeoutError):
+                async with timers.timeout(_NEIGHBOURS_TIMEOUT - age):
+                    await self._host.wait_for_discovery()
+        if age < _LOOKBACK:
+            await self._host.wait_for_arrivals()
 
     def _lacking_will(self, name: str) -> set[UUID]:
         """Return the reachable peers that are invited for a topic, or whose patterns are still unknown."""

@@ -432,6 +432,18 @@ async def test_a_connection_shows_that_a_path_is_slow_when_datagrams_cannot(worl
     assert robot.node._running.connections.table.records[base.node.uuid].path.rtt > 1.9
 
 
+@pytest.mark.parametrize("layout", ["seed", "public", "both behind NAT"])
+@pytest.mark.parametrize("round_trip", [0.04, 0.6])
+@simulated
+async def test_last_words_survive_a_crash_right_after_the_start(world, layout, round_trip):
+    site = await Site.build(world, layout, round_trip)
+    sensor = await site.host.start_node(**site.options)
+    await sensor.run(sensor.node.last_words("reading", "offline"))
+    site.host.crash()
+    await asyncio.sleep(40)
+    assert [message.value for message in site.received] == ["offline"]
+
+
 @simulated
 async def test_a_path_that_was_slow_does_not_delay_an_exit(world):
     site = await Site.build(world, "public", 2.8)
