@@ -190,6 +190,10 @@ class Dialer:
                 return Evidence.REFUSED
         return Evidence.ACCEPTS
 
+    @property
+    def _are_notices_confirmed(self) -> bool:
+        return self.driver.relays is not None and self.driver.relays.hubs_confirm_notices
+
     async def _probe_by_dial_back(
         self, record: PeerRecord, timeout: float, interim: _Interim, *, asks_peers: bool
     ) -> Evidence:
@@ -203,7 +207,9 @@ class Dialer:
                     return await self.dial_back(
                         record.uuid, Target.MAILBOX, timeout, accepted, asks_peers=asks_peers
                     )
-                accepted()
+                # Otherwise only a confirmation counts, because a hub keeps a dead machine registered for seconds.
+                if not self._are_notices_confirmed:
+                    accepted()
                 await asyncio.sleep(_POLL_INTERVAL)
 
         asking = asyncio.create_task(keep_asking(), name="probe by dial-back")
@@ -215,8 +221,7 @@ class Dialer:
                 if asking.done():
                     asking.result()
                     return Evidence.GREETS
-                is_confirmable = (client := self.driver.relays) is not None and client.hubs_confirm_notices
-                is_unconfirmed = is_confirmable and not record.silence.is_open
+                is_unconfirmed = self._are_notices_confirmed and not record.silence.is_open
                 if is_unconfirmed and self._dialing.plan_probe(record).is_silent:
                     interim(Evidence.SILENT)
         except OSError:

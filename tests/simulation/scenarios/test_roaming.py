@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 import covey
+from covey.discovery.gossip.hubs import CONNECTION_OPTIONS
 from tests.simulation import simulated
 
 LAYOUTS = ["same link", "behind NAT", "both behind NAT"]
@@ -102,3 +103,15 @@ async def test_the_allowed_silence_starts_when_any_member_last_heard_the_robot(w
     assert "robot" in [peer.name for peer in watcher.node.peers()]
     await asyncio.sleep(5)
     assert "robot" not in [peer.name for peer in watcher.node.peers()]
+
+
+@simulated
+async def test_a_registration_that_outlives_its_robot_is_no_sign_of_life(world, caplog, monkeypatch):
+    monkeypatch.setitem(CONNECTION_OPTIONS, "tcp_maxrt", 20_000)
+    caplog.set_level("DEBUG", "covey.mesh.peers.failure_detector")
+    robot, watcher, seen = await robot_and_watcher(world, "behind NAT", expired=26)
+    await watcher.run(watcher.node.whisper(robot.node.uuid, b"hello"))
+    await asyncio.sleep(5)
+    await roam(robot, 28)
+    assert "offline" in seen
+    assert f"{robot.node.uuid}: probed: accepts" not in caplog.text
