@@ -14,6 +14,7 @@ import argparse
 import asyncio
 import importlib
 import json
+import os
 import signal
 import statistics
 import struct
@@ -117,7 +118,7 @@ async def _covey_robot(pipe: Connection, run: Run) -> None:
 
 async def _covey_station(pipe: Connection, run: Run) -> None:
     arrivals = Arrivals()
-    async with covey.Node("station", secret=run.secret) as node:
+    async with covey.Node(f"station{os.getpid()}", secret=run.secret) as node:
         for topic, options in (("alarm", {}), ("frame", _COVEY_OPTIONS[run.program][1])):
             node.subscribe(topic, **options).on_message(lambda one: arrivals.add(one.topic, one.data))
         await asyncio.to_thread(pipe.recv)
