@@ -47,7 +47,7 @@ from math import inf
 from covey.mesh.peers.departures import FINAL_REASONS
 
 from .layouts import KEY_POLL_INTERVAL
-from .leaks import leftovers, references_to, retried_port_checks
+from .leaks import leftovers, references_to, retried_attempts
 from .streams import SHARED_TOPIC, number_of
 
 
@@ -526,7 +526,7 @@ class Invariants:
                     for uuid, name in departed.items()
                     if self._exit_reasons.get((run, name)) not in FINAL_REASONS
                 }
-                found.difference_update(await retried_port_checks(run.process, lost, found))
+                found.difference_update(await retried_attempts(run.process, lost, found))
             if stale := [peer.name for peer in run.node.peers() if peer.uuid in departed]:
                 self._fail("views", f"{run.name} keeps {stale}")
             elif found:

@@ -62,12 +62,12 @@ def references_to(process, departed):
     return found
 
 
-async def retried_port_checks(process, departed, found):
-    """Return those of the descriptions that are port checks, and pause once in each retry interval.
+async def retried_attempts(process, departed, found):
+    """Return those of the descriptions that are port checks or lookups, and pause once in each retry interval.
 
-    On a slow path, each check takes nearly the whole interval, so that occasional samples see one endless task.
+    Without an answer, each takes nearly the whole interval, so that occasional samples see one endless task.
     """
-    checks = running = {one for one in found if "the check of a port" in one}
+    checks = running = {one for one in found if "the check of a port" in one or "a lookup at hubs" in one}
     pauses, deadline = Counter(), process.host.loop.now + 2 * _RETRY_INTERVAL
     while checks and process.host.loop.now < deadline:
         await asyncio.sleep(0.01)
