@@ -20,6 +20,8 @@ _FIRST_RETRY = 0.15      # intervals    after a routine ping, so that a slow rou
 _BRIEF_RETRY = 0.2       # intervals    between the pings of a brief check
 _RELAYED_RETRY = 0.4     # intervals    between pings through a hub, which travel over TCP
 _MAX_FAST_PINGS = 100    # pings        after which a peer is pinged only once per interval
+_MAX_QUEUED_PINGS = 50   # pings        after which a stalled peer is spared; they fill its connection to the hub
+_QUEUED_RETRY = 15.0     # intervals    between further pings to it
 _EARLY_PROBE_PINGS = 5   # pings        after which a neighbour's port is checked, to leave time for the report
 _EARLY_TIMEOUT = 0.2     # intervals    until that check ends; it only looks for a refusal
 _INDIRECT_PROBES = 3     # members      that are asked whether they heard the peer
@@ -97,6 +99,9 @@ def probe_timeout(schedule: PingSchedule, record: PeerRecord) -> float:
 def _retry_delay(record: PeerRecord) -> float:
     """Return the intervals until the next ping. A stalled process will answer the pings that it has queued."""
     is_stalled = record.is_evasive and (record.silence.is_open or record.is_left_to_neighbours)
+    is_queueing = record.silence.is_open and record.path.hub is not None
+    if is_queueing and record.silence.pings >= _MAX_QUEUED_PINGS:
+        return _QUEUED_RETRY
     if is_stalled or record.silence.pings >= _MAX_FAST_PINGS:
         return 1.0
     if record.path.hub is not None:

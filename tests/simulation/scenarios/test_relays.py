@@ -234,3 +234,20 @@ async def test_members_monitor_each_other_if_their_seed_belongs_to_another_mesh(
     assert sum(connection.is_established for connection in observer.host.connections.values()) > 1
     victim.kill()
     await mesh.loses(victim, 5.0)
+
+
+@simulated
+async def test_the_caller_of_a_stopped_member_sends_little_into_its_connection_to_the_hub(world):
+    mesh = await meet(world, *two_sites(world))
+    _, caller, worker = mesh.members
+    await mesh.call_each_other([caller, worker])
+    worker.stop()
+    call = caller.run(caller.node.call(worker.name, 7, timeout=None))
+    await asyncio.sleep(70)
+    packets = world.capture()
+    await asyncio.sleep(60)
+    from_hub = [packet for _, packet in packets if packet.protocol is TCP and packet.source[1] == 5670]
+    sizes = [len(packet.data) for packet in from_hub if packet.destination[0] == worker.host.address]
+    assert 0 < sum(sizes) < 10_000
+    worker.resume()
+    assert await call == 7
