@@ -15,6 +15,7 @@ from collections import Counter
 from functools import partial
 
 import covey
+from covey.mesh.topics.publishing import replay_buffer
 
 from . import interest, programs
 from .faults import PATIENT_TIMEOUTS, Harm
@@ -336,7 +337,10 @@ class Drills:
                 opened_at = self._world.now
                 message = await anext(subscription)
             sent_at, _ = publisher.published[topic][number_of(message)]
-            return sent_at - opened_at, (time.time() - message.sent) - (self._world.now - sent_at)
+            # A tight replay buffer does not last for as long as connecting takes on the slowest paths.
+            replayed_from = self._world.now - 0.1 * replay_buffer._MAX_FRAMES
+            expected_at = max(opened_at, min(sent_at, replayed_from))
+            return sent_at - expected_at, (time.time() - message.sent) - (self._world.now - sent_at)
 
         # "If their clocks differ, the start can be early or late by as long as connecting took."
         is_same_clock = reader.host.clock_offset == publisher.host.clock_offset
