@@ -104,7 +104,7 @@ class NodeTopicHost(TopicHost):
 
     def is_mesh_large(self) -> bool:
         connections = self._connections
-        size = 1 + max(len(connections.table.peers), connections.announcer.met)
+        size = 1 + max(len(connections.table.peers), connections.announcer.heard)
         # A new node must not connect to the first publishers that it meets, only because it has not met the others.
         if connections.clock() < connections.announcer.large_mesh_until:
             size = max(size, SMALL_MESH + 1)

@@ -156,6 +156,11 @@ class Announcer:
         return len(self._known)
 
     @property
+    def heard(self) -> int:
+        """The number of nodes that are present, or are being asked to prove that."""
+        return len(self._known) + len(self._challenges)
+
+    @property
     def is_all_on_ring(self) -> bool:
         """Whether this node and all known ones are on the ring, so that none relies on frequent announcements."""
         return not self._off_ring and self.advertisement is not None and self.advertisement.probe_interval > 0
