@@ -24,6 +24,8 @@ MAX_INTEREST_BYTES = 1200
 """The limit for an INTEREST frame on any path. A datagram with a certificate holds less."""
 _ANSWER = Struct("!BQQ?")
 _MAX_RETRY_DELAY = 1.0
+_REVIEW_INTERVAL = 2.0
+"""Seconds after which a long timeout is computed again, because the overload that has prolonged it may be over."""
 
 
 class Use(enum.IntEnum):
@@ -111,7 +113,7 @@ class RetryTimers:
     def start(self, uuid: UUID) -> None:
         """Begin the retries for a peer, unless they are running."""
         if uuid not in self._timers:
-            self._schedule(uuid, 1, self._first)
+            self._schedule(uuid, 1, self._first, asyncio.get_running_loop().time())
 
     def stop(self, uuid: UUID) -> None:
         """End the retries for a peer, if there are any."""
@@ -123,10 +125,16 @@ class RetryTimers:
         for uuid in list(self._timers):
             self.stop(uuid)
 
-    def _schedule(self, uuid: UUID, number: int, delay: float) -> None:
-        seconds = delay + self._host.reply_time(uuid)
-        self._timers[uuid] = asyncio.get_running_loop().call_later(seconds, self._expire, uuid, number, delay)
+    def _schedule(self, uuid: UUID, number: int, delay: float, sent_at: float) -> None:
+        loop = asyncio.get_running_loop()
+        due = sent_at + delay + self._host.reply_time(uuid)
+        review_at = loop.time() + _REVIEW_INTERVAL
+        if due <= review_at:
+            self._timers[uuid] = loop.call_at(due, self._expire, uuid, number, delay)
+        else:
+            self._timers[uuid] = loop.call_at(review_at, self._schedule, uuid, number, delay, sent_at)
 
     def _expire(self, uuid: UUID, number: int, delay: float) -> None:
-        self._schedule(uuid, number + 1, min(2 * delay, _MAX_RETRY_DELAY))
+        now = asyncio.get_running_loop().time()
+        self._schedule(uuid, number + 1, min(2 * delay, _MAX_RETRY_DELAY), now)
         self._retry(uuid, number)

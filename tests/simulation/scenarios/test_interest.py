@@ -14,6 +14,7 @@ from msgspec.structs import replace
 import covey
 from covey.discovery.announce.announcer import Announcer
 from covey.mesh.publishers import topics_endpoint
+from covey.mesh.topic_host import NodeTopicHost
 from covey.security.trust.authority import Authority
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
@@ -731,3 +732,20 @@ async def test_a_request_on_a_dead_connection_does_not_delay_messages_beyond_ten
     await listen(robot, "other")
     await asyncio.sleep(10 - request_after)
     assert values[-1] == "after"
+
+
+@pytest.mark.parametrize("is_overload_over", [False, True])
+@simulated
+async def test_a_first_message_outlasts_an_interest_that_was_lost_in_an_overload(
+    world, monkeypatch, is_overload_over
+):
+    a, b = await mesh(world)
+    monkeypatch.setattr(NodeTopicHost, "reply_time", lambda *_: 20.0)
+    with world.drop(lambda packet, _: packet.protocol is UDP and packet.process is b):
+        _, values = await listen(b, "command")
+        await asyncio.sleep(0.01)
+    await publish(a, "command")
+    if is_overload_over:
+        monkeypatch.setattr(NodeTopicHost, "reply_time", lambda *_: 0.0)
+    await asyncio.sleep(3 if is_overload_over else 25)
+    assert values == [1]
