@@ -259,7 +259,9 @@ class Drills:
         alarms = reader.streams[0]
         self._expect("the alarms", alarms.received[publisher, alarm], 20)
         # The port's own queue holds 0.13 s, and TCP takes some round trips to repair what overflows it.
-        self._expect_at_most("the alarms' delay", alarms.longest_delay, 0.75 + 2 * self._invariants.slack)
+        # The first alarm also waits for its invitation.
+        limit = 0.75 + 2 * self._invariants.slack + self._scenario.layout.round_trip
+        self._expect_at_most("the alarms' delay", alarms.longest_delay, limit)
 
     @_drill
     async def max_age(self):
