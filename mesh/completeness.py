@@ -255,7 +255,7 @@ class Completeness:
         # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
         if has_unverified or self._sources.is_pending:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
-        if peers:
+        if peers or self._census.senders:
             return now < self._neighbours_end()
         return now < self._started_at + self._listening_time
 
@@ -491,7 +491,7 @@ class Completeness:
             is_on_its_link = connections.announcer.link_of(uuid) in ("", place.interface)
             # It may share that other link, but would give up on it before a slow neighbour has answered.
             is_too_slow = uses_several_links and connections.table.round_trip(uuid) > _PROMPT_ROUND_TRIP
-            if is_on_its_link or is_too_slow:
+            if is_on_its_link or is_too_slow or connections.announcer.is_also_on(uuid, place.interface, now):
                 expected.append(uuid)
         return expected
 

@@ -47,6 +47,8 @@ _TIMED_TOKENS = 3
 _SLOW_REPLY = 0.5
 _MAX_ROUND_TRIP = 8.0
 """Seconds after which a reply shows that its sender was stopped or cut off, rather than that the path is slow."""
+_OTHER_LINK_TIME = 10.0
+"""Seconds for which a broadcast shows that a node is on a second link. New nodes there wait for it meanwhile."""
 _LARGE_MESH_TIME = 1.5
 """Seconds for which a member's word that the mesh is large holds. By then, this node has counted for itself."""
 _REJOIN_LIMIT = (0.1, 1.0)
@@ -199,6 +201,13 @@ class Announcer:
         """Return the interface on which a node is a neighbour; empty if it is none."""
         node = self._known.get(uuid) or self._challenges.get(uuid)
         return "" if node is None or node.is_off_link else node.place.interface
+
+    def is_also_on(self, uuid: UUID, interface: str, now: float) -> bool:
+        """Whether a neighbour on another interface has recently been heard on this one, too."""
+        if (known := self._known.get(uuid)) is None:
+            return False
+        link, heard_at = known.other_link
+        return link == interface and now < heard_at + _OTHER_LINK_TIME
 
     def links(self) -> set[str]:
         """Return the interfaces on which nodes were heard or queried."""
@@ -434,6 +443,9 @@ class Announcer:
         if notice.kind == wire.KIND_TOPICS:
             self._handle_topics_frame(known, notice)
             return
+        # The same broadcast arrives on each shared link, so the later copy looks stale.
+        if known is not None and place.interface != known.place.interface and notice.is_for_all:
+            known.other_link = place.interface, now
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
             self._handle_stale(known, notice, place, now)
             return

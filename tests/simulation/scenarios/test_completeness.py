@@ -287,3 +287,19 @@ async def test_get_and_its_command_do_not_wait_for_an_unrelated_suspended_member
         await run_command(world.host("c", lan), get, pattern, discover="beacon")
         count = len(capsys.readouterr().out.splitlines())
     assert (count, world.now - started_at > 2) == (1 + is_needed, is_needed)
+
+
+@pytest.mark.parametrize("seed", range(4))
+@simulated
+async def test_a_census_names_a_member_that_its_sender_knows_from_another_shared_link(world, seed):
+    links = [world.link(), world.link()]
+    hosts = [world.host(name, links[seed % 2]) for name in ("quick", "late")]
+    for host in hosts:
+        host.add_interface(links[1 - seed % 2])
+    _, late = [await host.start_node() for host in hosts]
+    await asyncio.sleep(5)
+    late.stop()
+    asyncio.get_running_loop().call_later(0.3, late.resume)
+    new = await world.host("new", links[seed // 2]).start_node()
+    await settle(world, new)
+    assert names(new) == ["late", "quick"]

@@ -445,6 +445,17 @@ async def test_last_words_survive_a_crash_right_after_the_start(world, layout, r
 
 
 @simulated
+async def test_a_short_program_waits_for_a_listed_subscriber_that_answers_later(world):
+    site = await Site.build(world, "same link", 0.6)
+    await world.host("other", site.host.interface.link).start_node(**site.options)
+    await asyncio.sleep(10)
+    site.running.stop()
+    asyncio.get_running_loop().call_later(0.9, site.running.resume)
+    await site.publish_and_exit()
+    assert [message.value for message in site.received] == [21.5]
+
+
+@simulated
 async def test_a_path_that_was_slow_does_not_delay_an_exit(world):
     site = await Site.build(world, "public", 2.8)
     await site.host.start_node(**site.options)
