@@ -308,7 +308,7 @@ class Membership(AnnouncementListener):
         count = len(record.path.round_trips)
         is_neighbour = record.health.is_neighbour
         # A stale round trip delays a verdict, so the pause grows only as far as the number of peers requires.
-        limit = _TIMING_PAUSE if is_neighbour else _TIMING_PAUSE * len(self.table.peers)
+        limit = _TIMING_PAUSE if is_neighbour else _TIMING_PAUSE * max(1, len(self.table.peers))
         pause = min(2**count, limit, _MAX_TIMING_PAUSE)
         due = record.path.timed_at + pause
         if (delay := self.announcer.rtt.delay(now)) > SLOW_RTT:

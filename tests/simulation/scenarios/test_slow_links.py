@@ -456,6 +456,17 @@ async def test_a_short_program_waits_for_a_listed_subscriber_that_answers_later(
 
 
 @simulated
+async def test_two_nodes_that_cannot_connect_yet_do_not_flood_their_slow_link(world):
+    link = world.link(latency=0.65)
+    packets = world.capture()
+    with world.drop(lambda packet, _: packet.protocol is TCP):
+        for name in ("one", "other"):
+            await world.host(name, link).start_node(secret=covey.Secret(bytes(32)))
+        await asyncio.sleep(20)
+    assert sum(packet.protocol is UDP for _, packet in packets) < 300
+
+
+@simulated
 async def test_a_path_that_was_slow_does_not_delay_an_exit(world):
     site = await Site.build(world, "public", 2.8)
     await site.host.start_node(**site.options)
