@@ -542,7 +542,9 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
     async def visit():
         with suppress(RuntimeError):
             async with covey.Node() as node:
-                await node.last_words("status", "offline", always=not has_failed)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(0):  # The subscriber would otherwise be waited for here.
+                        await node.last_words("status", "offline", always=not has_failed)
                 await node.publish("status", "online", keep=True)
                 for _ in range(30):
                     await node.publish("t", bytes(200_000))
