@@ -230,7 +230,13 @@ class Topics:
             self.publisher.notices.withdraw_will(topic)
             return
         self.publisher.notices.set_will(topic, *message, always=always)
-        await self._wait_for_neighbours()
+        age = time.monotonic() - self._host.entered_at()
+        if age >= _LOOKBACK and not self._lacking_will(topic):
+            return
+        await asyncio.sleep(
+            0
+        )  # The MQTT broker runs the first step outside a task, where timeouts do not work.
+        await self._wait_for_neighbours(age)
         if not (lacking := self._lacking_will(topic)):
             return
         round_trip = max(map(self._host.round_trip, lacking))
@@ -241,9 +247,8 @@ class Topics:
         except TimeoutError:
             self._unreachable |= self._lacking_will(topic)
 
-    async def _wait_for_neighbours(self) -> None:
+    async def _wait_for_neighbours(self, age: float) -> None:
         """Let a node that has just started meet its peers, without delaying a lone one for long."""
-        age = time.monotonic() - self._host.entered_at()
         if age < _NEIGHBOURS_TIMEOUT:
             with suppress(TimeoutError):
                 async with timers.timeout(_NEIGHBOURS_TIMEOUT - age):
