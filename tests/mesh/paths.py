@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from covey.mesh.config import Discover
 from tests.ports import free_port
 from tests.waiting import until
 
@@ -70,6 +71,9 @@ def firewall(path: str, loopback: str, monkeypatch: pytest.MonkeyPatch) -> Firew
         connect(sock, address)
 
     monkeypatch.setattr(socket.socket, "connect", filtered)
+    monkeypatch.setattr(
+        Discover, "uses_servers", False
+    )  # Without datagrams, all peers are connected at once.
     return wall
 
 
