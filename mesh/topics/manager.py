@@ -223,22 +223,24 @@ class Topics:
         self.start_publishing()
         self.publisher.forget(topic)
 
-    async def set_will(self, topic: str, message: tuple[int, bytes] | None, *, always: bool = False) -> None:
-        """Set the last words of a topic, given as encoding and content, or withdraw them."""
+    async def set_will(
+        self, topic: str, message: tuple[int, bytes] | None, *, always: bool = False, discovers: bool = True
+    ) -> None:
+        """Set the last words of a topic, given as encoding and content, or withdraw them.
+
+        With `discovers`, a node that has just started first waits for its peers.
+        """
         self.start_publishing()
         if message is None:
             self.publisher.notices.withdraw_will(topic)
             return
         self.publisher.notices.set_will(topic, *message, always=always)
-        age = time.monotonic() - self._host.entered_at()
-        if age >= _LOOKBACK and not self._lacking_will(topic):
-            return
-        await asyncio.sleep(
-            0
-        )  # The MQTT broker runs the first step outside a task, where timeouts do not work.
-        await self._wait_for_neighbours(age)
+        if discovers:
+            await self._wait_for_neighbours()
         if not (lacking := self._lacking_will(topic)):
             return
+        # The MQTT broker runs the first step outside a task, where timeouts do not work.
+        await asyncio.sleep(0)
         round_trip = max(map(self._host.round_trip, lacking))
         try:
             async with timers.timeout(timeouts.SUBSCRIBE.at(round_trip)):
@@ -247,8 +249,9 @@ class Topics:
         except TimeoutError:
             self._unreachable |= self._lacking_will(topic)
 
-    async def _wait_for_neighbours(self, age: float) -> None:
+    async def _wait_for_neighbours(self) -> None:
         """Let a node that has just started meet its peers, without delaying a lone one for long."""
+        age = time.monotonic() - self._host.entered_at()
         if age < _NEIGHBOURS_TIMEOUT:
             with suppress(TimeoutError):
                 async with timers.timeout(_NEIGHBOURS_TIMEOUT - age):

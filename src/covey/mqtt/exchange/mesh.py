@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from covey.errors import CoveyError
+from covey.mesh.internal import set_will
 from covey.mesh.topics.values import EncodingName
 
 from ..protocol.messages import Batch
@@ -103,9 +104,7 @@ class MeshLink:
             if will is None:
                 await self._node.last_words(topic, None)
             else:
-                await self._node.last_words(
-                    topic, will.payloads[0], encoding="any", properties=for_brokers(will)
-                )
+                await set_will(self._node, topic, will.payloads[0], for_brokers(will))
         except CoveyError as error:
             if not self._has_warned_of_wills:
                 self._has_warned_of_wills = True
