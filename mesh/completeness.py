@@ -110,8 +110,8 @@ class Completeness:
         self._was_outdated = False
         self._silent_servers = 0
         self._changed = asyncio.Event()
-        self._census = connections.announcer.census
         census = connections.announcer.census
+        self._census = census
         census.members = self._members_for
         census.may_subscribe = self._may_subscribe
         census.on_census = self._wake

@@ -47,8 +47,8 @@ async def test_a_query_that_reaches_the_handshake_is_not_reported(loopback, monk
         node._running.connections.open()
         port = getattr(node._running.ports, port_name)
         await send_late(port, MAGIC + b"\x08\x00\x08" + bytes(8))
-        stranger = await send_late(port, b"GET / HTTP/1.1\r\n\r\n")
+        client_port = await send_late(port, b"GET / HTTP/1.1\r\n\r\n")
         report = await anext(events)
         assert isinstance(report, Refused)
-        assert report.source == f"127.0.0.1:{stranger}"
+        assert report.source == f"127.0.0.1:{client_port}"
         assert sum(node.statistics().offences.values()) == 1

@@ -703,9 +703,9 @@ async def test_a_node_without_beacons_neither_broadcasts_nor_answers_on_other_in
     outer = host.add_interface(outside)
     packets = world.capture()
     quiet = await start(host, discover=(), seeds="seed", interface=host.interface.name)
-    stranger = await start(world.host("stranger", outside))
+    outsider = await start(world.host("outsider", outside))
     port = quiet.call(lambda: quiet.node.endpoint).rpartition(":")[2]
-    await stranger.run(stranger.node.connect(f"tcp://{outer.address}:{port}", uuid=quiet.node.uuid))
+    await outsider.run(outsider.node.connect(f"tcp://{outer.address}:{port}", uuid=quiet.node.uuid))
     await asyncio.sleep(5)
     assert [peer.name for peer in quiet.node.peers()] == ["seed"]
     receivers = {packet.destination[0] for _, packet in packets if packet.process is quiet}
