@@ -17,7 +17,7 @@ from operator import is_
 from typing import Any, Final
 
 from msgspec import Struct
-from msgspec.structs import force_setattr
+from msgspec.structs import astuple, force_setattr
 
 PLAIN_TYPES: Final = frozenset({bytes, str, bool, int, float, type(None)})
 """Encoding these runs no application code."""
@@ -155,23 +155,23 @@ def _dumped_fields(kind: Any) -> dict[str, str] | None:
 def may_hold_dataclass(value: Any) -> bool:
     """Return whether `replace_dataclasses` may find anything, at a fraction of its cost.
 
-    The garbage collector lists the parts of a whole level in one call. It tracks every dataclass, but no scalars, so
-    most of a value is never looked at in Python.
+    The garbage collector lists the parts of a whole level in one call, so most of a value is never looked at in
+    Python. Untracked containers are searched too, because they may hold a `Struct` with `gc=False`.
     """
-    if not gc.is_tracked(value):
-        return isinstance(value, Struct)  # With `gc=False`, it is untracked whatever it holds.
-    level = [value]
+    level = gc.get_referents(value) if type(value) in _CONTAINERS else [value]
     for depth in range(_MAX_SEARCH_DEPTH):
-        if not _CONTAINERS.issuperset(map(type, level)):
-            kinds = set(filter(_has_parts, set(map(type, level))))
-            if any(map(is_pydantic, kinds)):
-                return True
-            level = [part for part in level if type(part) in kinds]
-        if depth > 1:  # Repeated parts would multiply with each level of a value that contains itself.
-            level = [*{id(part): part for part in level}.values()]
-        level = [*filter(gc.is_tracked, gc.get_referents(*level))]
-        if not level:
+        if PLAIN_TYPES.issuperset(map(type, level)):
             return False
+        kinds = set(filter(_has_parts, set(map(type, level))))
+        classes = kinds - _CONTAINERS
+        if any(map(is_pydantic, classes)):
+            return True
+        level = [part for part in level if type(part) in kinds]
+        if depth > 0:  # Repeated parts would multiply with each level of a value that contains itself.
+            level = [*{id(part): part for part in level}.values()]
+        if classes:  # The collector cannot list the fields of a `Struct` with `gc=False`.
+            level = [astuple(part) if isinstance(part, Struct) else part for part in level]
+        level = gc.get_referents(*level)
     return True
 
 

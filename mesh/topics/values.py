@@ -214,7 +214,11 @@ def _encode_other(value: Any) -> object:
 
 
 def _encode_model(model: Any) -> bytes:
-    return msgspec.msgpack.encode(dump_pydantic(model), enc_hook=_encode_field)
+    fields = dump_pydantic(model)
+    # pydantic does not look into classes that it does not know, such as a `Struct`.
+    if "pydantic.dataclasses" in sys.modules and may_hold_dataclass(fields):
+        fields = replace_dataclasses(fields, _encode_other)
+    return msgspec.msgpack.encode(fields, enc_hook=_encode_field)
 
 
 def _encode_field(value: Any) -> object:

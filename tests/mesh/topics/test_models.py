@@ -230,6 +230,22 @@ def test_a_nested_pydantic_dataclass_uses_its_serializers():
     assert decode_value(*encode_value(collections.deque([Register(16)]))) == [{"address": "0x10"}]
 
 
+@pytest.mark.parametrize("options", [{}, {"gc": False}, {"gc": False, "frozen": True, "array_like": True}])
+def test_an_excluded_field_is_not_sent_from_inside_a_struct(options):
+    import pydantic
+
+    @pydantic.dataclasses.dataclass
+    class Login:
+        name: str
+        password: Annotated[str, pydantic.Field(exclude=True)]
+
+    struct = msgspec.defstruct("Struct", ["inner"], **options)
+    model = pydantic.create_model("Model", inner=(object, ...))
+    wrappers = [wrap for _, wrap in containers(struct)]
+    for wrap in [*wrappers, struct, lambda value: {"a": value}, lambda value: model(inner=value)]:
+        assert encode_value(wrap(struct(Login("a", "b")))) == encode_value(wrap(struct({"name": "a"})))
+
+
 def test_values_without_a_pydantic_dataclass_are_not_taken_apart(monkeypatch):
     import pydantic.dataclasses
 
