@@ -15,6 +15,7 @@ from covey.errors import CoveyError, NoRoute, StateError
 from covey.marks import asynchronous
 from covey.security.group.messages import Key, group_of
 from covey.security.sealed_group import KeyDelivery, SealedGroup
+from covey.system.loops import check_loop, check_loop_to_close
 
 from .events import AnyEvent, Exited, Joined, Left, Whisper
 from .headers import SEALED_GROUP_PREFIX
@@ -94,6 +95,7 @@ class NodeGroup:
         Raises:
             StateError: the node is not running.
         """
+        check_loop(self._bus.loop)
         present = [peer for peer in self._node.peers() if self._group in peer.groups]
         authorization = self._authorization()
         if authorization is not None:
@@ -125,6 +127,7 @@ class NodeGroup:
 
     async def __aexit__(self, *_: object) -> None:
         """Close the group. If it is the last of its name, the node leaves, and the members rotate their keys."""
+        check_loop_to_close(self._bus.loop)
         await self._close(stays_member=False)
 
     async def _close(self, *, stays_member: bool) -> None:
@@ -176,6 +179,7 @@ class NodeGroup:
         Raises:
             StateError: the node has stopped.
         """
+        check_loop(self._bus.loop)
         self._changed.clear()
         if not self._bus.ended:
             await self._changed.wait()

@@ -12,7 +12,7 @@ from typing import Generic, Self, TypeVar
 from covey import timers
 from covey.errors import StateError
 from covey.marks import asynchronous
-from covey.system.loops import check_loop, running_loop
+from covey.system.loops import check_loop, check_loop_to_close, running_loop
 
 from .events import AnyEvent, Entered, Evasive, Event, Exited, Missed, Recovered, Shout, Whisper
 from .headers import size_of
@@ -153,11 +153,13 @@ class EventStream:
 
     async def aclose(self) -> None:
         """Close the stream; queued events are dropped."""
+        check_loop_to_close(self._bus.loop)
         self._bus.forget(self)
         self._queue.clear()
         self._queue.end()
 
     async def __aenter__(self) -> Self:
+        check_loop(self._bus.loop)
         return self
 
     async def __aexit__(self, *_: object) -> None:

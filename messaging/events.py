@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from covey.marks import asynchronous
+from covey.system.loops import check_loop, check_loop_to_close
 from covey.transports.zmtp.events import PeerProperties
 from covey.values import Value
 
@@ -173,12 +174,14 @@ class EventStream:
         while not self._events:
             if self._ended:
                 raise StopAsyncIteration
+            check_loop(self._monitor.loop)
             self._has_events.clear()
             await self._has_events.wait()
         return self._events.popleft()
 
     def close(self) -> None:
         """End the stream."""
+        check_loop_to_close(self._monitor.loop)
         self._monitor.remove(self)
         self._ended = True
         self._has_events.set()
@@ -195,12 +198,14 @@ class EventStream:
 class Monitor:
     """Passes the events of one socket to its listeners."""
 
-    __slots__ = ("_callbacks", "_ended", "_streams")
+    __slots__ = ("_callbacks", "_ended", "_streams", "loop")
 
     def __init__(self) -> None:
         self._streams: list[EventStream] = []
         self._callbacks: list[Callable[[SocketEvent], None]] = []
         self._ended = False
+        self.loop: asyncio.AbstractEventLoop | None = None
+        """The event loop of the socket, once it has one."""
 
     def call(self, callback: Callable[[SocketEvent], None]) -> None:
         """Call `callback` with every event, for the lifetime of the socket."""

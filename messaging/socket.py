@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Self
 from covey.errors import MessageTooLarge, SocketClosed, StateError
 from covey.marks import asynchronous, role
 from covey.security.mechanism import Security
-from covey.system.loops import warn_from_finalizer
+from covey.system.loops import check_loop_to_close, warn_from_finalizer
 from covey.transports.inproc import InprocLink
 from covey.transports.link import Link, Message
 from covey.transports.stream import StreamLink
@@ -120,6 +120,7 @@ class Socket(SocketType):
         Raises:
             EndpointError: the socket does not listen on it.
         """
+        check_loop_to_close(self._loop)
         await self._endpoints.unbind(endpoint)
 
     async def disconnect(self, endpoint: str) -> None:
@@ -128,6 +129,7 @@ class Socket(SocketType):
         Raises:
             EndpointError: the socket is not connected to it.
         """
+        check_loop_to_close(self._loop)
         await self._endpoints.disconnect(endpoint)
 
     def use_security(self, security: Security) -> None:
@@ -217,6 +219,7 @@ class Socket(SocketType):
         self._check_open()
         if not self._connections.dialers and not self._endpoints.bindings and not self._pipes:
             self._loop = asyncio.get_running_loop()
+            self._connections.monitor.loop = self._loop
         self._check_loop()
 
     def _check_loop(self) -> None:
@@ -294,6 +297,7 @@ class Socket(SocketType):
         """
         if self._is_finalized:
             return 0
+        check_loop_to_close(self._loop)
         self.give_out()
         if not self._connections.closed:
             self._connections.closed = True

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Self
 from covey.errors import OptionError, StateError
 from covey.marks import asynchronous
 from covey.system.interfaces import zone_of
+from covey.system.loops import check_loop, check_loop_to_close, running_loop
 from covey.unexpected import note
 
 from ..interfaces import as_pins
@@ -72,6 +73,7 @@ class Browser:
         self._stack = AsyncExitStack()
         self._is_open: bool | None = None
         """None before it is entered."""
+        self._loop: asyncio.AbstractEventLoop | None = None
 
     @property
     def services(self) -> list[Service]:
@@ -80,10 +82,12 @@ class Browser:
 
     async def wait_resolved(self) -> None:
         """Wait until all services found so far are resolved, for at most three seconds each."""
+        check_loop(self._loop)
         await self._watcher.wait_resolved()
 
     async def __aenter__(self) -> Self:
         """Start querying."""
+        self._loop = running_loop()
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._zone)
             await stack.enter_async_context(self._watcher)
@@ -95,6 +99,7 @@ class Browser:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Stop querying."""
+        check_loop_to_close(self._loop)
         self._is_open = False
         self._has_events.set()
         await self._stack.aclose()
@@ -117,6 +122,7 @@ class Browser:
         while not self._events:
             if not self._is_open:
                 raise StopAsyncIteration
+            check_loop(self._loop)
             self._has_events.clear()
             await self._has_events.wait()
         return self._events.popleft()

@@ -19,6 +19,7 @@ from covey.marks import asynchronous
 from covey.system.interface import Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import list_interfaces
+from covey.system.loops import check_loop_to_close, running_loop
 from covey.system.threads import run_with_subprocess
 from covey.unexpected import contained, stop_task
 
@@ -325,6 +326,7 @@ class AdvertisedService:
     def __init__(self, service: Service, interfaces: str | Sequence[str] = ()) -> None:
         self._zone = Zone(as_pins(interfaces))
         self._service = service
+        self._loop: asyncio.AbstractEventLoop | None = None
 
     @property
     def service(self) -> Service:
@@ -333,6 +335,7 @@ class AdvertisedService:
 
     async def __aenter__(self) -> Self:
         """Check that the name is free, and announce the service; takes two or three seconds."""
+        self._loop = running_loop()
         await self._zone.__aenter__()
         try:
             self._service = await self._zone.register(self._service)
@@ -345,6 +348,7 @@ class AdvertisedService:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Send a goodbye and stop announcing."""
+        check_loop_to_close(self._loop)
         await self._zone.__aexit__(kind, error, trace)
 
 

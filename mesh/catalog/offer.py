@@ -16,7 +16,7 @@ from covey.errors import OptionError, PermissionDenied, ServiceError, StateError
 from covey.marks import asynchronous
 from covey.rate_limits import TokenBucket
 from covey.security.trust.permissions import Action, Permissions
-from covey.system.loops import check_loop, running_loop, warn_from_finalizer
+from covey.system.loops import check_loop, check_loop_to_close, running_loop, warn_from_finalizer
 from covey.unexpected import keep_running, stop_task
 from covey.values import Value
 
@@ -238,6 +238,7 @@ class Offer:
 
     async def __aexit__(self, *_: object) -> None:
         """Withdraw the port."""
+        check_loop_to_close(self._loop)
         self._offers.active.pop(self._settings.key, None)
         self.is_healthy = False
         self._withdraw()
@@ -245,6 +246,7 @@ class Offer:
 
     async def stop_checks(self) -> None:
         """Stop checking, and terminate any running check program."""
+        check_loop_to_close(self._loop)
         task = self._task
         self._task = None
         if task is not None:

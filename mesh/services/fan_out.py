@@ -8,7 +8,7 @@ from types import GenericAlias
 from typing import Any, Generic, Self, TypeVar
 
 from covey.marks import asynchronous
-from covey.system.loops import check_loop, running_loop
+from covey.system.loops import check_loop, check_loop_to_close, running_loop
 
 from ..headers import HEADER_HOST
 from ..peer import Peer
@@ -113,6 +113,7 @@ class Answers(Generic[R]):
 
     async def aclose(self) -> None:
         """Cancel the calls that are still running, and end the iteration."""
+        check_loop_to_close(self._loop)
         self._is_started = True
         calls = self._calls
         self._calls = set()
@@ -121,6 +122,7 @@ class Answers(Generic[R]):
         await asyncio.gather(*calls, return_exceptions=True)
 
     async def __aenter__(self) -> Self:
+        check_loop(self._loop)
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -23,7 +23,7 @@ from uuid import UUID
 
 from covey.errors import CallTimeout, ProviderGone, StateError
 from covey.marks import asynchronous
-from covey.system.loops import check_loop
+from covey.system.loops import check_loop, check_loop_to_close
 from covey.system.threads import ThreadedIterator
 from covey.timers import EarliestTimer
 from covey.values import Value
@@ -312,13 +312,15 @@ class Jobs(Generic[J, R]):
 
     async def aclose(self) -> None:
         """Start no more jobs, and cancel those that are running."""
+        check_loop_to_close(self._loop)
         self._close()
 
     async def __aenter__(self) -> Self:
+        check_loop(self._loop)
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._close()
+        await self.aclose()
 
     def _start(self) -> None:
         self._is_started = True

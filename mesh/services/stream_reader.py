@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from covey.errors import CallFailed, StateError
 from covey.marks import asynchronous
-from covey.system.loops import check_loop, running_loop
+from covey.system.loops import check_loop, check_loop_to_close, running_loop
 
 from ..topics.values import read_value
 from .client import Caller, ItemHandler, OpenCall
@@ -185,11 +185,13 @@ class AnswerStream(Generic[R]):
 
     async def aclose(self) -> None:
         """Cancel the handler if it is still running, and end the iteration."""
+        check_loop_to_close(self._loop)
         self._inbox.close()
         if self._inbox.task is not None:
             await asyncio.wait([self._inbox.task])
 
     async def __aenter__(self) -> Self:
+        check_loop(self._loop)
         return self
 
     async def __aexit__(self, *_: object) -> None:

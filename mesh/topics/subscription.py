@@ -20,7 +20,7 @@ from covey.draining import DEFAULT_DRAIN
 from covey.errors import OptionError, StateError
 from covey.marks import asynchronous
 from covey.messaging.waiting import ResumingQueue
-from covey.system.loops import check_loop, running_loop
+from covey.system.loops import check_loop, check_loop_to_close, running_loop
 from covey.unexpected import note
 
 from .callback import CallbackRunner, check_callback, dispatch
@@ -336,6 +336,7 @@ class Subscription(Generic[T]):
 
     def _open(self) -> None:
         if not self._is_open and not self._ended:
+            check_loop(self._loop)
             self.opened_at = time.monotonic()
             self.began = self.began or time.time()
             self._is_open = True
@@ -426,6 +427,7 @@ class Subscription(Generic[T]):
         self, callback: object, drain: float, start: Callable[[], asyncio.Future[None]]
     ) -> None:
         """Check the arguments of `on_message`, and `start` the task or thread that reads messages for the callback."""
+        check_loop(self._loop)
         check_callback(callback, drain)
         if self._callback is not None:
             raise StateError("this subscription already has a callback; subscribe again for another one")
@@ -605,8 +607,8 @@ class Subscription(Generic[T]):
 
     async def aclose(self) -> None:
         """Unsubscribe. Queued messages are dropped, and a running callback gets its `drain` time to finish."""
+        check_loop_to_close(self._loop)
         if self._is_open:
-            check_loop(self._loop)
             self._is_open = False
             self._closed(self)
         self.end()

@@ -1,6 +1,7 @@
 """Calls from another event loop than the node's."""
 
 import asyncio
+import inspect
 
 import pytest
 
@@ -62,6 +63,59 @@ async def test_another_loop_cannot_create_objects_that_would_belong_to_it(node, 
 
     with pytest.raises(covey.StateError, match="run_coroutine_threadsafe"):
         await asyncio.to_thread(asyncio.run, attempt())
+
+
+CONTEXTS = {
+    "subscribe": lambda node: node.subscribe("topic"),
+    "traffic": lambda node: node.traffic(),
+    "keeper": lambda node: node.keeper("topic", "keeper.db"),
+    "events": lambda node: node.events(),
+    "sealed_group": lambda node: node.sealed_group("group"),
+    "serve": lambda node: node.serve("service", print),
+    "stream": lambda node: node.stream("service"),
+    "map": lambda node: node.map("service", [1]),
+    "call_all": lambda node: node.call_all("service"),
+    "offer": lambda node: node.offer("port", 9, check="none"),
+}
+WAITS = ("__anext__", "aclose", "close", "end", "stop_checks", "wait_change", "wait_members", "wait_resolved")
+
+
+async def assert_refused(coroutine):
+    with pytest.raises(covey.StateError, match="event loop"):
+        await asyncio.to_thread(asyncio.run, coroutine)
+
+
+async def assert_all_waits_are_refused(context):
+    await assert_refused(context.__aexit__(None, None, None))
+    for name in WAITS:
+        if inspect.iscoroutinefunction(method := getattr(context, name, None)):
+            await assert_refused(method())
+
+
+@pytest.mark.parametrize("name", CONTEXTS)
+async def test_another_loop_can_neither_enter_nor_use_nor_close_a_context(node, name, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    context = CONTEXTS[name](node)
+    await assert_refused(context.__aenter__())
+    async with context:
+        await assert_all_waits_are_refused(context)
+
+
+async def test_another_loop_cannot_close_a_socket_or_wait_for_its_events():
+    async with covey.Pull() as socket:
+        endpoint = await socket.bind("tcp://127.0.0.1:*")
+        await assert_refused(socket.unbind(endpoint))
+        await assert_refused(socket.disconnect(endpoint))
+        await assert_all_waits_are_refused(socket)
+        await assert_all_waits_are_refused(socket.events())
+
+
+@pytest.mark.integration
+async def test_another_loop_cannot_use_mdns_objects():
+    async with covey.browse("_covey-absent._tcp", interfaces="lo") as browser:
+        await assert_all_waits_are_refused(browser)
+    async with covey.advertise("printer", "_covey-loops._tcp", 9, interfaces="lo") as service:
+        await assert_all_waits_are_refused(service)
 
 
 async def test_another_loop_may_read_the_state_of_a_node(node):

@@ -42,9 +42,15 @@ def check_loop(owner: asyncio.AbstractEventLoop | None) -> None:
     if running is owner or running is None or owner is None:
         return
     raise StateError(
-        "the node belongs to another event loop; from a thread, use "
-        "`asyncio.run_coroutine_threadsafe(coroutine, loop)` with the node's loop, or use covey.blocking"
+        "this object belongs to another event loop; from a thread, use "
+        "`asyncio.run_coroutine_threadsafe(coroutine, loop)` with that loop, or use covey.blocking"
     )
+
+
+def check_loop_to_close(owner: asyncio.AbstractEventLoop | None) -> None:
+    """Like `check_loop`, but let any loop clean up after an `owner` that has stopped."""
+    if owner is not None and owner.is_running():
+        check_loop(owner)
 
 
 def warn_from_finalizer(text: str, category: type[Warning], source: Any = None) -> None:
