@@ -24,22 +24,13 @@ from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import zone_of
 
 from .beacon_listener import BeaconListener
+from .connections import connect_both_ways, try_connect, try_tcp
+from .echo import path_mtu, send_echo_requests
 from .facts import PathFacts, ProbeResults
 from .link_layer import cached_mac, ping, resolve_macs
 from .multicast import examine_multicast
 from .probe_host import look_up
-from .protocol import (
-    MAX_MESSAGE,
-    PORT,
-    connect_both_ways,
-    decode,
-    encode,
-    path_mtu,
-    proof,
-    send_echo_requests,
-    try_connect,
-    try_tcp,
-)
+from .protocol import MAX_MESSAGE, PORT, decode, encode, proof
 from .routes import egress_interface, is_dropped_locally, route_to
 
 _STEP_TIMEOUT = 3.0

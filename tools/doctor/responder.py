@@ -16,20 +16,11 @@ from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.messaging import Rep
 
 from .beacon_listener import BeaconListener
+from .connections import bind_any, listen_on_node_port
+from .echo import EchoServer
 from .link_layer import own_macs
 from .multicast import MulticastResponder
-from .protocol import (
-    MAX_COUNT,
-    MAX_MESSAGE,
-    PORT,
-    EchoServer,
-    bind_any,
-    decode,
-    encode,
-    listen_on_node_port,
-    proof,
-    uuids_in,
-)
+from .protocol import MAX_COUNT, MAX_MESSAGE, PORT, decode, encode, proof, uuids_in
 
 
 async def answer(

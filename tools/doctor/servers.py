@@ -17,9 +17,9 @@ from covey.errors import AuthenticationFailed, CoveyError, OptionError, PeerRefu
 from covey.messaging import Dealer
 from covey.messaging.events import HandshakeSucceeded
 
+from .connections import TIMEOUT, try_tcp
 from .facts import Finding, fault, ok
 from .probe_host import look_up
-from .protocol import TIMEOUT, try_tcp
 
 _FAILURES = {
     "silent": "does not respond",

@@ -9,8 +9,8 @@ import threading
 import pytest
 
 from covey.discovery.etcd.gateway import EtcdStore
+from covey.tools.doctor.connections import connect_both_ways, listen_on_node_port, try_tcp
 from covey.tools.doctor.probe_host import look_up
-from covey.tools.doctor.protocol import connect_both_ways, listen_on_node_port, try_tcp
 from covey.tools.doctor.routes import asymmetric_routes, egress_interface
 from covey.tools.doctor.servers import check_etcd, check_hubs
 from tests.marks import linux_only

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from covey.tools.doctor.beacon_listener import BeaconListener
-from covey.tools.doctor.protocol import EchoServer
+from covey.tools.doctor.echo import EchoServer
 from covey.tools.doctor.responder import Responder
 
 

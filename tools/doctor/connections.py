@@ -1,0 +1,142 @@
+"""Tests TCP connections in both directions.
+
+A doctor that answers listens on a port of the range that nodes use. A client that connects to it and sends a two-byte
+port number gets a connection back to that port at its source address, and is sent the result.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing
+
+from covey import timers
+from covey.errors import ResourceError
+from covey.mesh.port_range import DEFAULT_PORTS, PortRange
+from covey.system.descriptors import closing_on_error
+from covey.system.servers import Server, streams
+from covey.system.sockets import bind_listener, open_socket
+
+TIMEOUT = 3.0
+"""Timeout in seconds for connecting, and for each message."""
+_TCP_HEADER_SIZE = 40
+_TIMESTAMP_SIZE = 12
+"""Bytes of IPv4 and TCP headers, and of the TCP timestamp option."""
+_MAX_RESULT = 32
+"""Maximum length of a reported connection result."""
+_ClientHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+
+
+def bind_any(kind: socket.SocketKind, port: int = 0, *, may_reuse: bool = True) -> socket.socket:
+    """Return a socket bound to a port on all addresses, IPv4 and IPv6 if the machine has both.
+
+    Raises:
+        OSError: the port is in use.
+    """
+    is_dual_stack = socket.has_dualstack_ipv6()
+    bound = open_socket(socket.AF_INET6 if is_dual_stack else socket.AF_INET, kind)
+    with closing_on_error(bound):
+        if is_dual_stack:
+            bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        if kind == socket.SOCK_STREAM:
+            bind_listener(bound, ("", port), may_reuse=may_reuse)
+        else:
+            bound.bind(("", port))
+    return bound
+
+
+async def try_tcp(host: str, port: int) -> str:
+    """Return the result of a connection: connected, refused, silent, unreachable, or barred by this host's kernel."""
+    return (await try_connect(host, port))[0]
+
+
+async def try_connect(host: str, port: int) -> tuple[str, int]:
+    """Like `try_tcp`, but also return the packet size that follows from the negotiated MSS; 0 if unknown."""
+    try:
+        async with timers.timeout(TIMEOUT):
+            _, writer = await asyncio.open_connection(host, port)
+    except TimeoutError:
+        return "silent", 0
+    except OSError as error:
+        return _outcome(error), 0
+    negotiated = _negotiated_size(writer.get_extra_info("socket")) if ":" not in host else 0
+    writer.close()
+    return "connected", negotiated
+
+
+def _negotiated_size(connection: socket.socket) -> int:
+    """Return the packet size including all headers; TCP_INFO tells whether timestamps are in use (tcp(7))."""
+    if not hasattr(socket, "TCP_INFO"):
+        return 0
+    try:
+        segment = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
+        has_timestamps = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[5] & 1
+    except OSError:
+        return 0
+    return segment + _TCP_HEADER_SIZE + _TIMESTAMP_SIZE * has_timestamps
+
+
+@asynccontextmanager
+async def listen_on_node_port(
+    ports: PortRange = DEFAULT_PORTS, on_client: _ClientHandler | None = None
+) -> AsyncIterator[int]:
+    """Listen on one of the ports that nodes use, and yield it. By default, each client gets a connection back.
+
+    Raises:
+        ResourceError: none is free.
+    """
+    try:
+        sock = ports.bind(lambda port, may_reuse: bind_any(socket.SOCK_STREAM, port, may_reuse=may_reuse))
+    except OSError as error:
+        raise ResourceError("a TCP port", error.strerror or "", error.errno) from error
+    sock.listen()
+    with closing(Server([sock], streams(on_client or _connect_back))) as server:
+        yield server.port
+
+
+async def connect_both_ways(host: str, port: int, ports: PortRange = DEFAULT_PORTS) -> tuple[str, str]:
+    """Connect to a responder's node port and have it connect back; return both results, empty if unknown."""
+
+    async def on_client(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.close()
+
+    async with listen_on_node_port(ports, on_client) as own:
+        try:
+            async with timers.timeout(TIMEOUT):
+                reader, writer = await asyncio.open_connection(host, port)
+        except TimeoutError:
+            return "silent", ""
+        except OSError as error:
+            return _outcome(error), ""
+        try:
+            writer.write(own.to_bytes(2, "big"))
+            async with timers.timeout(2 * TIMEOUT):
+                return "connected", (await reader.read(_MAX_RESULT)).decode("ascii", "replace")
+        except (OSError, TimeoutError):
+            return "connected", ""
+        finally:
+            writer.close()
+
+
+async def _connect_back(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Connect back to the port that the other end names, and report the result."""
+    try:
+        async with timers.timeout(TIMEOUT):
+            port = int.from_bytes(await reader.readexactly(2), "big")
+        host, _, *rest = writer.get_extra_info("peername")
+        host = host.removeprefix("::ffff:")  # Windows does not connect to a mapped IPv4 address.
+        zone = f"%{rest[1]}" if rest and rest[1] else ""
+        writer.write((await try_tcp(host.partition("%")[0] + zone, port)).encode())
+        await writer.drain()
+    except (OSError, EOFError, TimeoutError):
+        return
+    finally:
+        writer.close()
+
+
+def _outcome(error: OSError) -> str:
+    if isinstance(error, ConnectionRefusedError):  # On Windows, its errno is EINVAL.
+        return "refused"
+    return "barred" if error.errno in (errno.EINVAL, errno.EACCES, errno.EPERM) else "unreachable"
