@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Mapping
 from typing import Protocol
 
 from covey.transports.link import Message
 
-from ..wire import Kind
+from ..wire import DETACHED, Kind
 from .lane import scope_of
 from .lanes import Lanes
 
@@ -54,7 +55,24 @@ class FeedBypass:
         self._clock = asyncio.get_running_loop().time
         self._spent = Counter[int]()
         self._period_ends_at = 0.0
-        lanes.enter_feed()
+        self._enter()
+
+    def _enter(self) -> None:
+        self._lanes.open_shared()
+        for number in self._lanes.numbers:
+            frame = _notice(number, is_detached=True)
+            # If this node ends first, the subscriber delivers what it has of the feed, so it must know at once.
+            self._lanes.write_control(frame)
+            # The end of an earlier feed may still wait in the subscription's lane, and undo that.
+            self._member.send_in_order(frame)
+
+    def leave(self, max_ages: Mapping[int, int]) -> None:
+        """Give all subscriptions, listed with their `max_age`, their own lanes behind the rest of the feed."""
+        self._lanes.close_shared(max_ages, self._end_detachment)
+
+    def _end_detachment(self, numbers: list[int]) -> None:
+        for number in numbers:
+            self._lanes.add_addressed(number, _notice(number, is_detached=False))
 
     def charge(self, topic: bytes, size: int) -> None:
         """Account for a message that is about to be written, and attach the subscriptions that take most."""
@@ -82,7 +100,8 @@ class FeedBypass:
         # Its lane has had the messages that the feed holds back or has dropped, so it must not hear of them again.
         self._member.release_held()
         self._member.report_losses()
-        self._lanes.attach(number)
+        self._lanes.move_to_shared(number)
+        self._member.send_in_order(_notice(number, is_detached=False))
 
     def send_control(self, frame: Message) -> None:
         """Write a frame that is not a message to the detached subscriptions, to the others, or to both."""
@@ -98,3 +117,15 @@ class FeedBypass:
             self._lanes.add_frame(frame)
         else:
             self._member.send_in_order(frame)
+
+
+def open_lane(lanes: Lanes, number: int, max_age: int) -> None:
+    """Give a subscription a lane. A new one starts detached if a feed, or the rest of one, is still being sent."""
+    is_new = number not in lanes.numbers
+    lanes.open(number, max_age)
+    if is_new and lanes.shared is not None:
+        lanes.add_frame(_notice(number, is_detached=True))
+
+
+def _notice(number: int, *, is_detached: bool) -> bytes:
+    return DETACHED.pack(Kind.DETACHED, number, is_detached)

@@ -152,7 +152,7 @@ class Lane:
         passed: the bytes of all entries that have left it.
         has_turn: whether it is waiting for a turn.
         blockers: how many barriers in other lanes must be passed before it gets turns again.
-        is_overtaken: whether the subscriber was told that it is behind.
+        is_overtaken: whether the subscriber was notified that it is behind.
         is_full: whether it drops ordinary messages. A full lane has room again when half of it is free.
         overdraft: admits messages with `wait=True` while it is long.
         reserve: the room for kept values while it is full.

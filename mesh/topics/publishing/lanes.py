@@ -34,7 +34,7 @@ from covey.transports.zmtp.frames import encode_individually
 from ...window import Window
 from ..pieces import MAX_HELD_BYTES, MAX_PIECE_BYTES, MAX_UNFINISHED_BYTES, OVERHEAD, address, recall
 from ..properties import KEEP, WAITED
-from ..wire import BEHIND, DETACHED, SKIPPED_HEAD, WITH_LONG_NUMBER, Kind, wrap
+from ..wire import BEHIND, SKIPPED_HEAD, WITH_LONG_NUMBER, Kind, wrap
 from .batch import Batch
 from .lane import Entry, Lane, scope_of
 from .topic import Topic
@@ -65,8 +65,8 @@ class Connection(Protocol):
         """Return the numbers of the subscriptions that match a topic."""
         ...
 
-    def before_direct(self) -> None:
-        """Make the next frames of the shared lane wait for what was written to the feed."""
+    def send_in_order(self, frame: Message) -> None:
+        """Write a frame behind everything in the shared lane and in the feed."""
         ...
 
     def queue_control(self, frame: Message, messages: int = 0) -> None:
@@ -142,17 +142,15 @@ class Lanes:
         """The encoded remainder of the shared lane's first frame, if that goes in parts."""
         self._returning: list[Lane] | None = None
         """After the node has left its feed: the lanes that wait for the end of the shared one."""
+        self._on_shared_closed: Callable[[list[int]], None] = lambda _: None
 
     # -- subscriptions
 
     def open(self, number: int, max_age: int) -> None:
         """Give a subscription a lane, unless it has one. `max_age` is in nanoseconds; 0 for no limit."""
-        is_new = number not in self._lanes
-        if is_new:
+        if number not in self._lanes:
             self._lanes[number] = Lane(number, max_age)
         self._note_change()
-        if is_new and self.shared is not None:
-            self.add_frame(DETACHED.pack(Kind.DETACHED, number, True))
 
     def close(self, number: int) -> None:
         """Remove a subscription's lane."""
@@ -194,30 +192,27 @@ class Lanes:
         """Return whether a subscription's lane has frames."""
         return self._lanes.get(number) in self._busy
 
-    # -- feeds
+    # -- the shared lane
 
-    def enter_feed(self) -> None:
-        """Open the shared lane, behind everything that is queued, and detach all subscriptions."""
+    def open_shared(self) -> None:
+        """Open the shared lane, behind everything that is queued."""
         self.shared = Lane(_SHARED, 0)
         self._note_change()
         self._block(self.shared, self._lanes.values())
-        for number in self._lanes:
-            detached = DETACHED.pack(Kind.DETACHED, number, True)
-            # If this node ends first, the subscriber delivers what it has of the feed, so it must know at once.
-            self._write_control(detached)
-            # The end of an earlier feed may still wait in the subscription's lane, and undo that.
-            self._add_to_feed_order(detached)
 
-    def attach(self, number: int) -> None:
-        """Move a subscription to the feed and the shared lane. Its own lane still sends what it has."""
+    def move_to_shared(self, number: int) -> None:
+        """Move a subscription to the shared lane. Its own lane still sends what it has."""
         assert self.shared is not None
         lane = self._lanes.pop(number)
         self._note_change()
         self._block(self.shared, [lane])
-        self._add_to_feed_order(DETACHED.pack(Kind.DETACHED, number, False))
 
-    def leave_feed(self, max_ages: Mapping[int, int]) -> None:
-        """Give these subscriptions their own lanes again, behind the shared lane, which has the rest of the feed."""
+    def close_shared(self, max_ages: Mapping[int, int], on_closed: Callable[[list[int]], None]) -> None:
+        """Give these subscriptions their own lanes again, behind the shared lane, which closes when it is empty.
+
+        `on_closed` then gets the numbers of the subscriptions that were not in it.
+        """
+        self._on_shared_closed = on_closed
         self._returning = [Lane(number, age) for number, age in max_ages.items() if number not in self._lanes]
         for lane in self._returning:
             lane.blockers = 1
@@ -230,13 +225,11 @@ class Lanes:
         if self._returning is None or self.shared is None or self.shared.entries:
             return
         returning = self._returning
-        detached = [number for number, lane in self._lanes.items() if not lane.blockers]
+        outside = [number for number, lane in self._lanes.items() if not lane.blockers]
         self._returning = None
         self.shared = None
         self._note_change()
-        for number in detached:
-            entry = Entry(DETACHED.pack(Kind.DETACHED, number, False), is_addressed=True)
-            self._add(entry, [self._lanes[number]], is_for_all=True)
+        self._on_shared_closed(outside)
         for lane in returning:
             self._unblock(lane)
 
@@ -257,7 +250,7 @@ class Lanes:
         is_next = not (lane.entries or lane.blockers)
         fits = size <= self._piece_size and (not messages or self._has_room())
         if is_next and fits:
-            self._write_control(frame, messages, bypasses=False)
+            self.write_control(frame, messages, bypasses=False)
             return
         self._add(Entry(frame, messages), (lane,), is_for_all=True)
         if is_next:
@@ -270,10 +263,6 @@ class Lanes:
             return False
         self.add_shared(frame, messages)
         return True
-
-    def _add_to_feed_order(self, frame: Message) -> None:
-        self._connection.before_direct()
-        self.add_shared(frame)
 
     # -- taking frames
 
@@ -353,7 +342,7 @@ class Lanes:
             return
         if not entry.is_announced:
             entry.is_announced = True
-            self._write_control(bytes((Kind.HELD,)) + topic.encoded)
+            self.write_control(bytes((Kind.HELD,)) + topic.encoded)
         growth = message_size(frame) - entry.size
         self.size += growth
         for lane in entry.lanes:
@@ -382,7 +371,7 @@ class Lanes:
         scope = scope_of(frame)
         lanes: Collection[Lane] = self._lanes.values()
         if scope.is_urgent:
-            self._write_control(frame)
+            self.write_control(frame)
             return
         if scope.subscription is not None:
             lanes = [self._lanes[scope.subscription]] if scope.subscription in self._lanes else []
@@ -394,6 +383,10 @@ class Lanes:
         entry = Entry(frame, messages, waits=waits, is_addressed=scope.subscription is not None)
         self._add(entry, lanes, is_for_all=True)
         self.send()
+
+    def add_addressed(self, number: int, frame: Message) -> None:
+        """Queue a frame that names its subscription, without starting a turn."""
+        self._add(Entry(frame, is_addressed=True), [self._lanes[number]], is_for_all=True)
 
     def add_barrier(self, frame: Message) -> None:
         """Queue a frame that must follow everything queued so far, whatever its kind."""
@@ -642,7 +635,7 @@ class Lanes:
         needs_address = not (entry.is_addressed or (is_for_all and len(lanes) == len(self._busy)))
         if entry.topic is not None and (entry.skipped or entry.is_announced):
             skipped = SKIPPED_HEAD.pack(Kind.SKIPPED, 0, entry.skipped) + entry.topic.encoded
-            self._write_control(address(numbers, skipped, waits=False, is_for_all=is_for_all))
+            self.write_control(address(numbers, skipped, waits=False, is_for_all=is_for_all))
         if needs_address:
             frame = address(numbers, frame, waits=entry.waits, is_for_all=is_for_all)
         is_last = len(lanes) == len(entry.lanes)
@@ -658,7 +651,7 @@ class Lanes:
 
     def _set_overtaken(self, lane: Lane, *, is_overtaken: bool) -> None:
         lane.is_overtaken = is_overtaken
-        self._write_control(BEHIND.pack(Kind.BEHIND, lane.number, is_overtaken))
+        self.write_control(BEHIND.pack(Kind.BEHIND, lane.number, is_overtaken))
 
     def _release(self, entry: Entry) -> None:
         if entry.is_held:
@@ -675,7 +668,7 @@ class Lanes:
         if len(entry.lanes) == 1 and entry.on_passed is not None:
             entry.on_passed()
         if entry.serial and (len(entry.lanes) == 1 or not entry.is_held):
-            self._write_control(WITH_LONG_NUMBER.pack(Kind.RELEASE, entry.serial))
+            self.write_control(WITH_LONG_NUMBER.pack(Kind.RELEASE, entry.serial))
             self._release(entry)
         if entry.topic is not None and self._replaceable.get(entry.topic) is entry:
             del self._replaceable[entry.topic]
@@ -717,7 +710,7 @@ class Lanes:
             self._pass_over(lane)
         for topic, messages in expired.items():
             frame = SKIPPED_HEAD.pack(Kind.EXPIRED, 0, messages) + topic.encoded
-            self._write_control(address([lane.number], frame, waits=False, is_for_all=False))
+            self.write_control(address([lane.number], frame, waits=False, is_for_all=False))
 
     def _transit_time(self, entry: Entry) -> int:
         """Return a generous estimate of the nanoseconds until an entry would have arrived."""
@@ -727,11 +720,11 @@ class Lanes:
     def _write_barrier(self, frame: Message, shared: Lane | None) -> None:
         """Write a barrier, behind the shared lane if that existed when it was queued. An earlier one precedes it."""
         if shared is not None and shared is self.shared:
-            self._add_to_feed_order(frame)
+            self._connection.send_in_order(frame)
         else:
-            self._write_control(frame)
+            self.write_control(frame)
 
-    def _write_control(self, frame: Message, messages: int = 0, *, bypasses: bool = True) -> None:
+    def write_control(self, frame: Message, messages: int = 0, *, bypasses: bool = True) -> None:
         """Write a frame at once. It may flush the connection, but that starts no turn."""
         was_sending = self._is_sending
         self._is_sending = True
