@@ -30,7 +30,13 @@ async def ping_publishers(node: Node, topic: str, timeout: float) -> frozenset[U
     return await node._running.topics.ping_publishers(topic, timeout)
 
 
-async def set_will(node: Node, topic: str, data: bytes, properties: Mapping[str, str] | None) -> None:
-    """Like `Node.last_words` with `encoding="any"`, but without waiting for discovery, which would stall a broker."""
+def set_will_nowait(node: Node, topic: str, data: bytes, properties: Mapping[str, str] | None) -> bool:
+    """Like `Node.last_words` with `encoding="any"`, but return whether a known subscriber still lacks them."""
     topics = node._authorize("publish", topic).topics
-    await topics.set_will(topic, encode_message(data, "any", properties), discovers=False)
+    topics.set_will_nowait(topic, encode_message(data, "any", properties))
+    return topics.is_will_pending(topic)
+
+
+async def wait_for_will(node: Node, topic: str) -> None:
+    """Wait until the known subscribers hold a topic's last words; see `Topics.wait_for_will`."""
+    await node._running.topics.wait_for_will(topic)

@@ -49,6 +49,8 @@ _FIRST_MESSAGE_GRACE = 1.0
 """Seconds after its first message during which a leaving node waits for subscribers to connect."""
 _NEIGHBOURS_TIMEOUT = 0.25
 """Seconds after entering during which last words wait for discovery. On a LAN, that takes a few milliseconds."""
+_ARRIVALS_PERIOD = 2.0
+"""Last words that are set within this many seconds of entering also wait for seeds, and for peers about to enter."""
 _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
 _SUBSCRIBER_QUEUE_LENGTH = 10_000
@@ -223,24 +225,29 @@ class Topics:
         self.start_publishing()
         self.publisher.forget(topic)
 
-    async def set_will(
-        self, topic: str, message: tuple[int, bytes] | None, *, always: bool = False, discovers: bool = True
-    ) -> None:
-        """Set the last words of a topic, given as encoding and content, or withdraw them.
-
-        With `discovers`, a node that has just started first waits for its peers.
-        """
-        self.start_publishing()
+    async def set_will(self, topic: str, message: tuple[int, bytes] | None, *, always: bool = False) -> None:
+        """Set the last words of a topic, given as encoding and content, or withdraw them."""
         if message is None:
+            self.start_publishing()
             self.publisher.notices.withdraw_will(topic)
             return
+        self.set_will_nowait(topic, message, always=always)
+        await self._wait_for_neighbours()
+        await self.wait_for_will(topic)
+
+    def set_will_nowait(self, topic: str, message: tuple[int, bytes], *, always: bool = False) -> None:
+        """Set the last words of a topic. Subscribers that have yet to connect get them later."""
+        self.start_publishing()
         self.publisher.notices.set_will(topic, *message, always=always)
-        if discovers:
-            await self._wait_for_neighbours()
+
+    def is_will_pending(self, topic: str) -> bool:
+        """Return whether `wait_for_will` would wait."""
+        return bool(self._lacking_will(topic))
+
+    async def wait_for_will(self, topic: str) -> None:
+        """Wait a limited time until the subscribers that have yet to connect hold a topic's last words."""
         if not (lacking := self._lacking_will(topic)):
             return
-        # The MQTT broker runs the first step outside a task, where timeouts do not work.
-        await asyncio.sleep(0)
         round_trip = max(map(self._host.round_trip, lacking))
         try:
             async with timers.timeout(timeouts.SUBSCRIBE.at(round_trip)):
@@ -256,7 +263,7 @@ class Topics:
             with suppress(TimeoutError):
                 async with timers.timeout(_NEIGHBOURS_TIMEOUT - age):
                     await self._host.wait_for_discovery()
-        if age < _LOOKBACK:
+        if age < _ARRIVALS_PERIOD:
             await self._host.wait_for_arrivals()
 
     def _lacking_will(self, name: str) -> set[UUID]:

@@ -9,13 +9,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from covey.errors import CoveyError
-from covey.mesh.internal import set_will
+from covey.mesh.internal import set_will_nowait, wait_for_will
 from covey.mesh.topics.values import EncodingName
 
 from ..protocol.messages import Batch
 from ..protocol.properties import for_brokers, to_mesh
 from ..sessions.accounting import Accounts
-from .outbox import Outbox
+from .outbox import Outbox, continue_in_task
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -103,8 +103,12 @@ class MeshLink:
         try:
             if will is None:
                 await self._node.last_words(topic, None)
-            else:
-                await set_will(self._node, topic, will.payloads[0], for_brokers(will))
+                return
+            # `last_words` would wait for discovery, and hold up the messages of all clients of a new broker.
+            is_pending = set_will_nowait(self._node, topic, will.payloads[0], for_brokers(will))
+            if is_pending:
+                await continue_in_task()
+                await wait_for_will(self._node, topic)
         except CoveyError as error:
             if not self._has_warned_of_wills:
                 self._has_warned_of_wills = True

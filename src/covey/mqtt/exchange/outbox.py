@@ -63,7 +63,8 @@ class Outbox:
         """Run an operation after all earlier ones; return its result if it has finished at once, else None.
 
         Args:
-            work: the operation, which usually finishes without waiting.
+            work: the operation, which usually finishes without waiting. It may start outside a task; see
+                `continue_in_task`.
             fallback: returns the operation that replaces it after a timeout.
             memory: bytes that it occupies until it has finished.
             messages: the number of messages lost if it fails.
@@ -120,6 +121,11 @@ class Outbox:
         if not isinstance(error, CoveyError):
             note("a message from an MQTT client", error)
         self._failed(messages, error)
+
+
+async def continue_in_task() -> None:
+    """Move the calling operation into the outbox's task. It must do that before it sets a timeout, which needs one."""
+    await asyncio.sleep(0)
 
 
 @types.coroutine
