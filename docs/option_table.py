@@ -7,7 +7,7 @@ from typing import Any
 
 import covey.messaging as patterns
 from covey.messaging.socket import Socket
-from covey.messaging.socket_options import UNSUPPORTED_OPTIONS, SocketOptions
+from covey.messaging.socket_options import SocketOptions
 from covey.options import Option
 
 _HEAD = """# Socket options
@@ -17,7 +17,7 @@ Generated from the declarations by `python -m docs.option_table`; do not edit.
 Options are keyword arguments of every socket type and attributes of every socket, under ZeroMQ's names in
 lower case and in ZeroMQ's units. Set them before `bind` and `connect`; `sndhwm`, `rcvhwm`, `linger` and
 the options of ROUTER, REQ and XPUB may change later. An unknown name or an invalid value raises `OptionError`,
-which suggests the nearest valid name.
+which suggests the nearest valid name, or what replaces an option of libzmq that covey lacks, such as `rcvtimeo`.
 """
 
 
@@ -36,14 +36,12 @@ def all_options() -> list[tuple[Option[Any], list[str]]]:
 
 def _row(option: Option[Any], types: list[str]) -> str:
     default = option.default if option.default not in ("", b"", {}) else "empty"
-    number = "own" if option.number is None else str(option.number)
     kind = type(option.default).__name__
     cells = (
         f"`{option.name}`",
         kind,
         str(default),
         option.unit,
-        number,
         ", ".join(sorted(types)) or "all",
         option.doc,
     )
@@ -54,15 +52,9 @@ def render() -> str:
     """Return the page in Markdown."""
     lines = [
         _HEAD,
-        "| option | type | default | unit | libzmq | sockets | meaning |",
-        "| --- | --- | --- | --- | --- | --- | --- |",
+        "| option | type | default | unit | sockets | meaning |",
+        "| --- | --- | --- | --- | --- | --- |",
         *[_row(option, types) for option, types in all_options()],
-        "",
-        "## Unsupported libzmq options",
-        "",
-        "| option | why |",
-        "| --- | --- |",
-        *[f"| {names} | {reason} |" for names, reason in UNSUPPORTED_OPTIONS.items()],
         "",
     ]
     return "\n".join(lines)
