@@ -1,4 +1,4 @@
-"""Generates `docs/options.md` from the option declarations: `python -m docs.option_table > docs/options.md`."""
+"""Generates the table of socket options: `python -m docs.option_table > docs/sockets/options.md`."""
 
 from __future__ import annotations
 

@@ -55,7 +55,7 @@ class Socket(SocketType):
     Args:
         security: `CurveServer(...)`, `CurveClient(...)`, ...; None for NULL, which is unencrypted.
         node: the `covey.Node` whose mesh resolves `mesh://` endpoints; None for the mesh configured in the environment.
-        options: see the table in docs/options.md.
+        options: see the table in docs/sockets/options.md.
 
     Raises:
         OptionError: an option does not exist, or its value is invalid.

@@ -12,11 +12,11 @@ from covey.messaging import Push, Router, Sub
 from covey.messaging.socket_options import UNSUPPORTED_OPTIONS
 from tests.conftest import require_package
 
-PAGE = Path(__file__).parents[2] / "docs" / "options.md"
+PAGE = Path(__file__).parents[2] / "docs" / "sockets" / "options.md"
 
 
 def test_the_options_page_is_up_to_date() -> None:
-    assert PAGE.read_text() == render(), "run python -m docs.option_table > docs/options.md"
+    assert PAGE.read_text() == render(), "run python -m docs.option_table > docs/sockets/options.md"
 
 
 @pytest.mark.integration

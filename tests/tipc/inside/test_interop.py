@@ -28,7 +28,7 @@ WE_BIND = [
     ("{%d,0,9}", "SOCKET"),
     ("<*>", "SOCKET"),
 ]
-"""Endpoints that we bind and libzmq connects to; it cannot look up a service without a domain (see docs/tipc.md)."""
+"""Endpoints that we bind and libzmq connects to; it cannot look up a service without a domain."""
 THEY_BIND = [
     ("{%d,0,9}", "{%d,4}"),
     ("{%d,4}", "{%d,4}@0.0.0"),
