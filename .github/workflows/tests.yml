@@ -36,7 +36,10 @@ jobs:
         with: {python-version: "${{ matrix.python }}"}
       - run: python -m pip install --upgrade pip
       - name: Install without a compiler
-        run: "pip install --only-binary :all: --editable ."
+        # The extra `record` is left out, because mcap requires lz4, which has no wheels for 3.15.
+        run: |
+          pip install --only-binary :all: --dry-run '.[agent,etcd,fast-multicast,keyring,mqtt,qr]'
+          pip install --only-binary :all: --editable .
       - run: pip install --group test
       - run: pytest
 
