@@ -90,7 +90,7 @@ class Window:
         self.in_flight += size
 
     def forget_path(self) -> None:
-        """Measure the base round-trip time anew. Nothing may be in flight, or its delay would count as the base."""
+        """Measure the base round-trip time again. Nothing may be in flight, or its delay would count as the base."""
         self._base_rtt = inf
 
     def acknowledge(self, serial: int, now: float) -> None:

@@ -15,7 +15,8 @@ from covey.transports.link import Message, message_size
 from .pipe import LARGE, Pipe, schedule
 from .subscriptions import SubscriptionTable
 
-_MIN_PIPES = 2  # minimum number of pipes for which a run pays off if topics are compared
+_MIN_PIPES = 2
+"""Minimum number of pipes for which a run pays off if topics are compared."""
 _MAX_RUN_LENGTH = 1023
 """Maximum length of a run without topic matching, so that the event loop can run other tasks."""
 
@@ -28,7 +29,8 @@ class FanOut:
     def __init__(self, table: SubscriptionTable[Pipe]) -> None:
         self._table = table
         self._pipes: tuple[Pipe, ...] = ()
-        self._full_at = 0  # number of messages that every pipe of the run can accept without being flushed
+        self._full_at = 0
+        """The number of messages that every pipe of the run can accept without being flushed."""
         self._matches_all = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self.messages: list[Message] = []
@@ -67,7 +69,8 @@ class FanOut:
         self.flush()
         pipes = self._pipes
         self._matches_all = self._table.everybody is pipes
-        if len(pipes) < (1 if self._matches_all else _MIN_PIPES) or any(pipe.full for pipe in pipes):
+        min_pipes = 1 if self._matches_all else _MIN_PIPES
+        if len(pipes) < min_pipes or any(pipe.full for pipe in pipes):
             return False
         room = min(pipe.room for pipe in pipes) - 1
         if room <= 0:

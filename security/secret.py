@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import struct
 from contextlib import suppress
 from math import ceil, inf
 from typing import ClassVar, NoReturn, Self
@@ -30,6 +31,9 @@ _MAGIC = b"CVN\x01"
 _ADVANCE_MARK = b"CVA\x01"
 """Starts a nonce whose next 8 bytes are `Successor.advance`. Nodes that do not know the mark see a random nonce."""
 _NONCE_SIZE = 24
+_ADVANCE_FIELD = slice(len(_ADVANCE_MARK), len(_ADVANCE_MARK) + 8)
+_SUCCESSOR = struct.Struct(f"!{SECRET_SIZE}sQQ")
+"""The encrypted part of a successor: its value, its rank, and its end plus its advance."""
 _SALT = b"covey secret 1"
 _MAX_PURPOSE_BYTES = 255
 MAX_OVERLAP = 366 * 86_400
@@ -64,9 +68,8 @@ class Successor(Value):
 
     def is_due(self, now: float) -> bool:
         """Whether its start and end times are within the limits that members accept."""
-        return (
-            self.begins >= 0 and self.rank <= now + MAX_OVERLAP and 0 <= self.ends - self.begins <= _MAX_GRACE
-        )
+        begins_in_time = self.begins >= 0 and self.rank <= now + MAX_OVERLAP
+        return begins_in_time and 0 <= self.ends - self.begins <= _MAX_GRACE
 
     def replaces(self, other: Successor | None, now: float) -> bool:
         """Whether this successor's value takes precedence over that of `other`."""
@@ -115,8 +118,10 @@ class Secret:
             wanted: tuple[bytes, ...] = (self._value,)
         elif now < successor.begins:
             wanted = (self._value, successor.value)
+        elif now < successor.ends:
+            wanted = (successor.value, self._value)
         else:
-            wanted = (successor.value, self._value) if now < successor.ends else (successor.value,)
+            wanted = (successor.value,)
         if wanted != tuple(secret._value for secret in self.in_use):
             self.in_use = tuple(self if value == self._value else Secret(value) for value in wanted)
 
@@ -142,9 +147,7 @@ class Secret:
             return b""
         prefix = _ADVANCE_MARK + successor.advance.to_bytes(8) if successor.advance else b""
         nonce = prefix + os.urandom(_NONCE_SIZE - len(prefix))
-        content = (
-            successor.value + successor.rank.to_bytes(8) + (successor.ends + successor.advance).to_bytes(8)
-        )
+        content = _SUCCESSOR.pack(successor.value, successor.rank, successor.ends + successor.advance)
         return _MAGIC + nonce + AeadKey(self.derive("successor", "")).seal(content, _MAGIC, nonce)
 
     def hear_successor(self, data: bytes, now: float = inf) -> bool:
@@ -153,13 +156,12 @@ class Secret:
         if not data.startswith(_MAGIC) or len(data) < start:
             return False
         nonce = data[len(_MAGIC) : start]
-        advance = int.from_bytes(nonce[4:12]) if nonce.startswith(_ADVANCE_MARK) else 0
+        advance = int.from_bytes(nonce[_ADVANCE_FIELD]) if nonce.startswith(_ADVANCE_MARK) else 0
         for secret in self.in_use:
             content = AeadKey(secret.derive("successor", "")).open(data[start:], _MAGIC, nonce)
-            if content is not None and len(content) == SECRET_SIZE + 16:
-                rank = int.from_bytes(content[32:40])
-                ends = int.from_bytes(content[40:])
-                successor = Successor(content[:SECRET_SIZE], rank - advance, ends - advance, advance)
+            if content is not None and len(content) == _SUCCESSOR.size:
+                value, rank, ends = _SUCCESSOR.unpack(content)
+                successor = Successor(value, rank - advance, ends - advance, advance)
                 return self._follow(secret, successor, now)
         return False
 
@@ -196,7 +198,8 @@ class Secret:
         if not os.path.isfile(path):
             return secret
         with suppress(KeyFileError, OSError):
-            later = cls._read_file(state := secret._state_path())
+            state = secret._state_path()
+            later = cls._read_file(state)
             if later != secret:
                 secret = later
             elif later.successor is not None:
@@ -265,18 +268,7 @@ class Secret:
                 f"not a secret: a secret has one line with {_TAG} and {2 * SECRET_SIZE} hexadecimal digits",
             ) from None
         secret = cls(value)
-        advance = 0
-        for line in lines:
-            tag, *rest = line.removeprefix(_NEXT).split() or [""]
-            times = [int(field) for field in rest[1:] if _is_time(field)]
-            if line.startswith(_NEXT) and len(rest) == 3 and len(times) == 2:
-                following = _value([tag, rest[0]])
-                if following is not None:
-                    secret.successor = Successor(following, *times)
-            elif line.startswith(_ADVANCE) and _is_time(digits := line.removeprefix(_ADVANCE).strip()):
-                advance = int(digits)
-        if secret.successor is not None:
-            secret.successor = replace(secret.successor, advance=advance)
+        secret.successor = _read_successor(lines)
         return secret
 
     @scrub_traceback
@@ -328,6 +320,24 @@ class Secret:
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a Secret cannot be pickled; save it to a file")
+
+
+def _read_successor(lines: list[str]) -> Successor | None:
+    """Return the successor in the lines of a secret's file. A malformed line is an ordinary comment."""
+    successor = None
+    advance = 0
+    for line in lines:
+        if line.startswith(_NEXT):
+            match line.removeprefix(_NEXT).split():
+                case [tag, digits, begins, ends] if _is_time(begins) and _is_time(ends):
+                    value = _value([tag, digits])
+                    if value is not None:
+                        successor = Successor(value, int(begins), int(ends))
+        elif line.startswith(_ADVANCE):
+            seconds = line.removeprefix(_ADVANCE).strip()
+            if _is_time(seconds):
+                advance = int(seconds)
+    return None if successor is None else replace(successor, advance=advance)
 
 
 def _is_time(text: str) -> bool:

@@ -185,8 +185,9 @@ async def report_live(node: Node, machine: Machine) -> None:
                     view.render(node.peers(), why, time.time(), (size.width, size.height)), refresh=True
                 )
                 await asyncio.sleep(_MIN_REDRAW_INTERVAL)
+                waiting = asyncio.ensure_future(changed.wait())
                 await asyncio.wait(
-                    [following, waiting := asyncio.ensure_future(changed.wait())],
+                    [following, waiting],
                     timeout=_REDRAW_INTERVAL,
                     return_when=asyncio.FIRST_COMPLETED,
                 )

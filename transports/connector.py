@@ -25,7 +25,7 @@ class Backoff:
 
     __slots__ = ("_attempts", "_base", "_maximum", "_uniform")
 
-    def __init__(self, base: float, maximum: float, uniform: Callable[[], float] = float) -> None:
+    def __init__(self, base: float, maximum: float, uniform: Callable[[], float] = lambda: 0.0) -> None:
         self._base = base
         self._maximum = maximum
         self._uniform = uniform

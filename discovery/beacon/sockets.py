@@ -66,7 +66,7 @@ class BeaconSockets:
         own_port: int | None = None,
         anywhere: bool = False,
         hears_broadcasts: bool = True,
-        read_delay: Callable[[], float] = float,
+        read_delay: Callable[[], float] = lambda: 0.0,
         full_wakeups: tuple[float, float] = _FULL_WAKEUPS,
         flood_pause: float = 0.002,
     ) -> None:

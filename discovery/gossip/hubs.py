@@ -294,7 +294,8 @@ class HubConnections:
         """Stay connected to hubs for each of these names until cancelled."""
         async with asyncio.TaskGroup() as self._tasks:
             for name in names:
-                self._untried.add(choice := HubChoice())
+                choice = HubChoice()
+                self._untried.add(choice)
                 self._tasks.create_task(self._stay_connected(name, choice), name=f"gossip hubs at {name}")
 
     def _attempt_failed(self, choice: HubChoice) -> None:

@@ -117,7 +117,8 @@ class DatagramSwitch:
         """Remove a connection; return its member if that is no longer a recipient."""
         if (connection := self._connections.pop(place, None)) is None:
             return None
-        connections = self._recipients.get(digest := member_digest(connection.member), [])
+        digest = member_digest(connection.member)
+        connections = self._recipients.get(digest, [])
         if connections == [connection]:
             del self._recipients[digest]
             return connection.member
@@ -156,7 +157,8 @@ class DatagramSwitch:
             recipient = connections[-1]
             # Datagrams would fill the socket buffer of a stopped process, and then the connection would time out.
             # A goodbye is the exception, because it is never repeated.
-            if _GOODBYE <= message.attempt < _COPY or self._listener.is_responsive(recipient.member):
+            is_goodbye = _GOODBYE <= message.attempt < _COPY
+            if is_goodbye or self._listener.is_responsive(recipient.member):
                 self._send(recipient.routing_id, encode(message))
             if message.attempt != _COPY:
                 self._monitor.forwarded_for(sender.member)
@@ -223,7 +225,8 @@ class DatagramClient:
         # A client that was last heard through another hub may have lost its connection to this node.
         is_elsewhere = preferred and self.is_hub(preferred) and self.listener.is_responsive(preferred)
         if is_elsewhere or not self.send_to_client(member, datagram):
-            self._recipients[digest := member_digest(member)] = member, preferred
+            digest = member_digest(member)
+            self._recipients[digest] = member, preferred
             self._try_hub(Forward(digest, _GOODBYE if is_goodbye else 0, datagram))
 
     def send_copies(self, member: UUID, datagram: bytes, but: UUID | None) -> None:

@@ -332,7 +332,8 @@ class Catalog:
             entries.route = _OWN_ROUTE
             entries.details = self._machine.details
         else:
-            entries.route = route_to(connections, record := connections.table.records[uuid], self.networks)
+            record = connections.table.records[uuid]
+            entries.route = route_to(connections, record, self.networks)
             entries.read_details(record.details)
         details = entries.details
         machine, permissions, key = self._identify(peer, details)

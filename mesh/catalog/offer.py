@@ -301,7 +301,8 @@ class Offer:
         self._health = {host: self._health.get(host) or _Health() for host in self._hosts}
         for host in self._health.keys() & hosts:
             self._health[host].record(failures.get(host))
-        self._conclude(str(next(iter(failures.values()), self.problem)))
+        first_failure = next(iter(failures.values()), None)
+        self._conclude(self.problem if first_failure is None else str(first_failure))
 
     def _tags_in(self, output: str) -> tuple[str, ...]:
         """Return the tags that a check printed. Raises CheckFailed if they cannot be announced."""
@@ -358,7 +359,8 @@ class Offer:
         passing = [host for host in hosts if host in self._passing] or hosts
         # Earlier releases read no details. Unless the name has an address, they use the IPv4 address of the node.
         has_failing_ipv4 = any(":" not in host and host not in passing for host in hosts)
-        if ":" in passing[0] or has_failing_ipv4:
+        prefers_ipv6 = ":" in passing[0]
+        if prefers_ipv6 or has_failing_ipv4:
             settings = replace(settings, address=passing[0])
             with suppress(OptionError):  # The address does not fit.
                 named = settings.service(is_up=self.is_healthy)
@@ -375,7 +377,8 @@ class Offer:
         serving = self._serving
         is_offered = serving is not None and serving.is_offered
         state = self._settings, self._reported_tags, self.is_healthy, self._reported_problem, self._passing
-        if is_offered and (*state, machine.version) == self._announced and not self._has_failed:
+        is_unchanged = (*state, machine.version) == self._announced and not self._has_failed
+        if is_offered and is_unchanged:
             return
         service, details = self._describe()
         if not machine.permissions.allow(Action.OFFER, service):

@@ -94,7 +94,8 @@ class Sources:
                 source.rekey()
         for medium in media:
             if isinstance(medium, ListeningMedium) and self._context.listen is not None:
-                await self._context.listen([further := medium.renewed()])
+                further = medium.renewed()
+                await self._context.listen([further])
                 self._use(await stack.enter_async_context(further(self._announcement, self._sighted)))
         for source in self._running:
             if isinstance(source, DelayedMdns) and source.source is not None:

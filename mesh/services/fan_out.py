@@ -100,7 +100,8 @@ class Answers(Generic[R]):
         while self._calls:
             done, _ = await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
             if unread := done & self._calls:
-                self._calls.remove(call := unread.pop())
+                call = unread.pop()
+                self._calls.remove(call)
                 return call.result()
         raise StopAsyncIteration
 

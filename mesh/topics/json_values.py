@@ -27,21 +27,31 @@ MAX_ITEMS: Final = 1 << 21
 """Maximum number of numbers, strings and containers in one value. Each becomes a Python object, however few bytes
 encode it."""
 
-# MessagePack's type bytes: the size of a fixed-length body, or of the length field and any other header bytes.
-_FIXED_BODY: Final = {0xCA: 4, 0xCB: 8} | {
-    first + power: (1 << power) + extra
-    for first, powers, extra in ((0xCC, 4, 0), (0xD0, 4, 0), (0xD4, 5, 1))
-    for power in range(powers)
-}
+# These tables are keyed by MessagePack's type byte.
+_FIXED_BODY: Final = {
+    0xCA: 4, 0xCB: 8,                              # float
+    0xCC: 1, 0xCD: 2, 0xCE: 4, 0xCF: 8,            # uint
+    0xD0: 1, 0xD1: 2, 0xD2: 4, 0xD3: 8,            # int
+    0xD4: 2, 0xD5: 3, 0xD6: 5, 0xD7: 9, 0xD8: 17,  # fixext
+}  # fmt: skip
+"""The size of a fixed-length body."""
 _SIZED_BODY: Final = {
-    first + power: (1 << power, extra)
-    for first, extra in ((0xC4, 0), (0xC7, 1), (0xD9, 0))
-    for power in range(3)
-}
-_STRING_KINDS: Final = frozenset((*range(0xA0, 0xC0), 0xD9, 0xDA, 0xDB))
+    0xC4: (1, 0), 0xC5: (2, 0), 0xC6: (4, 0),  # bin
+    0xC7: (1, 1), 0xC8: (2, 1), 0xC9: (4, 1),  # ext
+    0xD9: (1, 0), 0xDA: (2, 0), 0xDB: (4, 0),  # str
+}  # fmt: skip
+"""The sizes of the length field, and of the header after it."""
+_CONTAINER_LENGTH: Final = {0xDC: 2, 0xDD: 4, 0xDE: 2, 0xDF: 4}
+"""The size of the length field of an array or map."""
+_FIXSTR: Final = 0xA0
+_FIXSTR_END: Final = 0xC0
+"""A type byte in this range includes the length of its string."""
+_STRING_KINDS: Final = frozenset((*range(_FIXSTR, _FIXSTR_END), 0xD9, 0xDA, 0xDB))
+
 _LONG_ESCAPES: Final = bytes(set(range(0x20)) - set(b"\b\t\n\f\r"))
 """Characters that take six bytes in JSON. No other takes more than two."""
-_CONTAINER_LENGTH: Final = {0xDC: 2, 0xDD: 4, 0xDE: 2, 0xDF: 4}
+_ESCAPE_GROWTH: Final = 5
+"""The bytes that escaping adds to one of them."""
 
 
 def to_json(encoding: int, data: bytes) -> bytes | None:
@@ -180,11 +190,11 @@ def _string_key(key: object) -> str:
 
 
 def _escape_overhead(text: bytes) -> int:
-    return 5 * (len(text) - len(text.translate(None, _LONG_ESCAPES)))
+    return _ESCAPE_GROWTH * (len(text) - len(text.translate(None, _LONG_ESCAPES)))
 
 
 def _escapes_too_much(text: bytes) -> bool:
-    return 5 * len(text) > MAX_SIZE and _escape_overhead(text) > MAX_SIZE
+    return _ESCAPE_GROWTH * len(text) > MAX_SIZE and _escape_overhead(text) > MAX_SIZE
 
 
 def _check_size(encoding: int, data: bytes) -> None:
@@ -195,7 +205,7 @@ def _check_size(encoding: int, data: bytes) -> None:
         items, overhead = _measure_msgpack(data)
     elif encoding != Encoding.BYTES:
         items = 0 if encoding == Encoding.TEXT else sum(map(data.count, (b",", b"[", b"{")))
-        overhead = _escape_overhead(data) if 5 * len(data) > MAX_SIZE else 0
+        overhead = _escape_overhead(data) if _ESCAPE_GROWTH * len(data) > MAX_SIZE else 0
     if items > MAX_ITEMS:
         raise InvalidValue(f"the value has more than {MAX_ITEMS} items")
     if overhead > MAX_SIZE:
@@ -213,8 +223,8 @@ def _measure_msgpack(data: bytes) -> tuple[int, int]:
         items += 1
         position += 1
         start = position
-        if 0xA0 <= kind < 0xC0:
-            position += kind - 0xA0
+        if _FIXSTR <= kind < _FIXSTR_END:
+            position += kind - _FIXSTR
         elif kind in _SIZED_BODY:
             width, extra = _SIZED_BODY[kind]
             start += width + extra

@@ -81,7 +81,8 @@ class TombstoneLog:
         if self._signatures is not None:
             proof = self._signatures.sign(_PURPOSE, head + topic)
             head += _LENGTH.pack(len(proof)) + proof
-        self._hold(tombstone := Tombstone(self.uuid, topic, until, head + topic))
+        tombstone = Tombstone(self.uuid, topic, until, head + topic)
+        self._hold(tombstone)
         return tombstone.frame
 
     def accept(
@@ -114,7 +115,8 @@ class TombstoneLog:
             if key is None or not may_receive(Peer(publisher, "", sender.endpoint, public_key=key), topic):
                 return None
         topic.decode()  # If we forwarded invalid UTF-8, the receivers would disconnect us.
-        self._hold(tombstone := Tombstone(publisher, topic, until, frame))
+        tombstone = Tombstone(publisher, topic, until, frame)
+        self._hold(tombstone)
         self._on_foreign()
         return tombstone
 

@@ -123,7 +123,8 @@ def _subscribe_zenoh(spec: WorkerSpec, reporter: ProgressReporter) -> None:
 async def reply(_adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Echo each request on the reply topic until killed."""
     if spec.implementation == "zenoh":
-        session = _open_zenoh(endpoint := _free_endpoint(), listen=True)
+        endpoint = _free_endpoint()
+        session = _open_zenoh(endpoint, listen=True)
         requests = session.declare_subscriber(_REQUEST)
         replies = session.declare_publisher(_REPLY)
         reporter.ready(endpoint=endpoint)

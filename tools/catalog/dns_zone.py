@@ -114,7 +114,8 @@ class Zone:
         if (entry := self._cache.get(key)) is None:
             # Some resolvers randomize the letter case of the name. The cache has it in lower case.
             name = wire[HEADER_SIZE : wire.find(0, HEADER_SIZE)]
-            entry = self._cache.get(key := (_with_name(key[0], name.lower()), is_datagram, view))
+            key = (_with_name(key[0], name.lower()), is_datagram, view)
+            entry = self._cache.get(key)
         if entry is not None and entry.version != self._catalog.version:
             entry.version = self._catalog.version
             if (result := self._resolve(entry.question)) != entry.result:

@@ -139,7 +139,8 @@ class StripedReceiver(GroupReceiver):
         max_reads = _MAX_READS + self._stripe * count
         while empty < count and size < _MAX_READ_BYTES and len(arrivals) < max_reads:
             try:
-                arrivals.append(arrival := receive(sockets[turn]))
+                arrival = receive(sockets[turn])
+                arrivals.append(arrival)
             except OSError:
                 turn = (turn + 1) % count
                 empty += 1

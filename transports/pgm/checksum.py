@@ -69,7 +69,7 @@ def sums_of_payloads(data: bytes | memoryview, size: int, count: int) -> list[in
     if numpy is None or size % 2 or count == 1:
         return _sums_by_pieces(data, size, count)
     words = numpy.frombuffer(data, "<u2", size * count // 2).reshape(count, -1)
-    # 32 bits are enough for the sum of 128 KiB, twice the largest datagram
+    # 32 bits are enough for the sum of 128 KiB, twice the largest datagram.
     sums: list[int] = numpy.add.reduce(words, 1, numpy.uint32).tolist()
     return sums
 

@@ -71,7 +71,7 @@ class Stretch(Struct):
         first = starts.start
         step = starts.step
         last = starts[-1]
-        # packets that begin at or before the first start
+        # Count the packets that begin at or before the first start, and the last.
         before = min(first // begins.step + 1, len(begins))
         within = min(last // begins.step + 1, len(begins))
         return [

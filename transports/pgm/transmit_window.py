@@ -129,7 +129,7 @@ class DataBuilder:
         if wires[-1] > c.SEQUENCE_MASK:
             wires = [wire & c.SEQUENCE_MASK for wire in wires]
         size = capacity + c.FRAMING_HEAD_SIZE
-        # a 32-bit number equals the sum of its two words, because 2**16 is 1 modulo 65535
+        # A 32-bit number equals the sum of its two words, because 2**16 is 1 modulo 65535.
         fixed = self._fixed_sum + word_sum(edge) + size
         checksums = [
             _MODULUS - (total * _SWAP + fixed + wire + offset) % _MODULUS

@@ -70,9 +70,8 @@ class WindowValidator:
             self._jump_from = lead
             self._jump_at = now
         if is_confirmed:
-            self._jump.confirms(
-                sequence
-            )  # A confirmation forgets the jump, but the next packet has to match it too.
+            # A confirmation forgets the jump, but the next packet has to match it too.
+            self._jump.confirms(sequence)
         return is_confirmed and now - self._jump_at >= _CONFIRMATION_TIME
 
     def returns(self, advertised: int, expected: int, limit: int) -> bool:

@@ -109,10 +109,11 @@ def split_messages(
             begin = at + 2
             if flags <= MORE:
                 at = begin + data[at + 1]
-            elif (
-                flags <= MORE | LONG
-                and (size := int.from_bytes(data[at + 1 : (begin := at + 9)])) <= max_size
-            ):
+            elif flags <= MORE | LONG:
+                begin = at + LONG_HEADER_SIZE
+                size = int.from_bytes(data[at + 1 : begin])
+                if size > max_size:
+                    return position
                 at = begin + size
             else:
                 return position

@@ -49,18 +49,13 @@ class Barrier:
             for pipe, subscriber in list(self._table.subscribers.items())
             if self._is_behind(pipe, subscriber)
         ]
-        return pipes + [
-            pipe for pipe in self._plain.pipes if self._plain.is_behind(pipe) or _has_unsent(pipe)
-        ]
+        plain = [pipe for pipe in self._plain.pipes if self._plain.is_behind(pipe) or _has_unsent(pipe)]
+        return pipes + plain
 
     def other_progress(self) -> int:
         """Return a number that changes while subscribers receive by multicast, or from lanes that are behind."""
         multicast = self._table.writer.multicast
-        lanes = (
-            subscriber.lanes
-            for subscriber in self._tokens
-            if subscriber.acknowledged < self._tokens[subscriber]
-        )
+        lanes = (one.lanes for one, token in self._tokens.items() if one.acknowledged < token)
         delivered = sum(one.window.delivered for one in lanes if one is not None and one.is_behind)
         return delivered + (0 if multicast is None else multicast.progress())
 
@@ -68,11 +63,8 @@ class Barrier:
         """Log subscribers that were disconnected before they acknowledged. They can still reconnect for the rest."""
         connected = {subscriber.node for subscriber in self._table.subscribers.values()}
         for subscriber, token in self._tokens.items():
-            if (
-                subscriber.was_cut_off
-                and subscriber.acknowledged < token
-                and subscriber.node not in connected
-            ):
+            is_away = subscriber.was_cut_off and subscriber.node not in connected
+            if is_away and subscriber.acknowledged < token:
                 _log.warning(
                     "subscriber %s stopped answering, and may lack the last messages", subscriber.node.hex()
                 )
@@ -98,8 +90,8 @@ class Barrier:
 async def wait_while_progressing(
     pending: Callable[[], Collection[Pipe]],
     stall_timeout: float,
-    is_reconnecting: Callable[[], bool] = bool,
-    other_progress: Callable[[], int] = int,
+    is_reconnecting: Callable[[], bool] = lambda: False,
+    other_progress: Callable[[], int] = lambda: 0,
 ) -> None:
     """Wait until no connection is pending and no subscriber `is_reconnecting`, or until progress stalls.
 
@@ -118,13 +110,11 @@ async def wait_while_progressing(
         stable_at = {pipe: stable_at.get(pipe, now + _STABLE_AFTER) for pipe in pipes}
         before = delivered
         delivered = {pipe: delivered_by(pipe) for pipe in pipes}
-        if any(
-            now >= stable_at[pipe] and delivered[pipe] != before[pipe] and _has_unsent(pipe) for pipe in pipes
-        ):
-            last_progress = now
+        stable = (pipe for pipe in pipes if now >= stable_at[pipe])
+        has_delivered = any(delivered[pipe] != before[pipe] and _has_unsent(pipe) for pipe in stable)
         other_before = other
         other = other_progress()
-        if other != other_before:
+        if has_delivered or other != other_before:
             last_progress = now
         if now >= last_progress + stall_timeout:
             return

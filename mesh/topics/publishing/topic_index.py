@@ -119,7 +119,8 @@ class TopicIndex:
             for key in reversed(keys):
                 limit = min(with_prefix, _INTERSECTION_SPEEDUP * fewest)
                 if fewest > _FEW and (groups := self._levels_by(keys_of).starting_with(key, limit)):
-                    choices.append((count := sum(map(len, groups)), groups))
+                    count = sum(map(len, groups))
+                    choices.append((count, groups))
                     fewest = min(fewest, count)
         rarest = [chain(*groups) for count, groups in choices if count <= _INTERSECTION_SPEEDUP * fewest]
         return {*rarest[0]}.intersection(*rarest[1:]) if rarest else order[span]

@@ -135,7 +135,8 @@ class Recording:
         index = PatternIndex.of(wanted)
 
         def is_wanted(topic: str) -> bool:
-            found = [*index.find(encoded := topic.encode())]
+            encoded = topic.encode()
+            found = [*index.find(encoded)]
             for position in found:
                 self._prefix_warnings.check(wanted[position], encoded)
             return bool(found)
@@ -164,7 +165,8 @@ class Recording:
                         begin or 0, inf if end is None else end
                     ):
                         if decoder.reports_losses:
-                            missed += (count := _parse_loss_report(data, is_wanted))
+                            count = _parse_loss_report(data, is_wanted)
+                            missed += count
                             self.missed += count
                         elif published != decoder.repeated:
                             yield decoder.read(received, published, data, missed)

@@ -262,7 +262,8 @@ class WebApi:
         with self._counting_stream():
             async with _Output(request, _EVENTS) as output:
                 while item is not _END:
-                    with self._holding(len(event := item_json(item))):
+                    event = item_json(item)
+                    with self._holding(len(event)):
                         await output.add(b"data: ", event, b"\n\n")
                     try:
                         with self._broker.exchange.services.failing_on_stop(service):
@@ -340,7 +341,8 @@ class WebApi:
             async with _Output(request, _CONTENT_TYPES["json"]) as output:
                 await output.add(b"[")
                 for index, message in enumerate(found):
-                    with self._holding(len(entry := message_json(message, message.missed))):
+                    entry = message_json(message, message.missed)
+                    with self._holding(len(entry)):
                         await output.add(b"," if index else b"", entry)
                 await output.add(b"]")
             return output.response
@@ -375,7 +377,8 @@ class WebApi:
                 if guest.may_read_from_mesh(message.topic):
                     if not is_counted:  # Otherwise, the stream could wait for memory that it holds itself.
                         await self._wait_for_memory(len(message.data))
-                    with self._holding(len(event := message_json(message, lost - reported))):
+                    event = message_json(message, lost - reported)
+                    with self._holding(len(event)):
                         await output.add(b"data: ", event, b"\n\n")
                     reported = lost
             await output.flush()

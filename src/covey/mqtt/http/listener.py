@@ -206,7 +206,8 @@ class HttpConnection(asyncio.Protocol):
         return True
 
     def _expire(self) -> None:
-        if self._head or (isinstance(self._transport, TlsLayer) and not self._transport.is_established):
+        is_in_handshake = isinstance(self._transport, TlsLayer) and not self._transport.is_established
+        if self._head or is_in_handshake:
             self._refuse(f"it did not finish its request within {HEADER_TIMEOUT:g} s")
         else:  # Browsers open spare connections, which is not worth a report.
             self._refuse("")
