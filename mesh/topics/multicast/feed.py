@@ -25,6 +25,7 @@ from covey.system.interface import Interface
 from covey.transports.link import Message
 
 from ..publishing.conflation import FeedConflator
+from ..publishing.overdraft import Overdraft
 from ..publishing.progress import backlog_of, delivered_by
 from ..publishing.reserve import Reserve
 from ..publishing.subscriber import TopicSubscriber
@@ -108,10 +109,7 @@ class MulticastFeed:
         """How much later than planned the last tick came."""
         self._newest_end = 0
         """The number after the last frame that the conflator has written."""
-        self._overdraft = 0
-        """The weight of the `wait=True` messages that were admitted to a long queue."""
-        self._overdraft_since = 0
-        """The frame at which that count began."""
+        self._overdraft = Overdraft()
         self.conflator.set_paused(is_paused=True)
 
     @property
@@ -264,19 +262,14 @@ class MulticastFeed:
         )
         return is_short and not self.is_full
 
-    def is_congested(self, weight: int) -> bool:
-        """Return whether a message with `wait=True` must wait. A large one counts as several frames."""
+    def is_congested(self, size: int) -> bool:
+        """Return whether a message of this size with `wait=True` must wait."""
         queue = self.sender.queue
         if self.is_full:
             return True
         if queue.size <= tuning.MAX_RELIABLE_BYTES and len(queue) <= tuning.MAX_RELIABLE_FRAMES:
             return False
-        # The overdraft keeps a flood on another topic from starving this one.
-        if queue.taken >= self._overdraft_since:
-            self._overdraft = 0
-            self._overdraft_since = queue.frames
-        if self._overdraft < tuning.MAX_RELIABLE_FRAMES:
-            self._overdraft += weight
+        if self._overdraft.take(size, queue.passed):
             return False
         self._is_waited_for = True
         return True

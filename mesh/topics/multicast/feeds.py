@@ -256,10 +256,10 @@ class Feeds:
     def _feeds_of(self, topic: Topic) -> list[tuple[MulticastFeed, list[FeedSlot], bool]]:
         return self._route(topic).feeds if self._feeds else []
 
-    def is_congested(self, topic: Topic, weight: int) -> bool:
+    def is_congested(self, topic: Topic, size: int) -> bool:
         """Return whether a message with `wait=True` must wait for a feed; see `MulticastFeed.is_congested`."""
         feeds = self._feeds_of(topic)
-        return any(not is_conflated and feed.is_congested(weight) for feed, _, is_conflated in feeds)
+        return any(not is_conflated and feed.is_congested(size) for feed, _, is_conflated in feeds)
 
     def subscriber_count(self, topic: Topic | None = None) -> int:
         """Return how many subscribers get a topic by multicast, or any topic."""

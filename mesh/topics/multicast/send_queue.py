@@ -36,6 +36,7 @@ class SendQueue:
         taken, completed: the number of frames and of messages that have been consumed completely.
         size: the size in bytes of the remaining frames.
         offset: the bytes of the first one that have been consumed.
+        passed: the bytes of all frames that have left the queue.
     """
 
     def __init__(self) -> None:
@@ -47,6 +48,7 @@ class SendQueue:
         self.taken = 0
         self.completed = 0
         self.size = 0
+        self.passed = 0
         self.offset = 0
 
     def __len__(self) -> int:
@@ -78,6 +80,7 @@ class SendQueue:
         self.taken += 1
         self.completed += entry.messages
         self.size -= entry.size
+        self.passed += entry.size
         self.offset = 0
         return entry
 

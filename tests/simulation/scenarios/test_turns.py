@@ -324,6 +324,26 @@ async def test_an_mqtt_client_keeps_its_order_across_filters_when_the_connection
 
 
 @simulated
+async def test_reliable_messages_go_on_while_another_topic_floods_their_feed(world):
+    robot, *stations = await start_nodes(world, stations=2, multicast=True)
+    robot.host.interface.bandwidth = 500_000
+    for station in stations:
+        await Listener.start(station, "")
+    await asyncio.sleep(0.5)
+
+    async def publish_both(messages, interval=0):
+        for _ in range(messages):
+            await robot.node.publish("cam/0", bytes(5000))
+            await robot.node.publish("log", bytes(1000), wait=True)
+            await asyncio.sleep(interval)
+
+    await robot.run(publish_both(40, 0.04))
+    await robot.run(film(robot.node, 5000, frames=1000))
+    await asyncio.wait_for(robot.run(publish_both(400)), 4)
+    assert robot.node.statistics().multicast_subscribers == 2
+
+
+@simulated
 async def test_an_alarm_passes_a_full_feed(world):
     robot, *stations = await start_nodes(world, stations=2, multicast=True)
     listeners = [[await Listener.start(one, topic) for topic in ("alarm", "cam/", "")] for one in stations]
