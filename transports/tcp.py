@@ -201,13 +201,13 @@ def with_slack(options: StreamOptions, seconds: float) -> StreamOptions:
     return options
 
 
-def watch_path(sock: socket.socket) -> None:
-    """Keep an idle connection's NAT mappings alive, and close it six seconds after its path has died.
+def watch_path(sock: socket.socket, slack: int = 0) -> None:
+    """Keep an idle connection's NAT mappings alive, and close it 6 + `slack` seconds after its path has died.
 
     The kernel answers the probes, so a peer whose program is busy or stopped stays connected.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    keep_alive(sock, idle=_KEEPALIVE_IDLE, interval=1, count=_DEAD_PATH_TIMEOUT - _KEEPALIVE_IDLE)
+    keep_alive(sock, idle=_KEEPALIVE_IDLE, interval=1, count=_DEAD_PATH_TIMEOUT - _KEEPALIVE_IDLE + slack)
 
 
 async def _bind_addresses(endpoint: str, address: TcpAddress, options: StreamOptions) -> list[SocketAddress]:

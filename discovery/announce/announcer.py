@@ -43,10 +43,12 @@ _FOREIGN = 30.0
 _HANDSHAKE_TIME = 5.0
 _HUB_HANDSHAKE_TIME = 30.0
 """Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us."""
-_TIMED_TOKENS = 3
+_TIMED_TOKENS = 6
 _SLOW_REPLY = 0.5
 _MAX_ROUND_TRIP = 8.0
 """Seconds after which a reply shows that its sender was stopped or cut off, rather than that the path is slow."""
+_MAX_FORWARDED_ROUND_TRIP = 20.0
+"""The same through a hub, where a datagram may wait for TCP's congestion window in each direction."""
 _OTHER_LINK_TIME = 10.0
 """Seconds for which a broadcast shows that a node is on a second link. New nodes there wait for it meanwhile."""
 _LARGE_MESH_TIME = 1.5
@@ -513,7 +515,8 @@ class Announcer:
         """Time the first echo of a token."""
         queries = self._timed.get(notice.uuid.int, {})
         sent_at = queries.get(notice.echo, -inf)
-        if now - sent_at > _MAX_ROUND_TRIP:
+        limit = _MAX_ROUND_TRIP if place.relay is None else _MAX_FORWARDED_ROUND_TRIP
+        if now - sent_at > limit:
             return
         queries[notice.echo] = -inf
         # On the link, a query that has the token may be the answer to an earlier broadcast instead. The round trip

@@ -7,6 +7,7 @@ import logging
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from uuid import UUID
 
 from msgspec import Struct
@@ -32,6 +33,7 @@ _MAX_REFUSAL_TIME = 1.0
 """Seconds, plus two round trips, in which a running hub refuses a call. A lost SYN makes the round trip seem long."""
 _MAX_ANSWERS = 64
 _MAX_HUBS = 1024
+_RoundTrip = Callable[[], float]
 
 
 class Hub(Struct, eq=False):
@@ -177,27 +179,27 @@ class RelayClient:
 
     async def _answer(self, hub: Hub, notification: Notification) -> None:
         """Connect to a caller, directly if possible and otherwise through the hub."""
-        round_trip = self.own.round_trip(notification.caller)
+        round_trip = partial(self.own.round_trip, notification.caller)
         try:
             if not await self._dial_back(hub, notification, round_trip):
-                async with timers.timeout(timeouts.RELAY_ANSWER.at(round_trip)):
+                async with timers.growing_timeout(timeouts.RELAY_ANSWER.following(round_trip)):
                     await self._present_ticket(await connect(hub.address), notification)
         except (OSError, EOFError) as error:
             _log.debug("a call of %s by %s: %s", notification.caller, hub.host, error or type(error).__name__)
 
-    async def _dial_back(self, hub: Hub, notification: Notification, round_trip: float) -> bool:
+    async def _dial_back(self, hub: Hub, notification: Notification, round_trip: _RoundTrip) -> bool:
         if self.is_out_of_reach(notification.caller):
             return False
         is_on_hub = notification.address.startswith("127.") or notification.address == "::1"
         host = hub.host if is_on_hub else notification.address
         try:
-            async with timers.timeout(timeouts.HEAD_START.at(round_trip)):
+            async with timers.growing_timeout(timeouts.HEAD_START.following(round_trip)):
                 sock = await connect((await lookup(host, notification.port))[0])
         except OSError:
             self._direct_answers.back_off(notification.caller, asyncio.get_running_loop().time())
             return False
         with suppress(OSError, EOFError):
-            async with timers.timeout(timeouts.TICKET.at(round_trip)):
+            async with timers.growing_timeout(timeouts.TICKET.following(round_trip)):
                 await self._present_ticket(sock, notification)
             return True
         return False
@@ -240,7 +242,7 @@ class RelayClient:
 
         with self._answers.expect(confirm=True) as (ticket, dialed_back):
             relayed = asyncio.create_task(
-                _call_through(hubs, callee, request, notified, own.round_trip(callee))
+                _call_through(hubs, callee, request, notified, partial(own.round_trip, callee))
             )
             try:
                 await asyncio.wait((dialed_back, relayed), return_when=asyncio.FIRST_COMPLETED)
@@ -261,7 +263,7 @@ async def _call_through(
     callee: UUID,
     request: Callable[[bytes], bytes],
     notified: Callable[[], None],
-    round_trip: float,
+    round_trip: _RoundTrip,
 ) -> tuple[socket.socket, Hub]:
     """Try the hubs with staggered starts, and return the first connection that is joined."""
     turns = [asyncio.Event() for _ in range(len(hubs) + 1)]
@@ -289,19 +291,23 @@ async def _call_through(
 
 
 async def _call_at(
-    hub: Hub, callee: UUID, request: Callable[[bytes], bytes], notified: Callable[[], None], round_trip: float
+    hub: Hub,
+    callee: UUID,
+    request: Callable[[bytes], bytes],
+    notified: Callable[[], None],
+    round_trip: _RoundTrip,
 ) -> socket.socket:
     answer = None
     loop = asyncio.get_running_loop()
     started_at = loop.time()
-    async with timers.timeout(timeouts.CONNECT.at(round_trip)):
+    async with timers.growing_timeout(timeouts.CONNECT.following(round_trip)):
         sock = await connect(hub.address)
-    gives_up_at = loop.time() + timeouts.RELAY_ANSWER.at(round_trip) / 2
+    gives_up_at = loop.time() + timeouts.RELAY_ANSWER.at(round_trip()) / 2
     # A stopped hub confirms nothing, but its kernel accepts. A successor on its port accepts too, and then refuses.
     delay = min(_REFUSAL_TIME + 2 * (loop.time() - started_at), _MAX_REFUSAL_TIME)
     stalled = loop.call_later(delay, notified if hub.uuid == callee else lambda: None)
     try:
-        async with timers.timeout(timeouts.RELAY_CALL.at(round_trip)):
+        async with timers.growing_timeout(timeouts.RELAY_CALL.following(round_trip)):
             answer = await send_request(sock, request, hub.nonce)
             if answer == CallAnswer.WAITING:
                 notified()

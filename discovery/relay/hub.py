@@ -242,12 +242,17 @@ class RelayHub(Reception):
             if call.nonce is not None:  # Older members would take WAITING for a refusal.
                 confirming = asyncio.create_task(self._confirm(sock, call.callee), name="notice to a callee")
                 stack.callback(confirming.cancel)
-            timeout = self._answer_timeout.at(self._own.round_trip(call.callee))
+            timeout = self._answer_timeout.following(partial(self._round_trip, call))
             other = await _wait_for_partner(sock, partner, timeout)
         if other is None:
             await _refuse(sock, CallAnswer.UNKNOWN)
         else:
-            await self._join((sock, other), call.uuid, proof)
+            await self._join((sock, other), call, proof)
+
+    def _round_trip(self, request: CallMember | Invite) -> float:
+        """Return the round trip to the slower end. The caller's delays an answer too, as the callee first dials it."""
+        members = (request.uuid, request.callee) if isinstance(request, CallMember) else (request.uuid,)
+        return max(map(self._own.round_trip, members))
 
     async def _confirm(self, sock: socket.socket, callee: UUID) -> None:
         """Reply WAITING once the callee's kernel has acknowledged the NOTIFY, as it does for a stopped process."""
@@ -262,7 +267,7 @@ class RelayHub(Reception):
             return
         try:
             await self._loop.sock_sendall(sock, bytes((CallAnswer.WAITING,)))
-            other = await _wait_for_partner(sock, partner, _INVITATION_TIMEOUT)
+            other = await _wait_for_partner(sock, partner, lambda: _INVITATION_TIMEOUT)
         finally:
             self._invitations.withdraw(invite.number, partner)
         assert other is not None, "only calls end without a partner"
@@ -270,10 +275,14 @@ class RelayHub(Reception):
             if self._own.sealing.open(proof) is None:
                 raise ProtocolError("the inviting member was revoked")
             async with timers.timeout(_JOINING_TIMEOUT):
-                await self._join((other, sock), invite.uuid, proof, _MAX_JOINING_BYTES)
+                await self._join((other, sock), invite, proof, _MAX_JOINING_BYTES)
 
     async def _join(
-        self, ends: tuple[socket.socket, socket.socket], member: UUID, proof: bytes, max_bytes: float = inf
+        self,
+        ends: tuple[socket.socket, socket.socket],
+        request: CallMember | Invite,
+        proof: bytes,
+        max_bytes: float = inf,
     ) -> None:
         """Forward between two connections until they end, or the member that asked for it is revoked."""
         splice = Splice(ends, self.share, max_bytes)
@@ -282,9 +291,9 @@ class RelayHub(Reception):
                 end.send(bytes((CallAnswer.JOINED,)))  # Nothing was forwarded yet, so there is room.
             while True:
                 await asyncio.wait((splice.closed,), timeout=_CHECK_INTERVAL)
-                if splice.closed.done() or not self._is_member(member, proof):
+                if splice.closed.done() or not self._is_member(request.uuid, proof):
                     return
-                splice.check()
+                splice.check(timeouts.DEAD_PATH.at(self._round_trip(request)))
         finally:
             splice.close()
 
@@ -298,12 +307,16 @@ class RelayHub(Reception):
         return True
 
 
-async def _wait_for_partner(sock: socket.socket, partner: _Partner, timeout: float) -> socket.socket | None:
+async def _wait_for_partner(
+    sock: socket.socket, partner: _Partner, timeout: Callable[[], float]
+) -> socket.socket | None:
     """Return the result of `partner`. Raises EOFError if it takes too long, or `sock` is closed by its other end."""
     closed = asyncio.create_task(_wait_closed(sock), name="relay connection without a partner")
     try:
         try:
-            await asyncio.wait((partner, closed), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            with suppress(TimeoutError):
+                async with timers.growing_timeout(timeout):
+                    await asyncio.wait((partner, closed), return_when=asyncio.FIRST_COMPLETED)
         finally:
             partner.cancel()
             closed.cancel()

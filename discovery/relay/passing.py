@@ -84,23 +84,32 @@ class Splice:
         self._pauses: dict[socket.socket, asyncio.TimerHandle] = {}
         self._at_eof: set[socket.socket] = set()
         self._silent_checks: Counter[socket.socket] = Counter()
+        self._slack = 0
         for end in ends:
             with suppress(OSError):  # If it is reset already, the first read reports that.
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 watch_path(end)
             self._watcher.add_reader(end.fileno(), self._forward, end)
 
-    def check(self) -> None:
+    def check(self, slack: float = 0.0) -> None:
         """Close if the machine at one end has stopped acknowledging data. Call this once a second.
 
         Keepalive only covers idle connections, and TCP's user timeout would also end those of slow readers.
+
+        Args:
+            slack: the additional seconds that a slow path needs.
         """
+        if int(slack) != self._slack:
+            self._slack = int(slack)
+            for end in self._ends:
+                with suppress(OSError):
+                    watch_path(end, self._slack)
         if not hasattr(socket, "TCP_INFO"):
             return
         for end in self._ends:
             is_silent = end not in self._at_eof and is_unacknowledged(end)
             self._silent_checks[end] = self._silent_checks[end] + 1 if is_silent else 0
-        if _MAX_SILENT_CHECKS in self._silent_checks.values():
+        if max(self._silent_checks.values()) >= _MAX_SILENT_CHECKS + self._slack:
             self.close()
 
     def _forward(self, source: socket.socket) -> None:

@@ -45,6 +45,9 @@ _LOOKUP_INTERVAL = 1.0
 """Seconds between the lookups of an evasive peer that a hub knows, although its port is closed."""
 _POLL_INTERVAL = 0.3
 """Seconds until a dial-back is considered again, after it was held back, refused or not answered."""
+_SLOW_DIAL = 1.5
+_TIMING_INTERVAL = 4.0
+"""Seconds of dialing after which the round trip is measured again, and between further measurements."""
 _QUIET_PATH: dict[str, Any] = {"tcp_keepalive_idle": 3, "tcp_keepalive_cnt": 2}
 """Saves idle packets on the usual kind of connection, a direct one for topics. A dead path shows as soon. Rarer probes
 would need a longer `tcp_maxrt`, which a request just before the verdict would double to more than 10 s."""
@@ -267,11 +270,14 @@ class _PeerTransport(TcpTransport):
         timed = replace(options, connect_timeout=timeouts.CONNECT.at(round_trip))
         connecting = self._connect(endpoint, timed, delay, direct_failed)
         routes = [connecting, self._dial_back(head_start, direct_failed)]
+        timing = asyncio.create_task(self._time_path(), name="timing of a slow dial")
         try:
             sock, (is_direct, hub) = await first_connected(routes)
         except OSError as error:
             self._dialing.failed(uuid, error)
             raise
+        finally:
+            timing.cancel()
         relay = None if hub is None or hub.uuid == uuid else Relay(hub.uuid, hub.host)
         self._dialing.connected(uuid, self._target, relay, is_direct=is_direct)
         if relay is not None and relay.uuid is not None:
@@ -289,6 +295,17 @@ class _PeerTransport(TcpTransport):
             with closing_on_error(sock):
                 self.prepare(sock, with_slack(options, slack))
         return sock
+
+    async def _time_path(self) -> None:
+        """Keep measuring the round trip during a dial. Most peers are otherwise timed only when they are met."""
+        driver = self._driver
+        await asyncio.sleep(_SLOW_DIAL)
+        while True:
+            record = driver.table.records.get(self._uuid)
+            if record is not None and not record.is_evasive:
+                driver.announcer.time_round_trip(self._uuid, driver.clock())
+                driver.announcer.transmit()
+            await asyncio.sleep(_TIMING_INTERVAL)
 
     async def _connect(
         self, endpoint: str, options: StreamOptions, delay: float, failed: asyncio.Event

@@ -23,6 +23,8 @@ MAILBOX = 0
 TOPICS = 1
 """The relay protocol's numbers for the two connections to a node."""
 _MAX_SIGHTINGS = 4
+_QUEUED_RTT = 0.4
+"""Seconds of a round trip from which a queue may be its cause."""
 _RTT_SAMPLES = 8
 """Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
 _MAX_RTT = 4.0
@@ -130,8 +132,12 @@ class Path:
 
     @property
     def recent(self) -> float:
-        """Its current round trip, for timeouts: the faster of the last two, as a lost query prolongs one."""
-        return min(self.round_trips[:2], default=self.connect_time)
+        """Its current round trip, for timeouts. The slowest sample never counts, as a lost query prolongs one."""
+        latest = min(self.round_trips[:2], default=self.connect_time)
+        if latest < _QUEUED_RTT or len(self.round_trips) < 2:
+            return latest
+        # A full queue drains whenever TCP backs off, and fills again within one handshake.
+        return sorted(self.round_trips)[-2]
 
     @property
     def typical(self) -> float:

@@ -132,8 +132,13 @@ class Connector:
                 record.endpoints.use(endpoint)
             if record.connection.state is ConnectionState.UP:
                 self.check(record, now)
-            else:
+            elif not self._may_still_connect(record, endpoint, now):
                 self._conclude(record, now)
+
+    def _may_still_connect(self, record: PeerRecord, endpoint: str, now: float) -> bool:
+        """Whether a new attempt would only repeat one that a slow path has not let finish yet."""
+        due = record.connection.since + timeouts.ATTEMPT.at(self._table.round_trip(record.uuid))
+        return endpoint == record.endpoint and now < due
 
     def relocated(self, now: float) -> None:
         """Handle the loss of a local address by checking the connections that may have used it."""
@@ -163,7 +168,10 @@ class Connector:
     def check(self, record: PeerRecord, now: float, timeout: timeouts.Timeout = timeouts.PING) -> None:
         """Start a check, unless one that ends sooner is outstanding."""
         connection = record.connection
-        answer_by = now + timeout.at(self._table.round_trip(record.uuid))
+        round_trip = self._table.round_trip(record.uuid)
+        answer_by = now + timeout.at(round_trip)
+        if not record.hello_size:  # The peer has to connect before it can reply.
+            answer_by += timeouts.ATTEMPT.at(round_trip)
         if answer_by < connection.answer_by:
             connection.checked_at = now
             connection.answer_by = answer_by

@@ -7,6 +7,7 @@ the path, because an unauthenticated host can make it as slow as it likes.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 
@@ -19,6 +20,10 @@ class Timeout(NamedTuple):
     def at(self, round_trip: float) -> float:
         """Return the seconds to wait on a path with this round trip, in seconds."""
         return self.seconds + self.round_trips * round_trip
+
+    def following(self, round_trip: Callable[[], float]) -> Callable[[], float]:
+        """Return the argument of `timers.growing_timeout`, for a path that may turn out slower during the wait."""
+        return lambda: self.at(round_trip())
 
 
 class Default(float):
@@ -36,6 +41,8 @@ HANDSHAKE = Timeout(6.0, 3)
 """The next step of an outgoing handshake. TCP retransmits with exponential backoff."""
 RECONNECT = Timeout(10.0, 12)
 """All steps of a connection to a live peer, after which it starts over."""
+ATTEMPT = Timeout(0.0, 8)
+"""What the path adds to one attempt to connect by any route, including its handshake."""
 ENTERING = Timeout(0.0, 6)
 """The addition to the time for a node that enters by HELLO, which takes a connection in each direction."""
 NEXT_ENDPOINT = Timeout(0.0, 6)

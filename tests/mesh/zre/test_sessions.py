@@ -82,6 +82,16 @@ def test_a_multihomed_peer_stays_connected_at_the_address_that_responds() -> Non
     assert whispers_to(a) == []
 
 
+@pytest.mark.parametrize(("round_trip", "starts_over"), [(0.001, True), (2.0, False)])
+def test_proof_of_the_same_address_lets_a_slow_attempt_finish(round_trip: float, starts_over: bool) -> None:
+    a, b, net = met()
+    record = a.core.table.records[b.uuid]
+    record.path.timed(round_trip, net.now)
+    a.core.connector.lost(b.uuid, net.now)
+    a.core.connector.moved(b.uuid, b.endpoint, net.now + 1)
+    assert (record.connection.since > net.now) is starts_over
+
+
 def test_proof_that_a_peer_moved_does_not_wait_for_a_pending_check() -> None:
     a, b, net = met()
     net.dead_lines.add((a.uuid, b.uuid))

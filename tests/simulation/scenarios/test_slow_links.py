@@ -341,6 +341,25 @@ async def test_a_new_caller_reaches_a_robot_whose_radio_is_full(world, layout):
     assert await caller.run(caller.node.call("stop", timeout=120)) == "stopped"
 
 
+@pytest.mark.parametrize("is_met_before", [False, True])
+@simulated
+async def test_a_relayed_call_crosses_a_path_that_has_become_slow(world, is_met_before):
+    site = await Site.build(world, "both behind NAT", 0.04)
+    options = {**site.options, "expired": 30}
+    robot = await site.host.start_node(**options)
+    await robot.enter(robot.node.serve("stop", lambda _: "stopped"))
+    host = world.host("caller", world.link(nat="cone"))
+    if is_met_before:
+        caller = await host.start_node(**options)
+    for latency in 0.5, 1.0, 2.0, 2.5:
+        await asyncio.sleep(12)
+        site.host.interface.link.latency = latency
+    if not is_met_before:
+        caller = await host.start_node(**options)
+    await caller.run(caller.node.wait_for_service("stop", timeout=60))
+    assert await caller.run(caller.node.call("stop", timeout=120)) == "stopped"
+
+
 @pytest.mark.parametrize("seconds", [2.5])
 @simulated
 async def test_a_new_caller_reaches_a_worker_that_is_kept_busy(world, seconds):

@@ -1,0 +1,19 @@
+"""The round trip from which a path's timeouts are derived."""
+
+from uuid import UUID
+
+import pytest
+
+from covey.mesh.peers.path import Path
+
+
+@pytest.mark.parametrize(
+    ("samples", "expected"),
+    [([2.0], 2.0), ([0.6, 0.6, 3.0], 0.6), ([3.0, 3.5, 0.5], 3.0), ([3.0, 3.5, 0.01], 0.01)],
+    ids=["first sample", "lost query", "draining queue", "fast again"],
+)
+def test_timeouts_allow_for_a_queue_but_not_for_a_single_delay(samples, expected):
+    path = Path(UUID(int=1))
+    for now, seconds in enumerate(samples):
+        path.timed(seconds, now)
+    assert path.recent == expected
