@@ -101,7 +101,9 @@ async def test_messages_and_calls_reach_the_other_system(
     watcher = await start(LINUX, "agent", "--json", *OPEN)
     for _ in range(2):
         await watcher.read_json(TIMEOUT, event="entered")
-    assert await output(await start(here, "call", "upper", "hello", "--timeout", "40", *OPEN)) == "HELLO\n"
+    # A node enters before it offers its service, and the imports in between take seconds under Wine.
+    caller = await start(here, "call", "upper", "hello", "--wait", "40", "--timeout", "40", *OPEN)
+    assert await output(caller) == "HELLO\n"
     assert "by 1 node" in await output(
         await start(here, "pub", "temp/kitchen", "21.5", "--wait", "40", *OPEN)
     )
