@@ -18,7 +18,7 @@ from covey.values import Value
 from ..headers import HEADER_HUB
 from .host import MembershipHost
 from .meeting import Meeting
-from .path import MAILBOX, Relay, Route
+from .path import MAILBOX, MAX_RTT, Relay, Route
 from .ping_schedule import SLOW_RTT
 from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
@@ -161,6 +161,10 @@ class Dialing:
         unreached = []
         for record in self._table.records.values():
             if record.state is not PeerState.SIGHTED:
+                continue
+            # The first port check allows only for a LAN. Its failure means little until the path has been timed.
+            is_being_timed = record.place is not None and not record.path.round_trips
+            if is_being_timed and now < record.met_at + MAX_RTT:
                 continue
             is_late = now > record.met_at + usual.at(self._table.round_trip(record.uuid))
             if is_late and (record.path.failure is not None or record.connection.state is ConnectionState.UP):

@@ -27,7 +27,7 @@ _QUEUED_RTT = 0.4
 """Seconds of a round trip from which a queue may be its cause."""
 _RTT_SAMPLES = 8
 """Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
-_MAX_RTT = 4.0
+MAX_RTT = 4.0
 _UDP_RETURNS = 2
 """Two, because a datagram that is still on its way through the hub can undo the first return."""
 
@@ -245,13 +245,13 @@ class Path:
 
     def accepted_after(self, seconds: float) -> None:
         """Record how long its port has taken to accept a connection."""
-        self.connect_time = min(seconds, _MAX_RTT)
+        self.connect_time = min(seconds, MAX_RTT)
 
     def timed(self, seconds: float | None, now: float) -> None:
         """Record a round trip, or with None that one is being measured."""
         self.timed_at = now
         if seconds is not None:
-            self.round_trips = (min(seconds, _MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
+            self.round_trips = (min(seconds, MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
             self.fastest = min(self.round_trips)
             self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0
 

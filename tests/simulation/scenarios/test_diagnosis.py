@@ -43,3 +43,17 @@ async def test_a_warning_is_logged_when_a_peer_accepts_no_connections(world, cap
     await world.host("machine", world.link()).start(program()).task
     warnings = [text.split(",")[0] for text in caplog.messages]
     assert warnings == ([] if accepts else [f"{endpoint} accepts no connections"])
+
+
+@pytest.mark.parametrize("round_trip", [1.3, 2])
+@simulated
+async def test_a_slow_neighbour_is_not_reported_as_unreachable(world, round_trip):
+    link = world.link(latency=round_trip / 2)
+    secret = Secret.generate()
+    base = await world.host("base", link).start_node(secret=secret)
+    await asyncio.sleep(5)
+    await world.host("robot", link).start_node(secret=secret)
+    async with asyncio.timeout(60):
+        while not base.call(base.node.peers):
+            assert base.call(base.node.unreached) == {}
+            await asyncio.sleep(0.05)
