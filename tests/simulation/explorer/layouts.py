@@ -16,6 +16,7 @@ BRIEF_KINDS = ("two links", "routed", "routed", "no udp", "no udp", "firewalls",
 _CLOCK_OFFSETS = (0, 0.3, -3, 3600, -3600)
 _NARROW = 250_000 // 8
 """The bytes per second of a mobile link."""
+_TIGHT_TCP_BUFFER = 32_768
 KEY_POLL_INTERVAL = 8.0
 """There is no inotify, and reading all keys twice a second would take a fifth of the CPU time."""
 
@@ -90,6 +91,11 @@ class Layout:
         """The longest round trip in seconds, perhaps through a seed."""
         return 0.02 + 2 * self.max_latency * (2 if self.needs_relays else 1) + self._added_round_trip
 
+    def transfer_time(self, size):
+        """Return the seconds that TCP needs for this many bytes on the slowest path, with tight buffers."""
+        on_the_wire = size / _NARROW if self._is_narrow else 0.0
+        return on_the_wire + size / _TIGHT_TCP_BUFFER * self.round_trip
+
     def __str__(self):
         if not self.is_slow:
             return self.kind
@@ -149,7 +155,7 @@ def limits(world, *, tight):
             (manager, "_SUBSCRIBER_QUEUE_LENGTH", 120),
         ]
         for host in world.hosts.values():
-            host.max_buffer_size, host.tcp_buffer_size = 65_536, 32_768
+            host.max_buffer_size, host.tcp_buffer_size = 65_536, _TIGHT_TCP_BUFFER
     patches = Patches()
     for module, name, value in values:
         assert hasattr(module, name), f"{module.__name__} no longer has {name}"

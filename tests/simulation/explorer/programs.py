@@ -135,9 +135,12 @@ async def publish_last_burst(run):
         await run.publish(f"s/{run.member.name}/last", 1000, wait=run.waits_at_end)
 
 
+FLOOD_BYTES = 1_000_000
+
+
 async def flood(run):
     """Publish 200 kB per second for five seconds, which is more than tight buffers hold."""
-    for number in range(250):
+    for number in range(FLOOD_BYTES // 4000):
         await run.publish(f"s/{run.member.name}/flood{number % 2}", 4000)
         if number % 5 == 4:
             await asyncio.sleep(0.1)

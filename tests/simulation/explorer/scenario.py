@@ -188,8 +188,9 @@ class Scenario:
                 member.start()
         await asyncio.sleep(5)
 
-    async def _check_healing(self, watching):
-        await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(self.invariants.healing_time))
+    async def _check_healing(self, watching, catch_up_time=0.0):
+        seconds = max(self.invariants.healing_time, catch_up_time)
+        await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(seconds))
         watching.cancel()
         self.timeline.note("CHECK")
         interest.check_connections(self, [member.run for member in self.members if member.revoked_at == inf])
@@ -218,9 +219,10 @@ class Scenario:
         self.dozing_until = 0.0
         with limits(self.world, tight=True):
             watching = asyncio.create_task(self.invariants.watch_views())
-            await Trial(self, *members[:2]).play(transition)
+            trial = Trial(self, *members[:2])
+            await trial.play(transition)
             self.timeline.note("HEALED")
-            await self._check_healing(watching)
+            await self._check_healing(watching, trial.catch_up_time)
 
     def _create_members(self):
         layout, self.security = self.layout, MODES[self.mode](self.folder)

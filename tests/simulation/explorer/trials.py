@@ -26,6 +26,17 @@ class Trial:
         self._scenario, self._world, self._faults = scenario, scenario.world, scenario.faults
         self._publisher, self._newcomer = publisher, newcomer
         self._random = random.Random(f"trial {scenario.seed}")
+        self._has_flooded = False
+
+    @property
+    def catch_up_time(self):
+        """The seconds that the path needs for the flood. Each subscription has a catch-up of its own."""
+        if not self._has_flooded:
+            return 0.0
+        readers = sum(
+            stream.matches(f"s/{self._publisher.name}/flood0") for stream in self._newcomer.run.streams
+        )
+        return self._scenario.layout.transfer_time(readers * programs.FLOOD_BYTES)
 
     async def play(self, name=None):
         """Start both members, and return when the fault has ended. Without a name, the seed chooses the transition."""
@@ -222,6 +233,7 @@ class Trial:
     @contextmanager
     def _overload(self):
         """Publish faster than the newcomer's port carries. Yields the task that does so."""
+        self._has_flooded = True
         with self._faults.limiting(self._newcomer.host, self._random.uniform(1e5, 2e5)):
             yield self._publisher.run.add(programs.flood)
 
