@@ -33,6 +33,7 @@ from ..headers import HEADER_TOPICS
 from .host import MembershipHost, PortReport
 from .meeting import Attempt
 from .path import Cause, Datagrams, Path
+from .ping_schedule import SLOW_RTT
 from .record import PeerRecord
 from .table import PeerTable
 
@@ -46,6 +47,7 @@ _log = logging.getLogger(__name__)
 #                            unit        meaning
 _MAX_QUERIES = 5           # queries     through a hub before a node gets a connection instead
 _PROMPT_REPLY = 0.3        # seconds     within which the reply to a repeated query shows that its hub has no queue
+_SLOW_PORT_CHECK = 2.2     # seconds     for the second check of a port, whose path may have a round trip of 2 s
 _URGENT_RETRY = 6.0        # seconds     at most between attempts to find a node that may well be alive
 _MEMORY = 300.0            # seconds     after which a lost node is left to the backends, if those work
 _MAX_LINK_QUERIES = 3      # queries     to a node that was lost on the link; its announcements do the rest
@@ -74,6 +76,8 @@ class Finder:
         self._referrals: Referrals | None = None
         self._referrals_due = inf
         self._reported_at = -inf
+        self._maybe_slow: set[UUID] = set()
+        """The new nodes whose port is being checked a second time."""
         self._hub_retries = TokenBucket(*_HUB_RETRIES)
         self._reset_limits()
         self._attempts = {
@@ -164,7 +168,13 @@ class Finder:
     # -- port checks
 
     def _check_port(
-        self, path: Path, place: Place | None, then: PortReport, *, asks_owner: bool = True
+        self,
+        path: Path,
+        place: Place | None,
+        then: PortReport,
+        *,
+        asks_owner: bool = True,
+        min_timeout: float = 0.0,
     ) -> None:
         def checked(failure: OSError | None) -> None:
             path.attempt(Attempt.CHECKED)
@@ -173,7 +183,7 @@ class Finder:
         if place is not None:
             path.attempt(Attempt.CHECK_PORT)
             owner = path.uuid if asks_owner else None
-            timeout = timeouts.PORT_CHECK.at(self._table.round_trip(path.uuid))
+            timeout = max(min_timeout, timeouts.PORT_CHECK.at(self._table.round_trip(path.uuid)))
             self._host.check_port(place, timeout, owner, checked)
 
     def _check_unproven(self, sighting: Sighting, place: Place | None, *, asks_owner: bool = True) -> None:
@@ -219,10 +229,17 @@ class Finder:
             self._new_node_checked(record.uuid, None)
         else:
             is_translated = (self._announcer.direct_place(record.uuid) or place).port != place.port
-            then = partial(self._new_node_checked, record.uuid)
+            # On the link, the answer to an earlier broadcast can make the first round trip seem too short.
+            is_timed = record.is_off_link and bool(record.path.round_trips)
+            is_conclusive = is_translated or is_timed
+            then = partial(self._new_node_checked, record.uuid, retry_place=None if is_conclusive else place)
             self._check_port(record.path, place, then, asks_owner=is_translated)
 
-    def _new_node_checked(self, uuid: UUID, failure: OSError | None) -> None:
+    def _new_node_checked(
+        self, uuid: UUID, failure: OSError | None, retry_place: Place | None = None
+    ) -> None:
+        """Let a node enter, or find another way to it. `retry_place` is its port if the check may be too short."""
+        self._maybe_slow.discard(uuid)
         record = self._table.records.get(uuid)
         if record is None or record.is_ready or record.is_connected:
             return
@@ -233,8 +250,21 @@ class Finder:
             return
         if not record.path.round_trips and record.path.hub is None:  # The path may just be slow.
             self._announcer.time_round_trip(uuid, self._clock())
-        if not self._use_hub(record):
+        if self._use_hub(record):
+            return
+        is_known_fast = bool(record.path.round_trips) and record.path.recent <= SLOW_RTT
+        if retry_place is not None and isinstance(failure, TimeoutError) and not is_known_fast:
+            # A connection would show the same, but stay open. On a slow link, all pairs would get one.
+            self._maybe_slow.add(uuid)
+            then = partial(self._new_node_checked, uuid)
+            self._check_port(record.path, retry_place, then, asks_owner=False, min_timeout=_SLOW_PORT_CHECK)
+        else:
             self._host.reach(uuid)
+
+    def timed(self, uuid: UUID, seconds: float) -> None:
+        """Handle a measured round trip. If it is short, a port that has not answered in time is blocked."""
+        if seconds <= SLOW_RTT and uuid in self._maybe_slow:
+            self._new_node_checked(uuid, TimeoutError())
 
     # -- through hubs
 

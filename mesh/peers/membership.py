@@ -340,6 +340,7 @@ class Membership(AnnouncementListener):
             path.timed(to_seed, now)  # This node's own link is slow, which confirms the first sample.
         path.timed(seconds, now)
         self._host.path_timed(uuid)
+        self.finder.timed(uuid, seconds)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""

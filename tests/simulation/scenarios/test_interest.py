@@ -87,6 +87,18 @@ async def test_the_first_message_counts_its_subscriber_and_connects_only_that_on
     assert connections(world) == 1
 
 
+@pytest.mark.parametrize("round_trip", [0.45, 0.6, 1.2, 2])
+@simulated
+async def test_nodes_on_a_slow_link_keep_no_unneeded_connections(world, round_trip):
+    world.delay(round_trip / 2, lambda *_: True)
+    members = await mesh(world, 3)
+    await asyncio.sleep(10)
+    members.append(await work(await start(neighbour(world, members[0], "late"))))
+    await asyncio.sleep(30)
+    assert [len(member.node.peers()) for member in members] == [3] * 4
+    assert connections(world) == 0
+
+
 @pytest.mark.parametrize(("pattern", "exact"), [("robot/*/alarm", False), ("robot/1/alarm", True)])
 @simulated
 async def test_a_pattern_counts_as_a_whole_and_not_by_its_prefix(world, pattern, exact):
