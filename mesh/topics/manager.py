@@ -28,6 +28,7 @@ from .multicast.start import FeedStarter
 from .properties import WAITED
 from .publishing.history import serve_locally
 from .publishing.publisher import TopicPublisher
+from .publishing.subscriber import MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES
 from .publishing.table import TopicTable
 from .subscribing.local import LocalDelivery
 from .subscribing.reader import TopicReader
@@ -53,8 +54,6 @@ _ARRIVALS_PERIOD = 2.0
 """Last words that are set within this many seconds of entering also wait for seeds, and for peers about to enter."""
 _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
-_SUBSCRIBER_QUEUE_LENGTH = 10_000
-"""Maximum number of frames queued for one subscriber; beyond that, it misses messages."""
 
 
 class TopicCounters(NamedTuple):
@@ -112,7 +111,8 @@ class Topics:
             host=host,
             start_multicast=FeedStarter(host).start,
             security=security,
-            sndhwm=_SUBSCRIBER_QUEUE_LENGTH,
+            sndhwm=MAX_QUEUED_FRAMES,
+            sndhwm_bytes=MAX_QUEUED_BYTES,
             maxmsgsize=_MAX_REQUEST_BYTES,
             linger=0,
             **socket_options,

@@ -8,14 +8,9 @@ from time import monotonic
 
 from ..wire import published_in
 from .replay_buffer import ReplayEntry
-from .subscriber import FROZEN_AFTER
+from .subscriber import FROZEN_AFTER, MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES, MAX_RELIABLE_BYTES
 from .topic import Topic
 
-_MAX_FRAMES = 10_000
-_MAX_BYTES = 256 << 20
-"""The limits of a connected subscriber's queue. The replay buffer comes on top."""
-_RELIABLE_BYTES = 16 << 20
-"""`wait=True` blocks at this many bytes, until `FROZEN_AFTER`. A later subscriber may be waiting for this program."""
 _MAX_TOMBSTONES = 10_000
 _MAX_RETRIES = 12
 """A responsive subscriber that ignores more repetitions is unreachable. They take about 10 s on a fast path. A clock
@@ -81,7 +76,7 @@ class Invitation:
         self._bytes += entry[3]
         # `wait=True` stops at half of the limits, but the replay buffer may evict all that it has after that.
         factor = 2 if entry[1].was_reliable else 1
-        while len(self.frames) > factor * _MAX_FRAMES or self._bytes > factor * _MAX_BYTES:
+        while len(self.frames) > factor * MAX_QUEUED_FRAMES or self._bytes > factor * MAX_QUEUED_BYTES:
             _, topic, frame, size, _ = self.frames.popleft()
             self._bytes -= size
             self._count_dropped(topic, published_in(frame)[1])
@@ -89,9 +84,10 @@ class Invitation:
     @property
     def is_congested(self) -> bool:
         """Whether messages with `wait=True` must wait."""
+        # A subscriber that takes this long may be waiting for this program.
         is_frozen = monotonic() > self._created_at + FROZEN_AFTER
-        max_bytes = _MAX_BYTES // 2 if is_frozen else _RELIABLE_BYTES
-        return len(self.frames) >= _MAX_FRAMES // 2 or self._bytes >= max_bytes
+        max_bytes = MAX_QUEUED_BYTES // 2 if is_frozen else MAX_RELIABLE_BYTES
+        return len(self.frames) >= MAX_QUEUED_FRAMES // 2 or self._bytes >= max_bytes
 
     @property
     def has_reliable(self) -> bool:

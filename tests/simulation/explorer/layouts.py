@@ -152,7 +152,7 @@ def limits(world, *, tight):
             (backlog, "_MAX_MESSAGES", 40),
             (backlog, "_CHUNK_BYTES", 10_000),
             (backlog, "_LOW_WATER_FRAMES", 4),
-            (manager, "_SUBSCRIBER_QUEUE_LENGTH", 120),
+            (manager, "MAX_QUEUED_FRAMES", 120),
         ]
         for host in world.hosts.values():
             host.max_buffer_size, host.tcp_buffer_size = 65_536, _TIGHT_TCP_BUFFER

@@ -321,7 +321,7 @@ async def test_other_topics_do_not_displace_the_queue_of_a_suspended_subscriber(
 
 @simulated
 async def test_what_exceeds_the_queue_is_counted_at_both_ends(world, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.invitation._MAX_BYTES", 4 << 20)
+    monkeypatch.setattr("covey.mesh.topics.publishing.invitation.MAX_QUEUED_BYTES", 4 << 20)
     a, b = await mesh(world)
     with world.cut(a.host, b.host, protocol=TCP):
         for _ in range(40):
