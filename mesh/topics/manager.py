@@ -234,6 +234,7 @@ class Topics:
         self.set_will_nowait(topic, message, always=always)
         await self._wait_for_neighbours()
         await self.wait_for_will(topic)
+        self._warn_of_missing_will(topic)
 
     def set_will_nowait(self, topic: str, message: tuple[int, bytes], *, always: bool = False) -> None:
         """Set the last words of a topic. Subscribers that have yet to connect get them later."""
@@ -265,6 +266,19 @@ class Topics:
                     await self._host.wait_for_discovery()
         if age < _ARRIVALS_PERIOD:
             await self._host.wait_for_arrivals()
+
+    def _warn_of_missing_will(self, name: str) -> None:
+        """Name each invited subscriber once. Unlike a connected one, it has no kernel buffer that holds last words."""
+        topic = self.publisher.table.topic(name)
+        for uuid, invitation in self.publisher.invitations.pending.items():
+            is_out_of_reach = uuid in self._unreachable or not self._host.is_responsive(uuid)
+            if is_out_of_reach and topic in invitation.topics and not invitation.has_warned:
+                invitation.has_warned = True
+                _log.warning(
+                    "last_words(%r): subscriber %r has not connected, and misses them if this node dies first",
+                    name,
+                    self._host.peer_name(uuid.bytes),
+                )
 
     def _lacking_will(self, name: str) -> set[UUID]:
         """Return the reachable peers that are invited for a topic, or whose patterns are still unknown."""

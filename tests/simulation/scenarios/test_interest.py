@@ -386,6 +386,24 @@ async def test_last_words_wait_only_once_for_a_subscriber_that_cannot_be_reached
     assert 2 < world.now - began < 4
 
 
+@pytest.mark.parametrize("suspended_for", [0, 5])
+@simulated
+async def test_last_words_warn_once_of_a_suspended_subscriber_and_reach_it_later(
+    world, caplog, suspended_for
+):
+    a, b = await mesh(world)
+    b.stop()
+    await asyncio.sleep(suspended_for)
+    for number in range(2):
+        await a.run(a.node.last_words(f"to/n1/{number}", number))
+    assert caplog.text.count("subscriber 'n1' has not connected") == 1
+    b.resume()
+    await asyncio.sleep(2)
+    a.host.crash()
+    await asyncio.sleep(10)
+    assert b.values == [0, 1]
+
+
 @simulated
 async def test_a_suspended_subscriber_of_other_topics_delays_nothing(world, caplog):
     a, b, c = await mesh(world, 3)
