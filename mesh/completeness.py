@@ -20,19 +20,17 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
-from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timeouts, timers
-from covey.discovery.announce.census import fingerprint
 from covey.system.readers import poll_sockets
 from covey.values import Value
 
 from .connections.addresses import is_local_address
 from .events import Entered, Event, Exited
-from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
+from .missing_members import MissingMembers
 from .wifi import is_on_wifi
 
 if TYPE_CHECKING:
@@ -61,9 +59,6 @@ _QUIET_REDUCTION = 0.3
 """`settle` minus these seconds is how long after a new peer further ones are expected."""
 _MDNS_AFTER = 0.35
 """Seconds after the start at which beacons have had their chance, because their initial burst is over."""
-_REFRESH_INTERVAL = 0.25
-_REFRESH_FANOUT = 3
-"""How often, and from how many members, a new census is requested while a node in it is missing. It may have left."""
 _POLL_INTERVAL = 0.05
 """Seconds between checks for the changes that cause no event, while callers are delayed."""
 _SLOW_POLL_INTERVAL = 0.5
@@ -92,7 +87,6 @@ class Completeness:
         self._loop = asyncio.get_running_loop()
         self._started_at = self._loop.time()
         self._listed_at = self._started_at
-        self._refreshed_at = self._started_at
         self._entered_at = -inf
         self._services_due = -inf
         self._link_round_trip = 0.0
@@ -115,15 +109,7 @@ class Completeness:
         census.members = self._members_for
         census.may_subscribe = self._may_subscribe
         census.on_census = self._wake
-        self._planned_topics: set[str] = set()
-        self._prefix_queries = PrefixQueries(
-            connections.table, connections.announcer, connections.config.trust, self._handle_prefixes
-        )
-        self._prefixes_asked_at = -inf
-        self._evasive: set[int] = set()
-        self._silent: set[int] = set()
-        """The fingerprints of the missing members that others have found to be evasive, and of those among them that
-        have never published."""
+        self._missing = MissingMembers(connections, self._wake)
 
     # -- for callers
 
@@ -146,7 +132,11 @@ class Completeness:
     def is_answer_pending(self) -> bool:
         """Whether the first answer of a seed or a neighbour may still be on its way over a slow link."""
         has_asked = self._sources.is_pending or self._connections.announcer.has_unverified()
-        return has_asked and self._expects_answer(self._loop.time())
+        if not has_asked:
+            return False
+        now = self._loop.time()
+        self._track_handshakes(now)
+        return self._expects_answer(now)
 
     def is_searching(self) -> bool:
         """Return whether further peers are expected soon, so that `wait_for_anybody` would not end yet."""
@@ -170,8 +160,7 @@ class Completeness:
 
     def expect_only_subscribers(self, *topics: str) -> None:
         """Stop waiting for silent members that subscribe neither to these topics, nor to one that was published."""
-        self._census.wants_only_subscribers = True
-        self._planned_topics.update(topics)
+        self._missing.expect_only_subscribers(topics)
 
     def count_silent_members(self) -> int:
         """Return how many members have not answered this new node, although others list them."""
@@ -230,30 +219,37 @@ class Completeness:
     async def wait_for_known(self) -> None:
         """Wait for the neighbours and seeds that are known to exist, for a node that has to reach all of them."""
         has_waited = False
-        while not self._is_closed and self._expects_answer(now := self._loop.time()):
+        while not self._is_closed:
+            now = self._loop.time()
+            self._track_handshakes(now)
+            if not self._expects_answer(now):
+                break
             has_waited = True
-            self._refresh_census(now)
+            self._missing.refresh(now)
             with suppress(TimeoutError):
                 async with timers.timeout(_POLL_INTERVAL):
                     await self._changed.wait()
         self._has_given_up |= has_waited and self._connections.announcer.has_unverified()
 
-    def _expects_answer(self, now: float) -> bool:
-        peers = self._connections.table.peers
-        has_unverified = self._connections.announcer.has_unverified()
-        if not has_unverified:
+    def _track_handshakes(self, now: float) -> None:
+        """Record the state of the first exchanges with neighbours, whose changes cause no event."""
+        if not self._connections.announcer.has_unverified():
             self._unverified_since = inf
         elif now < self._neighbours_end():
             self._unverified_since = min(self._unverified_since, now)
+        self._was_outdated |= self._census.wants_only_subscribers and self._is_outdated()
+
+    def _expects_answer(self, now: float) -> bool:
+        peers = self._connections.table.peers
         # A node that has just been heard is making progress. With certificates, it needs another round trip.
         if self._unverified_since <= now < self._unverified_since + _MAX_WAIT:
             return True
-        if self._census.wants_only_subscribers and self._expects_unreadable():
+        if self._expects_unreadable():
             return now < self._started_at + timeouts.FIRST_PEER.at(self._link_round_trip)
         if peers and not self._census.count_missing(peers):
             return False
         # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
-        if has_unverified or self._sources.is_pending:
+        if self._connections.announcer.has_unverified() or self._sources.is_pending:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
         if peers or self._census.senders:
             return now < self._neighbours_end()
@@ -261,11 +257,13 @@ class Completeness:
 
     def _expects_unreadable(self) -> bool:
         """Return whether members with a newer revocation list are about to enter. They connect instead of answering."""
+        if not self._was_outdated:
+            return False
+        return self._is_outdated() or self._connections.membership.dialing.count_connecting(inf) > 0
+
+    def _is_outdated(self) -> bool:
         trust = self._connections.config.trust
-        if trust is not None and trust.hears_newer_list():
-            self._was_outdated = True
-            return True
-        return self._was_outdated and self._connections.membership.dialing.count_connecting(inf) > 0
+        return trust is not None and trust.hears_newer_list()
 
     @cached_property
     def _listening_time(self) -> float:
@@ -283,8 +281,11 @@ class Completeness:
             ends = [end for gap in gaps if (end := gap.expires if is_strict else gap.wait_until) > now]
             if not ends:
                 return
-            if spares_evasive is not None and self._lacks_only_spared(now, spares_evasive=spares_evasive()):
-                return
+            if spares_evasive is not None:
+                missing = self._missing.fingerprints()
+                self._missing.ask_about(missing, now)
+                if self._missing.are_spared(missing, spares_evasive=spares_evasive()):
+                    return
             pause = _POLL_INTERVAL if min(ends) < inf else _SLOW_POLL_INTERVAL
             with suppress(TimeoutError):
                 async with timers.timeout_at(min(*ends, now + pause)):
@@ -296,7 +297,7 @@ class Completeness:
         """Start the clock, and ask members for a census. Call this just before the node announces itself."""
         self._started_at = self._loop.time()
         self._listed_at = self._started_at
-        self._refreshed_at = self._started_at
+        self._missing.start(self._started_at)
         self._census.wanted_until = self._started_at + _MAX_WAIT
 
     def expect_servers(self) -> None:
@@ -374,7 +375,7 @@ class Completeness:
         absent = census.count_missing(peers) if are_expected else 0
         if absent:
             yield _Gap(f"{_count(absent, 'member')} not answered", limit, limit, is_certain=True)
-            self._refresh_census(now)
+            self._missing.refresh(now)
         elif now < limit and (queried := len(self._connections.announcer.being_verified())):
             yield _Gap(f"{_count(queried, 'new node')} not answered", limit, limit)
         elif now < limit and not peers and self._connections.announcer.has_unverified():
@@ -405,67 +406,6 @@ class Completeness:
             yield _Gap(f"{_count(len(arrivals.expected()), 'announced node')} not been reached", limit, limit)
         if now < (end := min(self._services_due, limit + timeouts.SERVICES.seconds)):
             yield _Gap("a new peer has not listed its services", end, end)
-
-    def _lacks_only_spared(self, now: float, *, spares_evasive: bool) -> bool:
-        """Return whether `get` can do without all nodes that are known to be missing, and ask members about them."""
-        self._ask_about_missing(now)
-        connections = self._connections
-        missing = self._census.missing(connections.table.peers)
-        has_unlisted = self._census.count_missing(connections.table.peers) > len(missing)
-        if not missing or has_unlisted or connections.announcer.being_verified():
-            return False
-        spared = self._silent | self._evasive if spares_evasive else self._silent
-        return spared.issuperset([*missing, *map(fingerprint, connections.arrivals.expected())])
-
-    def _ask_about_missing(self, now: float) -> None:
-        """Ask what the last few missing members subscribe to, and whether they are evasive."""
-        if now < max(self._started_at + _POLL_INTERVAL, self._prefixes_asked_at + _REFRESH_INTERVAL):
-            return
-        missing = self._census.missing(self._connections.table.peers)
-        if missing and (len(missing) <= MAX_QUERIED or self._prefix_queries.has_pins):
-            self._prefixes_asked_at = now
-            for uuid in self._informants():
-                self._prefix_queries.ask(uuid, sorted(missing)[:MAX_QUERIED], now)
-
-    def _handle_prefixes(self, uuid: UUID, header: str, state: MemberState) -> None:
-        if self._prefixes_asked_at == -inf or uuid in self._connections.table:
-            return
-        trust = self._connections.config.trust
-        if trust is not None and not trust.may_admit(uuid):
-            self._census.forget(uuid)
-            self._wake()
-            return
-        if MemberState.EVASIVE in state:
-            self._evasive.add(fingerprint(uuid))
-            if MemberState.SILENT in state:
-                self._silent.add(fingerprint(uuid))
-            self._wake()
-        if not self._census.wants_only_subscribers:
-            return
-        topics = set(self._planned_topics)
-        if self._connections.is_open:
-            published = self._connections.topics.publisher.table
-            if published.has_evicted:
-                return  # Not all of their names are known any more.
-            topics.update(published.topics)
-        if not may_match(header, topics):
-            self._census.forget(uuid)
-            self._wake()
-
-    def _informants(self) -> list[UUID]:
-        """Return a few members that have sent a census, and are still present."""
-        present = filter(self._connections.announcer.is_present, self._census.senders)
-        return list(islice(present, _REFRESH_FANOUT))
-
-    def _refresh_census(self, now: float) -> None:
-        if self._census.wants_only_subscribers or self._prefix_queries.has_pins:
-            self._ask_about_missing(now)
-        if self._refreshed_at + _REFRESH_INTERVAL <= now < self._census.wanted_until:
-            self._refreshed_at = now
-            announcer = self._connections.announcer
-            for uuid in self._informants():
-                announcer.ping(uuid, now)
-            announcer.transmit()
 
     # -- for new nodes
 

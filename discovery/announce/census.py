@@ -137,9 +137,12 @@ class CensusExchange:
         """Return how many of the reported members are not among these peers."""
         if not self._received:
             return 0
-        unlisted = self.missing(peers)
-        size = 1 + max(census.count for census in self._received.values())
-        return max(len(unlisted), size - len(self._departed) - len(peers))
+        return max(len(self.missing(peers)), self.shortfall(len(peers)))
+
+    def shortfall(self, peers: int) -> int:
+        """Return by how much the largest census exceeds this number of peers. It may not name all its members."""
+        size = max((1 + census.count for census in self._received.values()), default=0)
+        return size - len(self._departed) - peers
 
 
 def fingerprint(uuid: UUID) -> int:

@@ -1,0 +1,123 @@
+"""Finds out which of the members that have not answered a new node it can do without. `prefixes.py` has the queries."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from itertools import islice
+from math import inf
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from covey.discovery.announce.census import fingerprint
+
+from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
+
+if TYPE_CHECKING:
+    from .connections.manager import Connections
+
+_FIRST_QUERY = 0.05
+"""Seconds after the start by which running members have answered on a LAN."""
+_INTERVAL = 0.25
+_FANOUT = 3
+"""How often, and how many members are asked about the missing ones."""
+
+
+class MissingMembers:
+    """Asks the senders of a census about the members in it that are not peers. Times are those of the event loop.
+
+    Args:
+        on_change: called when a wait for them may be over.
+    """
+
+    def __init__(self, connections: Connections, on_change: Callable[[], None]) -> None:
+        self._connections = connections
+        self._census = connections.announcer.census
+        self._on_change = on_change
+        self._queries = PrefixQueries(
+            connections.table, connections.announcer, connections.config.trust, self._handle_answer
+        )
+        self._started_at = inf
+        self._refreshed_at = inf
+        self._asked_at = -inf
+        self._planned_topics: set[str] = set()
+        self._evasive: set[int] = set()
+        self._silent: set[int] = set()
+        """The fingerprints of those that others have found to be evasive, and of those among them that have never
+        published."""
+
+    def start(self, now: float) -> None:
+        """Record that the node is about to announce itself."""
+        self._started_at = now
+        self._refreshed_at = now
+
+    def expect_only_subscribers(self, topics: Iterable[str]) -> None:
+        """Rule out those that subscribe neither to these topics, nor to one that was published."""
+        self._census.wants_only_subscribers = True
+        self._planned_topics.update(topics)
+
+    def fingerprints(self) -> set[int]:
+        """Return those that a census has named."""
+        return self._census.missing(self._connections.table.peers)
+
+    def are_spared(self, missing: Collection[int], *, spares_evasive: bool) -> bool:
+        """Return whether `get` can do without these `fingerprints`, and no other node is known to be missing."""
+        connections = self._connections
+        has_unnamed = self._census.shortfall(len(connections.table.peers)) > len(missing)
+        if not missing or has_unnamed or connections.announcer.being_verified():
+            return False
+        spared = self._evasive if spares_evasive else self._silent
+        return spared.issuperset([*missing, *map(fingerprint, connections.arrivals.expected())])
+
+    def refresh(self, now: float) -> None:
+        """Request a new census, because a missing member may have left."""
+        if self._census.wants_only_subscribers or self._queries.has_pins:
+            self.ask_about(self.fingerprints(), now)
+        if self._refreshed_at + _INTERVAL <= now < self._census.wanted_until:
+            self._refreshed_at = now
+            announcer = self._connections.announcer
+            for uuid in self._informants():
+                announcer.ping(uuid, now)
+            announcer.transmit()
+
+    def ask_about(self, missing: Collection[int], now: float) -> None:
+        """Ask what the last few missing members subscribe to, and whether they are evasive."""
+        if now < max(self._started_at + _FIRST_QUERY, self._asked_at + _INTERVAL):
+            return
+        if missing and (len(missing) <= MAX_QUERIED or self._queries.has_pins):
+            self._asked_at = now
+            for uuid in self._informants():
+                self._queries.ask(uuid, sorted(missing)[:MAX_QUERIED], now)
+
+    def _informants(self) -> list[UUID]:
+        """Return a few members that have sent a census, and are still present."""
+        present = filter(self._connections.announcer.is_present, self._census.senders)
+        return list(islice(present, _FANOUT))
+
+    def _handle_answer(self, uuid: UUID, header: str, state: MemberState) -> None:
+        if self._asked_at == -inf or uuid in self._connections.table:
+            return
+        trust = self._connections.config.trust
+        if trust is not None and not trust.may_admit(uuid):
+            self._rule_out(uuid)
+            return
+        if MemberState.EVASIVE in state:
+            self._evasive.add(fingerprint(uuid))
+            if MemberState.SILENT in state:
+                self._silent.add(fingerprint(uuid))
+            self._on_change()
+        if self._census.wants_only_subscribers and not self._may_subscribe(header):
+            self._rule_out(uuid)
+
+    def _may_subscribe(self, header: str) -> bool:
+        """Return whether a member with these prefixes may want one of this node's topics."""
+        topics = set(self._planned_topics)
+        if self._connections.is_open:
+            published = self._connections.topics.publisher.table
+            if published.has_evicted:
+                return True  # Not all of their names are known any more.
+            topics.update(published.topics)
+        return may_match(header, topics)
+
+    def _rule_out(self, uuid: UUID) -> None:
+        self._census.forget(uuid)
+        self._on_change()
