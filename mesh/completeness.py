@@ -55,6 +55,9 @@ _SUSPENDED_AFTER = 5.0
 """Seconds of silence after which a stalled member is taken for suspended rather than busy."""
 _PROMPT_ROUND_TRIP = 0.1
 """Seconds within which a neighbour must answer, to be found on a link where no member sends a census."""
+_OTHER_LINK_TIME = 10.0
+_OTHER_LINK_INTERVALS = 2.5
+"""A broadcast shows that a node is on a further link for this many seconds, or of its intervals if that is longer."""
 _QUIET_REDUCTION = 0.3
 """`settle` minus these seconds is how long after a new peer further ones are expected."""
 _MDNS_AFTER = 0.35
@@ -246,12 +249,13 @@ class Completeness:
             return True
         if self._expects_unreadable():
             return now < self._started_at + timeouts.FIRST_PEER.at(self._link_round_trip)
-        if peers and not self._census.count_missing(peers):
+        missing = self._census.count_missing(peers)
+        if peers and not missing:
             return False
         # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
         if self._connections.announcer.has_unverified() or self._sources.is_pending:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
-        if peers or self._census.senders:
+        if missing:
             return now < self._neighbours_end()
         return now < self._started_at + self._listening_time
 
@@ -323,6 +327,7 @@ class Completeness:
     def close(self) -> None:
         """End all waits."""
         self._is_closed = True
+        self._missing.close()
         self._wake()
 
     def _wake(self) -> None:
@@ -431,9 +436,16 @@ class Completeness:
             is_on_its_link = connections.announcer.link_of(uuid) in ("", place.interface)
             # It may share that other link, but would give up on it before a slow neighbour has answered.
             is_too_slow = uses_several_links and connections.table.round_trip(uuid) > _PROMPT_ROUND_TRIP
-            if is_on_its_link or is_too_slow or connections.announcer.is_also_on(uuid, place.interface, now):
+            if is_on_its_link or is_too_slow or self._is_also_on(uuid, place.interface, now):
                 expected.append(uuid)
         return expected
+
+    def _is_also_on(self, uuid: UUID, interface: str, now: float) -> bool:
+        """Return whether a neighbour on another interface has recently been heard on this one, too."""
+        record = self._connections.table.records.get(uuid)
+        interval = 0.0 if record is None else record.health.interval or 0.0
+        age = now - self._connections.announcer.also_heard_at(uuid, interface)
+        return age < max(_OTHER_LINK_TIME, _OTHER_LINK_INTERVALS * interval)
 
 
 def _is_needless(record: PeerRecord, now: float) -> bool:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.announce.census import fingerprint
+from covey.timers import EarliestTimer
 
 from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
 
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
 
 _FIRST_QUERY = 0.05
 """Seconds after the start by which running members have answered on a LAN."""
+_BULK_QUERY = 0.5
+"""The same for a large mesh. From then on, a publisher asks even if more are missing than one query holds."""
 _INTERVAL = 0.25
 _FANOUT = 3
 """How often, and how many members are asked about the missing ones."""
@@ -39,6 +42,7 @@ class MissingMembers:
         self._started_at = inf
         self._refreshed_at = inf
         self._asked_at = -inf
+        self._timer = EarliestTimer(self._keep_asking)
         self._planned_topics: set[str] = set()
         self._evasive: set[int] = set()
         self._silent: set[int] = set()
@@ -54,6 +58,18 @@ class MissingMembers:
         """Rule out those that subscribe neither to these topics, nor to one that was published."""
         self._census.wants_only_subscribers = True
         self._planned_topics.update(topics)
+        self._keep_asking()
+
+    def _keep_asking(self) -> None:
+        """Ask while the node is new, even if it waits for something else, such as the nodes that a seed has listed."""
+        now = self._connections.clock()
+        if now < self._census.wanted_until:
+            self.ask_about(self.fingerprints(), now)
+            self._timer.set(now + _FIRST_QUERY)
+
+    def close(self) -> None:
+        """Stop asking."""
+        self._timer.cancel()
 
     def fingerprints(self) -> set[int]:
         """Return those that a census has named."""
@@ -80,10 +96,11 @@ class MissingMembers:
             announcer.transmit()
 
     def ask_about(self, missing: Collection[int], now: float) -> None:
-        """Ask what the last few missing members subscribe to, and whether they are evasive."""
+        """Ask what a few missing members subscribe to, and whether they are evasive."""
         if now < max(self._started_at + _FIRST_QUERY, self._asked_at + _INTERVAL):
             return
-        if missing and (len(missing) <= MAX_QUERIED or self._queries.has_pins):
+        is_overdue = self._census.wants_only_subscribers and now >= self._started_at + _BULK_QUERY
+        if missing and (len(missing) <= MAX_QUERIED or is_overdue or self._queries.has_pins):
             self._asked_at = now
             for uuid in self._informants():
                 self._queries.ask(uuid, sorted(missing)[:MAX_QUERIED], now)
@@ -107,6 +124,9 @@ class MissingMembers:
             self._on_change()
         if self._census.wants_only_subscribers and not self._may_subscribe(header):
             self._rule_out(uuid)
+            # A running member is still waited for, because its newest subscription may not have reached the seed.
+            if MemberState.EVASIVE in state:
+                self._connections.arrivals.resolve(uuid)
 
     def _may_subscribe(self, header: str) -> bool:
         """Return whether a member with these prefixes may want one of this node's topics."""

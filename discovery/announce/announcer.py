@@ -49,8 +49,6 @@ _MAX_ROUND_TRIP = 8.0
 """Seconds after which a reply shows that its sender was stopped or cut off, rather than that the path is slow."""
 _MAX_FORWARDED_ROUND_TRIP = 20.0
 """The same through a hub, where a datagram may wait for TCP's congestion window in each direction."""
-_OTHER_LINK_TIME = 10.0
-"""Seconds for which a broadcast shows that a node is on a second link. New nodes there wait for it meanwhile."""
 _LARGE_MESH_TIME = 1.5
 """Seconds for which a member's word that the mesh is large holds. By then, this node has counted for itself."""
 _REJOIN_LIMIT = (0.1, 1.0)
@@ -204,12 +202,10 @@ class Announcer:
         node = self._known.get(uuid) or self._challenges.get(uuid)
         return "" if node is None or node.is_off_link else node.place.interface
 
-    def is_also_on(self, uuid: UUID, interface: str, now: float) -> bool:
-        """Whether a neighbour on another interface has recently been heard on this one, too."""
-        if (known := self._known.get(uuid)) is None:
-            return False
-        link, heard_at = known.other_link
-        return link == interface and now < heard_at + _OTHER_LINK_TIME
+    def also_heard_at(self, uuid: UUID, interface: str) -> float:
+        """Return when a neighbour on another interface was last heard on this one, too."""
+        known = self._known.get(uuid)
+        return -inf if known is None else known.other_links.get(interface, -inf)
 
     def links(self) -> set[str]:
         """Return the interfaces on which nodes were heard or queried."""
@@ -447,7 +443,7 @@ class Announcer:
             return
         # The same broadcast arrives on each shared link, so the later copy looks stale.
         if known is not None and place.interface != known.place.interface and notice.is_for_all:
-            known.other_link = place.interface, now
+            known.other_links[place.interface] = now
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
             self._handle_stale(known, notice, place, now)
             return

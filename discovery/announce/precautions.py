@@ -97,7 +97,7 @@ class ProvenNode:
         forwarded_at: when it was met, or last moved from UDP to a hub.
         moved_at: when it proved a new address. Datagrams that were still on their way through a hub do not undo that.
         acked_version: the newest version of our advertisement that it has acknowledged.
-        other_link: another interface on which its broadcasts arrive, and when the last one did.
+        other_links: when its last broadcast arrived on each further interface.
     """
 
     def __init__(self, uuid: UUID, place: Place, highest: int, content: bytes, now: float) -> None:
@@ -109,7 +109,7 @@ class ProvenNode:
         self.forwarded_at = now
         self.moved_at = -inf
         self.is_off_link = False
-        self.other_link = "", -inf
+        self.other_links: dict[str, float] = {}
         self.highest = highest
         self.last_report = highest
         self.last_topics_frame = highest

@@ -289,13 +289,14 @@ async def test_get_and_its_command_do_not_wait_for_an_unrelated_suspended_member
     assert (count, world.now - started_at > 2) == (1 + is_needed, is_needed)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(6))
 @simulated
 async def test_a_census_names_a_member_that_its_sender_knows_from_another_shared_link(world, seed):
-    links = [world.link(), world.link()]
+    links = [world.link(), world.link(), world.link()]
     hosts = [world.host(name, links[seed % 2]) for name in ("quick", "late")]
     for host in hosts:
         host.add_interface(links[1 - seed % 2])
+        host.add_interface(links[2])
     _, late = [await host.start_node() for host in hosts]
     await asyncio.sleep(5)
     late.stop()

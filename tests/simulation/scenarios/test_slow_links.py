@@ -222,6 +222,31 @@ async def test_a_busy_member_fails_the_command_only_if_it_subscribes(world, patt
     assert receipt.is_success is not matches
 
 
+@pytest.mark.parametrize(
+    ("layout", "count", "topic"),
+    [
+        ("same link", 9, "other"),
+        ("public", 1, "other"),
+        ("both behind NAT", 1, "other"),
+        ("public", 1, "reading"),
+    ],
+)
+@simulated
+async def test_only_suspended_subscribers_of_its_topic_fail_the_command(world, caplog, layout, count, topic):
+    site = await Site.build(world, layout, 0.021)
+    link = site.running.host.interface.link
+    others = [await world.host(f"other{n}", link).start_node(**site.options) for n in range(count)]
+    for other in others:
+        await other.enter(other.call(other.node.subscribe, topic))
+    await asyncio.sleep(3)
+    for other in others:
+        other.stop()
+    await asyncio.sleep(5)
+    receipt = await site.run_pub()
+    assert len(site.received) == 1
+    assert receipt.is_success == (not warnings_in(caplog)) == (topic == "other")
+
+
 def members_of(kind, folder):
     """Return the options of three members of a mesh, by name."""
     names = ("base", "other", "sensor")
@@ -285,7 +310,7 @@ async def test_a_node_learns_no_prefix_of_a_member_that_has_unpinned_it(world, t
     await asyncio.sleep(5)
     learned = []
     monkeypatch.setattr(
-        "covey.mesh.completeness.may_match", lambda digests, _: learned.append(digests) or True
+        "covey.mesh.missing_members.may_match", lambda digests, _: learned.append(digests) or True
     )
     sensor = await world.host("sensor", lan).start_node(**options["sensor"])
     await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
