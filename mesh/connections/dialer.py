@@ -298,13 +298,9 @@ class _PeerTransport(TcpTransport):
 
     async def _time_path(self) -> None:
         """Keep measuring the round trip during a dial. Most peers are otherwise timed only when they are met."""
-        driver = self._driver
         await asyncio.sleep(_SLOW_DIAL)
         while True:
-            record = driver.table.records.get(self._uuid)
-            if record is not None and not record.is_evasive:
-                driver.announcer.time_round_trip(self._uuid, driver.clock())
-                driver.announcer.transmit()
+            self._dialing.delayed(self._uuid)
             await asyncio.sleep(_TIMING_INTERVAL)
 
     async def _connect(

@@ -119,14 +119,17 @@ class Dialing:
             self._table.enter(record, now)  # It has proved its presence, and only its port check has failed.
         self._host.flush()
 
+    def delayed(self, uuid: UUID) -> None:
+        """Handle a dial that takes long. The path may be slower than is known, and the timeouts must allow for that."""
+        record = self._table.records.get(uuid)
+        if record is not None and not record.is_evasive:
+            self._announcer.time_round_trip(uuid, self._host.clock())
+            self._announcer.transmit()
+
     def failed(self, uuid: UUID, error: OSError) -> None:
         """Handle a dial for which no route has worked."""
         if (record := self._table.records.get(uuid)) is not None:
             record.path.set_failure(error)
-            if isinstance(error, TimeoutError) and record.path.is_direct and not record.is_evasive:
-                # The path may have become slow, and the next attempt should allow for that.
-                self._announcer.time_round_trip(uuid, self._host.clock())
-                self._announcer.transmit()
             if uuid in self._retries.find and not (record.speaks_covey or record.hello_size):
                 self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
                 self._host.flush()
