@@ -29,9 +29,6 @@ if TYPE_CHECKING:
 
     from .topics.manager import Topics
 
-_LISTED_TIME = 2.0
-"""Seconds for which a new node takes the nodes that a seed lists for members. Those that stay silent may be dead."""
-
 
 class NodeTopicHost(TopicHost):
     """The `TopicHost` of a running node; the base class documents the methods."""
@@ -108,8 +105,6 @@ class NodeTopicHost(TopicHost):
         # A new node must not connect to the first publishers that it meets, only because it has not met the others.
         if connections.clock() < connections.announcer.large_mesh_until:
             size = max(size, SMALL_MESH + 1)
-        if time.monotonic() < self.entered_at() + _LISTED_TIME:
-            size = max(size, 1 + len(connections.table.peers) + connections.arrivals.count)
         return size > connections.config.small_mesh
 
     def answers_interests(self, uuid: UUID) -> bool:

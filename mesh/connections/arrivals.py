@@ -46,11 +46,6 @@ class Arrivals:
         return any(map(self._is_expected, reversed(self._progress_at)))
 
     @property
-    def count(self) -> int:
-        """The number of nodes that are expected, or have only just run out of time."""
-        return len(self._progress_at) - len(self._seeds)
-
-    @property
     def expects_seeds(self) -> bool:
         """Whether a seed is about to announce its nodes."""
         return any(map(self._is_expected, self._seeds))
