@@ -34,6 +34,8 @@ _UNACKED_CHECK = 0.1
 _REMOTE_CHECK = 2.0
 """Announcement intervals between checks of a connection to a remote peer. Its messages arrive on a separate
 connection, so they do not prove that ours has survived a NAT timeout or address change."""
+_HEAD_START = 0.05
+"""Seconds by which one node of a pair checks earlier, so that their PINGs do not cross."""
 _SCAN_INTERVAL = 0.25
 """Minimum seconds between scans of all connections while none is due. The detector's timers are far more frequent."""
 MAX_CANDIDATES = 256
@@ -163,6 +165,15 @@ class Connector:
             connection.moved_to = ""
         self._table.departures.answered(record, ping)
 
+    def pinged(self, record: PeerRecord, now: float) -> None:
+        """Handle a PING. A routine check that is due soon starts now, and so shares a packet with the reply."""
+        connection = record.connection
+        is_checked = record.is_ready and record.speaks_covey and connection.is_remote
+        if not is_checked or connection.state is not ConnectionState.UP or self._pings_first(record):
+            return
+        if self._remote_check_at(record) < now + _REMOTE_CHECK / 2:
+            self.check(record, now, timeouts.IDLE_PING)
+
     # -- checks
 
     def check(self, record: PeerRecord, now: float, timeout: timeouts.Timeout = timeouts.PING) -> None:
@@ -216,10 +227,16 @@ class Connector:
             return connection.answer_by
         idle = _IDLE_CHECK if record.session.is_confirmed else _UNACKED_CHECK
         due = max(record.session.received_at, connection.concluded_at) + idle
-        if not connection.is_remote:
-            return due
+        return min(due, self._remote_check_at(record)) if connection.is_remote else due
+
+    def _remote_check_at(self, record: PeerRecord) -> float:
         period = _REMOTE_CHECK * max(1.0, record.health.interval or 0.0)
-        return min(due, max(connection.checked_at, connection.since) + period)
+        if self._pings_first(record):
+            period -= _HEAD_START
+        return max(record.connection.checked_at, record.connection.since) + period
+
+    def _pings_first(self, record: PeerRecord) -> bool:
+        return self._table.own.int < record.uuid.int
 
     def _redirect_at(self, record: PeerRecord) -> float:
         """Return when to try the next endpoint for a connection that is not established yet, or infinity."""

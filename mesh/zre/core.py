@@ -362,6 +362,7 @@ class ZreCore:
             case Ping(has_no_subscriptions=flag):
                 table.set_subscription_flag(record, flag)
                 self.outbound.send(record, PingOk())
+                self.connector.pinged(record, now)
             case PingOk():
                 self.connector.answered(record, record.session.answered(), now)
             case IndirectProbe(uuid=uuid):

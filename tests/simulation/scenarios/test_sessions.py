@@ -102,3 +102,18 @@ async def test_a_member_that_moves_before_its_port_is_reached_still_enters(world
         host.interface.change_address()
     await mesh.heals()
     await mesh.call_each_other()
+
+
+@simulated
+async def test_two_remote_peers_check_their_idle_connections_with_three_messages(world):
+    await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    a, b = [await world.host(name, world.link(routed=True)).start_node(seeds="seed") for name in "ab"]
+    await asyncio.sleep(3)
+    await a.run(a.node.whisper(b.node.uuid, b"hello"))
+    await asyncio.sleep(45)
+    packets = world.capture()
+    await asyncio.sleep(20)
+    pair = {a.host.address, b.host.address}
+    between = [packet for _, packet in packets if {packet.source[0], packet.destination[0]} == pair]
+    checks = 10
+    assert 3 * checks <= sum(one.protocol is TCP and bool(one.data) for one in between) <= 3 * (checks + 1)
