@@ -24,7 +24,7 @@ from .handshakestate import CipherState
 
 _LENGTH = Struct("!H")
 _HEADER_SIZE = _LENGTH.size
-_MAX_CONTIGUOUS_SIZE = 768 * 1024
+_MAX_CONTIGUOUS_SIZE = 1000 * 1024
 """Larger flushes are sealed into one buffer per record, since most of the data must wait for the kernel anyway."""
 
 
@@ -41,7 +41,7 @@ class NoiseSealer:
     ) -> list[bytes | memoryview]:
         """Return buffers with records that contain the joined `plaintext`; none if it is empty.
 
-        A flush of at most 768 KiB is sealed in a scratch buffer, and returned as one `memoryview`. Raises
+        A flush of at most 1000 KiB is sealed in a scratch buffer, and returned as one `memoryview`. Raises
         ProtocolError once the connection's nonces are exhausted.
         """
         size = sum(map(len, plaintext))
@@ -54,14 +54,12 @@ class NoiseSealer:
             _LENGTH.pack_into(out, 0, size + overhead - _HEADER_SIZE)
             cipher.encrypt_into(b"".join(plaintext), out[_HEADER_SIZE:])
             return [out]
-        content = memoryview(b"".join(plaintext))
         out = get_buffer(size + (size // MAX_RECORD_CONTENT + 1) * 2 * overhead)
         end = 0
-        for start in range(0, size, MAX_RECORD_CONTENT):
+        for piece in _contents(plaintext):
             if cipher.nonce >= self._last:
                 out[end : end + overhead] = self._rekey()
                 end += overhead
-            piece = content[start : start + MAX_RECORD_CONTENT]
             begin = end
             end = end + len(piece) + overhead
             _LENGTH.pack_into(out, begin, end - begin - _HEADER_SIZE)

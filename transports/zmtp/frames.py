@@ -249,12 +249,16 @@ class FrameDecoder:
         size = len(data)
         is_mid_message = self._data or self._missing or self._parts
         may_be_too_large = 0 <= self.max_size < size
-        if _SHORT_HEADER_SIZE <= size <= _RUN_BODY_MAX and not is_mid_message and not may_be_too_large:
-            # Most small reads hold exactly one message.
+        if size >= _SHORT_HEADER_SIZE and not is_mid_message and not may_be_too_large:
+            # Most reads hold exactly one message.
             if data[0] == 0 and data[1] == size - _SHORT_HEADER_SIZE:
                 messages.append(bytes(data[_SHORT_HEADER_SIZE:]))
                 return
-            if not self._is_sealed and len(messages) < limit:
+            is_long = data[0] == LONG and size > LONG_HEADER_SIZE and len(messages) < limit
+            if is_long and _LONG_SIZE.unpack_from(data, 1)[0] == size - LONG_HEADER_SIZE:
+                messages.append(bytes(data[LONG_HEADER_SIZE:]))
+                return
+            if size <= _RUN_BODY_MAX and not self._is_sealed and len(messages) < limit:
                 data = bytes(data)
                 used = split_messages(data, 0, messages, 1, size)
                 if used == size:
