@@ -9,6 +9,8 @@ from math import inf
 from typing import TypeAlias
 from uuid import UUID
 
+import msgspec
+
 from covey import timeouts, timers
 from covey.bounded import BoundedTable
 from covey.errors import (
@@ -77,8 +79,8 @@ class Providers:
         self._by_service: dict[str, dict[UUID, None]] = {}
         self.turns: dict[str, int] = {}
         self.snapshots: dict[str, list[Peer]] = {}
-        self.capacities: dict[UUID, dict[str, int]] = {}
-        """Each connected peer's capacities by service, once it has sent its offers; empty for older nodes."""
+        self.capacities: dict[int, dict[str, int]] = {}
+        """By `UUID.int`, each peer's capacities by service, once it has sent its offers; empty for older nodes."""
 
     def offered(self, uuid: UUID, service: str) -> None:
         """Add a provider of a service."""
@@ -123,8 +125,8 @@ class _Expired(NotStarted):
     """The provider did not run its handler, because the deadline had passed as far as it could tell."""
 
 
-class OpenCall:
-    """A call from `Caller.send` until `Caller.end`.
+class OpenCall(msgspec.Struct, eq=False, kw_only=True):
+    """A call from `Caller.send` until `Caller.end`. A `Struct` is much cheaper to create than an ordinary object.
 
     Attributes:
         code: the code of the failure that its provider sent; 0 for none.
@@ -132,17 +134,12 @@ class OpenCall:
         on_items: None unless it is a stream.
     """
 
-    __slots__ = ("code", "number", "on_items", "peer", "properties", "service")
-
-    def __init__(
-        self, service: str, peer: Peer, properties: bytes, on_items: ItemHandler | None = None
-    ) -> None:
-        self.service = service
-        self.peer = peer
-        self.properties = properties
-        self.on_items = on_items
-        self.number = 0
-        self.code = 0
+    service: str
+    peer: Peer
+    properties: bytes
+    on_items: ItemHandler | None = None
+    number: int = 0
+    code: int = 0
 
     def handle_start(self) -> None:
         """Called when the provider starts the handler of a tracked call."""
@@ -155,18 +152,22 @@ class OpenCall:
 class _AwaitedCall(OpenCall):
     """A call for which a task waits."""
 
-    __slots__ = ("outcome", "waiter")
-    outcome: Answer | Exception
     waiter: asyncio.Future[None]
+    outcome: Answer | Exception | None = None
 
-    def resolve(self, outcome: Answer | Exception, *, at_once: bool = False) -> bool:
-        if (waiter := self.waiter).done():
+    def resolve(self, outcome: Answer | Exception) -> bool:
+        if self.waiter.done():
             return False
         self.outcome = outcome
-        if at_once and type(waiter) is ResumingFuture:
-            waiter.resume()
-        else:
-            waiter.set_result(None)
+        self.waiter.set_result(None)
+        return True
+
+    def resume(self, answer: Answer) -> bool:
+        """Like `resolve`, but the task may continue before this returns."""
+        if type(self.waiter) is not ResumingFuture or self.waiter.done():
+            return self.resolve(answer)
+        self.outcome = answer
+        self.waiter.resume()
         return True
 
 
@@ -240,9 +241,13 @@ class Caller:
                 try:
                     if not self.can_send(provider, service):
                         await self._wait_for(provider, service, deadline, is_chosen=peer is not None)
-                    call = _AwaitedCall(service, provider, properties, on_items)
+                    waiter = asyncio.Future(loop=self._loop) if self._waiting else ResumingFuture()
+                    call = _AwaitedCall(
+                        waiter, service=service, peer=provider, properties=properties, on_items=on_items
+                    )
                     try:
-                        await self._begin(call, data, encoding, deadline)
+                        self._begin(call, data, encoding, deadline)
+                        await waiter
                     except asyncio.CancelledError:
                         self.cancel(call)
                         raise
@@ -253,6 +258,7 @@ class Caller:
                         return call.outcome
                     if isinstance(call.outcome, TimeoutError):
                         self.cancel(call)
+                    assert call.outcome is not None
                     raise call.outcome
                 except _Expired:
                     continue  # The provider has sent a new reading of its clock, and there may still be time.
@@ -313,17 +319,15 @@ class Caller:
             if provider is not None and self._may_offer(provider, service):
                 yield provider
 
-    def _begin(self, call: _AwaitedCall, data: bytes, encoding: int, deadline: float) -> asyncio.Future[None]:
-        """Send a call, and return the future that is done when it has an outcome."""
+    def _begin(self, call: _AwaitedCall, data: bytes, encoding: int, deadline: float) -> None:
+        """Send a call, and start its timeout."""
         timeout = deadline - self._loop.time()
         if timeout <= 0:
             raise TimeoutError
         if timeout > MAX_TIMEOUT:
             timeout = 0.0  # This means no limit.
-        call.waiter = self._loop.create_future() if self._waiting else ResumingFuture()
         self._deadlines.add(call, deadline)
         self.send(call, data, encoding, timeout)
-        return call.waiter
 
     def start_timeout(self, call: OpenCall, seconds: float) -> None:
         """Fail a stream unless `stop_timeout` is called in time. A timeout that is running is not extended."""
@@ -342,7 +346,7 @@ class Caller:
         A call that is held back until then has certainly not run if the provider turns out to be gone.
         """
         uuid = peer.uuid
-        if uuid not in self.providers.capacities:
+        if uuid.int not in self.providers.capacities:
             if self.is_closed or self._peer_of(uuid) is None:
                 return False
             if service in peer.services and self._awaits_offers(uuid):
@@ -373,7 +377,7 @@ class Caller:
                 return
             if (now := self._loop.time()) >= deadline:
                 raise TimeoutError
-            pause = MAX_TIMEOUT if peer.uuid in self.providers.capacities else _OFFERS_STEP
+            pause = MAX_TIMEOUT if peer.uuid.int in self.providers.capacities else _OFFERS_STEP
             with suppress(TimeoutError):
                 async with timers.timeout_at(min(deadline, now + pause)):
                     await self._changed.wait()
@@ -447,7 +451,7 @@ class Caller:
 
     def handle_offers(self, peer: Peer, offers: Offers) -> None:
         """Store the capacities of a provider."""
-        self.providers.capacities[peer.uuid] = dict(zip(offers.services, offers.capacities, strict=False))
+        self.providers.capacities[peer.uuid.int] = dict(zip(offers.services, offers.capacities, strict=False))
         if offers.clock is not None:
             self.handle_clock(peer, Clock(offers.clock))
         self.notify()
@@ -482,10 +486,11 @@ class Caller:
         if call is None or call.peer.uuid.int != peer.uuid.int:
             is_in_time = False
         elif at_once and type(call) is _AwaitedCall:
-            is_in_time = call.resolve(answer, at_once=True)
+            is_in_time = call.resume(answer)
         else:
             is_in_time = call.resolve(answer)
-        self.late += not is_in_time
+        if not is_in_time:
+            self.late += 1
 
     def handle_failure(self, peer: Peer, failure: Failure) -> None:
         """Handle a failure; ignore it unless it comes from the called peer."""
@@ -510,7 +515,7 @@ class Caller:
     def exited(self, uuid: UUID) -> None:
         """Handle the exit of a peer."""
         self.providers.withdrew_all(uuid)
-        self.providers.capacities.pop(uuid, None)
+        self.providers.capacities.pop(uuid.int, None)
         self._offers_waits.pop(uuid, None)
         self._fail(lambda call: call.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
         self.notify()

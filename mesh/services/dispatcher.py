@@ -197,7 +197,13 @@ class ServiceDispatcher:
         sender.will_flush = True
         try:
             for message in messages:
-                self._handle(peer, message)
+                # Nearly all messages are of these two types, so they skip a call and its slower checks.
+                if type(message) is Request:
+                    self.provider.handle_call(peer, message)
+                elif type(message) is Answer:
+                    self.caller.handle_answer(peer, message)
+                else:
+                    self._handle(peer, message)
         finally:
             sender.flush()
 

@@ -21,6 +21,8 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 from uuid import UUID
 
+import msgspec
+
 from covey.errors import CallTimeout, ProviderGone, StateError
 from covey.marks import asynchronous
 from covey.system.loops import check_loop, check_loop_to_close
@@ -88,7 +90,7 @@ class JobResult(Value, Generic[J, R], frozen=True):
     __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]  # `R` may be omitted.
 
 
-class _Job:
+class _Job(msgspec.Struct, eq=False):
     """A job that has no result yet.
 
     Attributes:
@@ -98,15 +100,13 @@ class _Job:
         patience: seconds after which it is recalled from a worker that has not started it.
     """
 
-    __slots__ = ("attempts", "content", "encoding", "losses", "patience", "request", "withdrawals")
-
-    def __init__(self, request: object, encoding: EncodingName | None) -> None:
-        self.request = request
-        self.encoding, self.content = encode_content(request, encoding)
-        self.attempts: list[_Attempt] = []
-        self.losses = 0
-        self.withdrawals = 0
-        self.patience = _PATIENCE
+    request: object
+    encoding: int
+    content: bytes
+    attempts: list[_Attempt] = msgspec.field(default_factory=list)
+    losses: int = 0
+    withdrawals: int = 0
+    patience: float = _PATIENCE
 
 
 class _Attempt(OpenCall):
@@ -118,18 +118,14 @@ class _Attempt(OpenCall):
         timer: ends it; None until its handler has started, and without a timeout.
     """
 
-    __slots__ = ("is_recalled", "is_replaced", "is_tracked", "job", "jobs", "sent_at", "timer", "worker")
-
-    def __init__(self, jobs: Jobs[Any, Any], job: _Job, worker: _Worker, now: float) -> None:
-        super().__init__(jobs._service, worker.peer, jobs._properties)
-        self.jobs = jobs
-        self.job = job
-        self.worker = worker
-        self.sent_at = now
-        self.is_tracked = jobs._timeout is not None and worker.offered is not None
-        self.is_replaced = False
-        self.is_recalled = False
-        self.timer: asyncio.TimerHandle | None = None
+    jobs: Jobs[Any, Any]
+    job: _Job
+    worker: _Worker
+    sent_at: float
+    is_tracked: bool
+    is_replaced: bool = False
+    is_recalled: bool = False
+    timer: asyncio.TimerHandle | None = None
 
     def handle_start(self) -> None:
         self.jobs._start_timer(self)
@@ -393,7 +389,7 @@ class Jobs(Generic[J, R]):
     def _add(self, request: J) -> None:
         """Queue a job, or report that it cannot be sent."""
         try:
-            job = _Job(request, self._encoding)
+            job = _Job(request, *encode_content(request, self._encoding))
         except Exception as error:
             self._results.append(JobResult(request, error=error))
             self._changed.set()
@@ -498,7 +494,7 @@ class Jobs(Generic[J, R]):
                 self._stalled_for = 0.0
             worker = self._workers[uuid]
             was_alive = worker.peer.liveness is Liveness.ALIVE
-            worker.update(peer, self._caller.providers.capacities.get(uuid), self._service)
+            worker.update(peer, self._caller.providers.capacities.get(uuid.int), self._service)
             if was_alive:
                 worker.alive_at = now
             if peer.liveness is not Liveness.ALIVE:
@@ -584,7 +580,17 @@ class Jobs(Generic[J, R]):
             job = self._queue.popleft()
         else:
             return False
-        attempt = _Attempt(self, job, worker, now)
+        is_tracked = self._timeout is not None and worker.offered is not None
+        attempt = _Attempt(
+            self,
+            job,
+            worker,
+            now,
+            is_tracked,
+            service=self._service,
+            peer=worker.peer,
+            properties=self._properties,
+        )
         self._attempts[attempt] = None
         worker.running.add(attempt)
         worker.assigned_at = now

@@ -118,7 +118,11 @@ class Offers(Value):
     """A reading of the sender's clock, as in `Clock`. A provider that sends one accepts pieces."""
 
 
-class Request(Value, tag=_CALL, array_like=True):
+class _Bundled(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A message that bundles can carry. It is no `Value`, whose metaclass makes objects slower to create."""
+
+
+class Request(_Bundled, frozen=True, tag=_CALL):
     """A call."""
 
     number: _Number
@@ -141,7 +145,7 @@ class Request(Value, tag=_CALL, array_like=True):
     """Encoded like those of topics."""
 
 
-class Answer(Value, tag=_ANSWER, array_like=True):
+class Answer(_Bundled, frozen=True, tag=_ANSWER):
     """The result of the handler."""
 
     number: _Number
@@ -161,7 +165,7 @@ class Failure(Value):
     """The `code` of the handler's `ServiceError`."""
 
 
-class Forget(Value, tag=_FORGET, array_like=True):
+class Forget(_Bundled, frozen=True, tag=_FORGET):
     """The caller stopped waiting."""
 
     number: _Number
@@ -169,7 +173,7 @@ class Forget(Value, tag=_FORGET, array_like=True):
     """Whether the caller only wants the call back, unless its handler has started."""
 
 
-class Started(Value, tag=_STARTED, array_like=True):
+class Started(_Bundled, frozen=True, tag=_STARTED):
     """The handler of a tracked call starts now."""
 
     number: _Number

@@ -84,29 +84,12 @@ class _Incoming(Execution):
         is_reported: whether the caller has got a failure before the handler ended.
     """
 
-    __slots__ = ("arrived_at", "client", "is_reported", "provider", "request", "serving")
-
-    def __init__(
-        self,
-        provider: Provider,
-        serving: Serving,
-        client: _Client,
-        peer: Peer,
-        request: Request,
-        state: CallState,
-    ) -> None:
-        call = Call(peer, request.service, request.data, request.encoding or 0)
-        super().__init__(call, state, request.is_tracked)
-        self.provider = provider
-        self.serving = serving
-        self.client = client
-        self.request = request
-        self.arrived_at = time.monotonic()
-        self.is_reported = False
-        if request.is_stream:
-            self.writer = StreamWriter(
-                request.number, request.service, partial(provider.sender.send, client.uuid)
-            )
+    provider: Provider
+    serving: Serving
+    client: _Client
+    request: Request
+    arrived_at: float
+    is_reported: bool = False
 
     def report_start(self) -> None:
         if self.request.time_limit:
@@ -365,9 +348,21 @@ class Provider:
             self._refuse(serving, uuid, Failure(number, EXPIRED, "it arrived too late"))
         else:
             state = self._state_of(client, request)
-            call = _Incoming(self, serving, client, peer, request, state)
-            client.calls[number] = call
-            serving._runner.submit(call, request.timeout)
+            call = Call(peer, request.service, request.data, request.encoding or 0)
+            incoming = _Incoming(
+                self,
+                serving,
+                client,
+                request,
+                time.monotonic(),
+                call=call,
+                state=state,
+                is_tracked=request.is_tracked,
+            )
+            if request.is_stream:
+                incoming.writer = StreamWriter(number, request.service, partial(self.sender.send, uuid))
+            client.calls[number] = incoming
+            serving._runner.submit(incoming, request.timeout)
 
     def _state_of(self, client: _Client, request: Request) -> CallState:
         """Return the times of a call that arrives now, and keep its caller informed of this node's clock."""

@@ -26,6 +26,8 @@ from functools import partial
 from math import inf
 from typing import Any, TypeAlias
 
+import msgspec
+
 from covey.errors import InvalidValue, ServiceError
 from covey.system.clock import boot_time
 from covey.system.loops import application_loop
@@ -69,8 +71,8 @@ def _is_kind(handler: Callable[..., object], test: Callable[[object], bool]) -> 
     return test(handler) or test(type(handler).__call__)
 
 
-class Execution:
-    """One call on its way through a `Runner`.
+class Execution(msgspec.Struct, eq=False, kw_only=True):
+    """One call on its way through a `Runner`. A `Struct` is much cheaper to create than an ordinary object.
 
     Attributes:
         is_tracked: whether `report_start` must be called.
@@ -81,31 +83,16 @@ class Execution:
         is_streaming: whether the handler yields.
     """
 
-    __slots__ = (
-        "call",
-        "has_deadline",
-        "is_stopped",
-        "is_streaming",
-        "is_tracked",
-        "resumed_at",
-        "started_at",
-        "state",
-        "work",
-        "writer",
-    )
-
-    def __init__(self, call: Call, state: CallState, is_tracked: bool) -> None:  # noqa: FBT001 - keywords are slower
-        self.call = call
-        self.state = state
-        call.__dict__["_state"] = state
-        self.is_tracked = is_tracked
-        self.started_at: float | None = None
-        self.resumed_at = inf
-        self.is_stopped = False
-        self.has_deadline = False
-        self.is_streaming = False
-        self.work: tuple[asyncio.Task[None], Awaitable[object]] | None = None
-        self.writer: StreamWriter | None = None
+    call: Call
+    state: CallState
+    is_tracked: bool
+    started_at: float | None = None
+    resumed_at: float = inf
+    is_stopped: bool = False
+    has_deadline: bool = False
+    is_streaming: bool = False
+    work: tuple[asyncio.Task[None], Awaitable[object]] | None = None
+    writer: StreamWriter | None = None
 
     def report_start(self) -> None:
         """Called just before the handler."""
@@ -169,6 +156,7 @@ class Runner:
 
     def submit(self, execution: Execution, timeout: float) -> None:
         """Run a call when it has its turn, and stop it after `timeout` seconds unless that is 0."""
+        execution.call.__dict__["_state"] = execution.state
         if not (self.waiting or self._is_yielding or len(self.running) >= self.limit):
             self._start(execution)
         elif boot_time() >= execution.state.deadline:
@@ -176,7 +164,7 @@ class Runner:
         else:
             self.waiting[execution] = None
         is_open = execution in self.running or execution in self.waiting
-        if timeout and is_open and not execution.is_streaming:
+        if is_open and timeout and not execution.is_streaming:
             execution.has_deadline = True
             self._deadlines.add(execution, self._loop.time() + timeout)
 
@@ -286,7 +274,10 @@ class Runner:
         self._is_fast = seconds < _FAST_HANDLER_TIME
         if seconds > _MAX_BLOCKING_TIME:
             self._warn_of_blocking(call, seconds)
-        self._returned(execution, answer, error)
+        if type(answer) in _PLAIN_TYPES:
+            self._conclude(execution, answer, error)
+        else:
+            self._returned(execution, answer, error)
 
     def _returned(self, execution: Execution, answer: Any, error: BaseException | None) -> None:
         if type(answer) in _PLAIN_TYPES or not _needs_task(answer):

@@ -332,11 +332,11 @@ async def test_the_first_worker_to_report_does_not_get_all_jobs(enter, monkeypat
         for name in ("early", "late"):
             await boss.whisper(name, b"connect")
         await until(lambda: len(capacities) == 2)
-        report = capacities.pop(late.uuid)
+        report = capacities.pop(late.uuid.int)
         async with boss.map("work", range(6)) as jobs:
             working = asyncio.create_task(results(jobs))
             await until(lambda: first.tasks)
-            capacities[late.uuid] = report
+            capacities[late.uuid.int] = report
             await until(lambda: len(first.tasks) + len(second.tasks) == 6)
             assert len(first.tasks) == 3
         await working

@@ -15,6 +15,7 @@ import ssl  # noqa: F401 - It subclasses the real socket.
 import threading
 import time
 
+import msgspec
 import nacl.bindings
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -249,6 +250,12 @@ def _replace_threads(patches, loop):
     patches.replace(acceleration, "load_numpy", lambda: None)
 
 
+def _is_hashed_by_address(kind):
+    if kind.__hash__ is msgspec.Struct.__hash__:
+        return not kind.__struct_config__.eq
+    return kind.__hash__ is object.__hash__
+
+
 def _replace_hashes(patches):
     """Hash covey's objects by number instead of address, so that sets of them have the same order in every run."""
     numbers, keep = {}, []
@@ -263,5 +270,5 @@ def _replace_hashes(patches):
     for module in covey_modules():
         for kind in classes_of(module):
             # Classes keep their hashes, because tables that exist already have them as keys.
-            if kind.__hash__ is object.__hash__ and not issubclass(kind, type):
+            if _is_hashed_by_address(kind) and not issubclass(kind, type):
                 patches.set(kind, "__hash__", number_of)
