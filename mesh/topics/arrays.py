@@ -32,6 +32,8 @@ _ELEMENTS = r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?"
 
 A time unit of length zero would crash the process, because numpy divides by it."""
 _CACHE_SIZE = 256
+_small_layouts: dict[int, tuple[bytes, Any, tuple[int, ...], Any]] = {}
+"""By the size of its extension, the header and the layout of the last small array without fields."""
 
 
 def is_ndarray(kind: type) -> bool:
@@ -107,9 +109,25 @@ def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
 
 def from_extension(code: int, data: memoryview) -> Any:
     """Return the read-only array in an extension. A large one is copied only if its elements are not aligned."""
+    # A topic usually repeats its header, and comparing it is much faster than reading it.
+    if code == _ARRAY and (known := _small_layouts.get(len(data))) is not None:
+        header, make, shape, dtype = known
+        elements = data.tobytes().removeprefix(header)
+        if len(elements) < len(data):
+            array = make(elements, dtype)
+            return array if len(shape) == 1 else array.reshape(shape)
+    return _read_extension(code, data)
+
+
+def _read_extension(code: int, data: memoryview) -> Any:
     if code == _ARRAY:
         end = 2 + data[0] + 8 * data[1 + data[0]]
-        make, shape, dtype = _plain_layout(data[:end].tobytes(), len(data) - end)
+        header = data[:end].tobytes()
+        make, shape, dtype = _plain_layout(header, len(data) - end)
+        if len(data) <= _ALWAYS_COPIED:
+            if len(_small_layouts) >= _CACHE_SIZE:
+                _small_layouts.clear()
+            _small_layouts[len(data)] = header, make, shape, dtype
     elif code == _STRUCTURES:
         end = 4 + int.from_bytes(data[:4])
         descr, shape = msgspec.msgpack.decode(data[4:end], type=tuple[Any, tuple[int, ...]])
@@ -125,7 +143,7 @@ def from_extension(code: int, data: memoryview) -> Any:
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def _plain_layout(header: bytes, size: int) -> tuple[Any, tuple[int, ...], Any]:
-    """Read the header of an array without fields. A topic usually repeats it in every message."""
+    """Read the header of an array without fields."""
     length = header[0]
     shape = struct.unpack_from(f"!{header[1 + length]}Q", header, 2 + length)
     return _checked_layout(header[1 : 1 + length].decode("ascii"), shape, size)

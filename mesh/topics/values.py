@@ -94,7 +94,7 @@ def encode_value(value: object, encoding: str | None = None) -> tuple[int, bytes
         if isinstance(value.outcome, Exception):
             raise value.outcome
         return value.outcome
-    number, encode = CODECS[type(value)]
+    number, encode = CODECS.get(type(value)) or find_codec(type(value))
     try:
         return number, encode(value)
     except ENCODING_ERRORS as error:
@@ -116,27 +116,26 @@ def unencodable(value: object, error: Exception) -> TypeError:
     return TypeError(f"this {type(value).__name__} cannot be published: {error}")
 
 
-class _Codecs(dict[type, _Codec]):
-    """The encoding and the encoder for each type."""
-
-    def __missing__(self, kind: type) -> _Codec:
-        codec: _Codec = MSGPACK, _encode_msgpack
-        if issubclass(kind, (bytes, bytearray, memoryview)):
-            codec = Encoding.BYTES.value, bytes
-        elif issubclass(kind, str):
-            codec = Encoding.TEXT.value, str.encode
-        elif hasattr(kind, "__array__"):
-            codec = MSGPACK, encode_ndarray if is_ndarray(kind) else encode_array
-        elif is_pydantic(kind):
-            codec = MSGPACK, _encode_model
-        elif is_protobuf(kind):
-            codec = Encoding.BYTES.value, dump_protobuf
-        if len(self) < _CACHE_SIZE:
-            self[kind] = codec
-        return codec
+CODECS: Final[dict[type, _Codec]] = {}
+"""The cached results of `find_codec`."""
 
 
-CODECS: Final = _Codecs()
+def find_codec(kind: type) -> _Codec:
+    """Return the encoding and the encoder for a type, and add them to `CODECS`."""
+    codec: _Codec = MSGPACK, _encode_msgpack
+    if issubclass(kind, (bytes, bytearray, memoryview)):
+        codec = Encoding.BYTES.value, bytes
+    elif issubclass(kind, str):
+        codec = Encoding.TEXT.value, str.encode
+    elif hasattr(kind, "__array__"):
+        codec = MSGPACK, encode_ndarray if is_ndarray(kind) else encode_array
+    elif is_pydantic(kind):
+        codec = MSGPACK, _encode_model
+    elif is_protobuf(kind):
+        codec = Encoding.BYTES.value, dump_protobuf
+    if len(CODECS) < _CACHE_SIZE:
+        CODECS[kind] = codec
+    return codec
 
 
 def text_encoding(text: bytes) -> EncodingName:
@@ -191,7 +190,7 @@ def _encode_msgpack(value: object) -> bytes:
     # Only a program that may have such classes pays for the search.
     if "pydantic.dataclasses" in sys.modules and may_hold_dataclass(value):
         value = replace_dataclasses(value, _encode_other)
-    return _encoder.encode(value)
+    return _pack(value)
 
 
 def _encode_other(value: Any) -> object:
@@ -304,6 +303,6 @@ def read_value(encoding: int, data: bytes, kind: Any) -> Any:
     return decode_value(Encoding.ANY, data, kind)
 
 
-_encoder = msgspec.msgpack.Encoder(enc_hook=_encode_other)
+_pack = msgspec.msgpack.Encoder(enc_hook=_encode_other).encode
 unpack = msgspec.msgpack.Decoder(ext_hook=from_extension).decode
 """Decodes MessagePack without an expected type."""

@@ -268,7 +268,7 @@ class Block(msgspec.Struct, frozen=True, gc=False):
         column.frombytes(self.frame[self.times_at : self.times_at + 8 * self.count])
         if sys.byteorder == "little":
             column.byteswap()
-        return map(add, column, repeat(self.begin))
+        return map(add, column, repeat(self.begin)) if self.begin else iter(column)
 
     def contents(self) -> list[bytes]:
         """Return the contents of the messages."""

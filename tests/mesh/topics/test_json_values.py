@@ -79,6 +79,7 @@ def test_an_invalid_value_becomes_an_error_object(data):
 def test_an_array_without_numpy_says_what_to_install(monkeypatch):
     encoded = encode_value(numpy.zeros(2))
     arrays._plain_layout.cache_clear()  # Another test may have read an array of this shape.
+    arrays._small_layouts.clear()
     monkeypatch.setitem(sys.modules, "numpy", None)
     assert b"install numpy" in to_payload(*encoded)
 

@@ -208,3 +208,13 @@ def test_a_frame_of_megabytes_is_aligned_without_a_copy(dtype):
     assert (found.dtype.str, found.flags.aligned) == (dtype, True)
     assert numpy.array_equal(found, array)
     assert numpy.shares_memory(found, numpy.frombuffer(data, "u1"))
+
+
+def test_arrays_of_equal_size_keep_their_own_shapes_and_elements() -> None:
+    for dtype, shape in [("f4", (2, 3)), ("i4", (2, 3)), ("i4", (3, 2)), ("f4", (2, 3))]:
+        for start in (0, 10):
+            array = numpy.arange(start, start + 6, dtype=dtype).reshape(shape)
+            decoded = decode_value(*encode_value(array))
+            numpy.testing.assert_array_equal(decoded, array, strict=True)
+            assert decoded.flags.aligned
+            assert not decoded.flags.writeable

@@ -17,7 +17,7 @@ A, B = Topic("a", b"a"), Topic("b", b"b")
 def batch_of(messages):
     topics, flags, sizes = zip(*messages, strict=True)
     data = [bytes([number % 256]) * size for number, size in enumerate(sizes)]
-    return Batch([*topics], [*range(len(data))], [*flags], data)
+    return Batch([*topics], [*range(len(data))], [*flags], data, [*map(len, data)])
 
 
 def kinds_of(messages):

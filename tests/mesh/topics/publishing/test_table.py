@@ -10,6 +10,7 @@ import pytest
 import covey.mesh.topics.publishing.table as table
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.wire import LARGE, PREVIEW_BYTES
 
 
 async def test_old_topics_are_evicted_unless_they_keep_a_value_and_their_messages_still_count(
@@ -77,3 +78,15 @@ async def test_long_topic_names_take_bounded_memory() -> None:
         finally:
             tracemalloc.stop()
         assert size < 48 << 20
+
+
+@pytest.mark.parametrize(("size", "keep"), [(5, 0), (5, 1), (LARGE, 0)])
+async def test_a_batch_updates_the_size_and_newest_message_of_each_topic(size: int, keep: int) -> None:
+    async with TopicPublisher(linger=0) as publisher:
+        for data in (b"first", b"n" * size):
+            for name in "ab":
+                publisher.table.publish(name, data, 1, keep)
+        publisher.table.flush()
+        for topic in publisher.table.topics.values():
+            assert topic.size_bytes == 5 + size
+            assert topic.last[1:] == (1, size, data[:PREVIEW_BYTES])
