@@ -19,7 +19,7 @@ from .connections.manager import Connections
 from .headers import HEADER_PREFIXES, TOPICS_PREFIX
 from .peer import Peer
 from .prefixes import header_text, with_prefix
-from .topics.host import NodeCounters, ServiceCounters, TopicHost
+from .topics.host import NodeCounters, ServiceCounters, Snapshot, TopicHost
 from .wifi import wifi_addresses
 
 if TYPE_CHECKING:
@@ -66,8 +66,11 @@ class NodeTopicHost(TopicHost):
     def entered_at(self) -> float:
         return self._entered_at()
 
-    async def wait_for_discovery(self, spares_evasive: Callable[[], bool] | None = None) -> None:
-        await self._wait_for_discovery(spares_evasive=spares_evasive)
+    async def wait_for_discovery(self) -> None:
+        await self._wait_for_discovery()
+
+    async def wait_for_publishers(self, snapshot: Snapshot) -> None:
+        await self._wait_for_discovery(spares_evasive=lambda: snapshot.spares_evasive)
 
     async def wait_for_arrivals(self) -> None:
         await self._connections.arrivals.wait()

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Collection, Iterable
-from typing import TYPE_CHECKING, Annotated
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, Annotated, Protocol
 from uuid import UUID
 
 import msgspec
@@ -45,6 +45,12 @@ class NodeCounters(msgspec.Struct, array_like=True, frozen=True):
     services: list[ServiceCounters] = []
 
 
+class Snapshot(Protocol):
+    """The part of the `Subscription` of a `get` that decides which members it waits for."""
+
+    spares_evasive: bool
+
+
 class TopicHost:
     """What topics need from their node. This base class describes a node outside any mesh.
 
@@ -70,8 +76,11 @@ class TopicHost:
         """Return the monotonic time at which the node entered the mesh."""
         return 0.0
 
-    async def wait_for_discovery(self, spares_evasive: Callable[[], bool] | None = None) -> None:
-        """Wait until a new node has had time to find its peers. Only `get` passes `spares_evasive`, to skip some."""
+    async def wait_for_discovery(self) -> None:
+        """Wait until a new node has had time to find its peers."""
+
+    async def wait_for_publishers(self, snapshot: Snapshot) -> None:
+        """Like `wait_for_discovery`, but skip the members that the snapshot of a `get` can do without."""
 
     async def wait_for_arrivals(self) -> None:
         """Wait for the answers of seeds, and for the nodes that are announced but not reached yet."""

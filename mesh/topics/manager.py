@@ -408,11 +408,11 @@ class Topics:
         """Implement `Node.get`; the options are those of `collect`."""
         from .subscribing.snapshot import collect
 
-        async def fill(snapshot: Subscription[Any], spares_evasive: Callable[[], bool]) -> None:
+        async def fill(snapshot: Subscription[Any]) -> None:
             for keeper in self.publisher.stored.keepers:
                 await keeper.deliver_to(snapshot)
-            await self._host.wait_for_discovery(spares_evasive)
-            await self._reader.wait_complete(snapshot, spares_evasive)
+            await self._host.wait_for_publishers(snapshot)
+            await self._reader.wait_complete(snapshot)
 
         return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout, **options)
 

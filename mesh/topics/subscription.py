@@ -168,6 +168,8 @@ class Subscription(Generic[T]):
         """Whether the last kept value of a topic must be its current one. A reader that compares the values of
         publishers itself clears this before it opens the subscription."""
         self.wants_stored = True
+        self.spares_evasive = False
+        """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
         self.is_barrier = False
         """Whether it is complete only when the node's other subscriptions have all earlier messages."""
         self._callback: CallbackRunner | None = None
