@@ -33,6 +33,10 @@ class Timeline:
         """Record the messages that match a keeper's pattern from now on. `topics` are those that exist already."""
         self._patterns[repr(pattern)] = pattern
         for topic in topics:
+            # The keeper's catch-up may bring it the newest message, although that precedes its subscription.
+            if topic.messages and not topic.is_stored:
+                newest_at, *_ = topic.last
+                self.add(topic, (newest_at,))
             topic.is_stored = True
 
     def covers(self, topic: bytes) -> bool:

@@ -650,3 +650,36 @@ async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_pub
     await publisher.exit()
     await asyncio.sleep(10)
     assert len(received) + subscription.missed == 3000
+
+
+@pytest.mark.parametrize("is_keeper_late", [False, True])
+@simulated
+async def test_a_keepers_value_narrows_the_gap_of_an_interrupted_first_catch_up(
+    world, tmp_path, is_keeper_late
+):
+    lan = world.link()
+    keeper, robot, watcher = [
+        await world.host(name, lan).start_node() for name in ("keeper", "robot", "watcher")
+    ]
+    store = keeper.call(keeper.node.keeper, "state", tmp_path / "kept.db")
+    if not is_keeper_late:
+        await keeper.enter(store)
+    await robot.run(robot.node.publish("state", 0, keep=True))
+    await robot.run(robot.node.publish("map", bytes(500_000), keep=True))
+    await asyncio.sleep(15)
+    watcher.host.interface.bandwidth = 100_000
+    _, received = await listen(watcher, "")
+    await until(lambda: received)
+    with world.cut(robot.host, watcher.host):
+        for number in range(1, 4):
+            await robot.run(robot.node.publish("state", number, keep=True))
+        if is_keeper_late:
+            await keeper.enter(store)
+        await asyncio.sleep(1)
+        with world.cut(robot.host, keeper.host):
+            await until(lambda: received[-1].stored, interval=0.5, timeout=60)
+            for number in range(4, 7):
+                await robot.run(robot.node.publish("state", number, keep=True))
+            await asyncio.sleep(60)
+    await asyncio.sleep(30)
+    assert [(one.value, one.missed) for one in received if one.topic == "state"] == [(0, 0), (3, 0), (6, 2)]
