@@ -190,8 +190,17 @@ class Ledger:
         self._out_of_order[key] = message.published
         return is_new
 
-    def admit_will(self, message: TopicMessage[Any]) -> bool:
-        """Return whether to deliver the last words of a peer that died, and record them if so."""
+    def admit_will(self, message: TopicMessage[Any], successors: Sequence[UUID] = ()) -> bool:
+        """Return whether to deliver the last words of a peer that died, and record them if so.
+
+        Args:
+            message: the last words.
+            successors: the peers that have set later ones on that topic. If the author's own value never arrived,
+                nothing else shows that they have replaced it.
+        """
+        state = self._states.get(hash(message.topic))
+        if state is not None and state.publisher in successors:
+            state.add_predecessor(message.publisher.uuid)
         if self.supersedes_will(message):
             return False
         self._note_substitute(message)
