@@ -56,10 +56,46 @@ def dump_pydantic(model: Any) -> Any:
     Raises:
         TypeError: pydantic would drop some of them.
     """
-    dumped = model.__pydantic_serializer__.to_python(
-        model, round_trip=True, by_alias=not _validates_by_name()
-    )
+    try:
+        dumped = _dump(model)
+    except TypeError as error:
+        if not _is_unhashable_dict(error):
+            raise
+        if not hasattr(model, "__dataclass_fields__"):
+            raise TypeError(
+                f"this {type(model).__name__} has models or dataclasses in a set or as keys, which pydantic cannot "
+                "dump; use a list, or give that field a serializer"
+            ) from error
+        dumped = _dump_by_field(model)
     _complete(model, dumped, is_in_model=False)
+    return dumped
+
+
+def _dump(model: Any, include: set[str] | None = None) -> Any:
+    return model.__pydantic_serializer__.to_python(
+        model, include=include, round_trip=True, by_alias=not _validates_by_name()
+    )
+
+
+def _is_unhashable_dict(error: TypeError) -> bool:
+    """Return whether pydantic has failed because it dumps the members of a set, or keys, as dicts."""
+    return "unhashable type: 'dict'" in str(error)
+
+
+def _dump_by_field(dataclass: Any) -> dict[str, Any]:
+    """Dump a dataclass, but leave the fields with sets of dataclasses to msgspec, which can encode them."""
+    dumped = {}
+    for key, name in (_dumped_fields(dataclass.__class__) or {}).items():
+        try:
+            dumped.update(_dump(dataclass, {name}))
+        except TypeError as error:
+            if not _is_unhashable_dict(error):
+                raise
+            value = getattr(dataclass, name)
+            if isinstance(value, dict) and any(_field_names(type(part)) for part in value):
+                # Readers decode to plain values before they validate, and a dict cannot be a key.
+                raise TypeError(f"the field {name!r} has dataclasses as keys; use a list of pairs") from error
+            dumped[key] = value
     return dumped
 
 

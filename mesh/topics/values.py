@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 import struct
 import sys
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, cast
@@ -213,7 +213,10 @@ def _encode_other(value: Any) -> object:
 
 
 def _encode_model(model: Any) -> bytes:
-    fields = dump_pydantic(model)
+    return _encode_fields(dump_pydantic(model))
+
+
+def _encode_fields(fields: Any) -> bytes:
     # pydantic does not look into classes that it does not know, such as a `Struct`.
     if "pydantic.dataclasses" in sys.modules and may_hold_dataclass(fields):
         fields = replace_dataclasses(fields, _encode_other)
@@ -222,8 +225,14 @@ def _encode_model(model: Any) -> bytes:
 
 def _encode_field(value: Any) -> object:
     """Convert a field of a pydantic model, which may have a type that only pydantic knows, such as a URL."""
-    if hasattr(value, "__array__") or is_protobuf(type(value)) or is_pandas_time(value):
+    is_model = is_pydantic(type(value)) or is_protobuf(type(value))
+    if is_model or isinstance(value, bytes) or hasattr(value, "__array__") or is_pandas_time(value):
         return _encode_other(value)
+    # The JSON form of a container would change its parts: bytes into text, and secrets into asterisks.
+    if isinstance(value, Mapping):
+        return msgspec.Raw(_encode_fields(dict(value)))
+    if isinstance(value, (Collection, Iterator)) and not isinstance(value, str):
+        return msgspec.Raw(_encode_fields(list(value)))
     return dump_pydantic_field(value)
 
 

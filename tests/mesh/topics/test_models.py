@@ -246,6 +246,54 @@ def test_an_excluded_field_is_not_sent_from_inside_a_struct(options):
         assert encode_value(wrap(struct(Login("a", "b")))) == encode_value(wrap(struct({"name": "a"})))
 
 
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda value: collections.deque([value]),
+        lambda value: iter([value]),
+        lambda value: {0: value}.values(),
+        lambda value: collections.UserDict({0: value}),
+        msgspec.defstruct("Struct", ["inner"], array_like=True),
+    ],
+)
+def test_a_container_inside_a_model_does_not_change_its_parts(wrap):
+    import pydantic
+
+    model = pydantic.create_model("Model", inner=(object, ...))
+    for part in (b"text", b"\xff", float("inf")):
+        value = model(inner=wrap(model(inner=part)))
+        assert decode_value(*encode_value(value))["inner"][0] == {"inner": part}
+    with pytest.raises(TypeError, match="asterisks"):
+        encode_value(model(inner=wrap(model(inner=pydantic.SecretStr("password")))))
+
+
+def test_a_pydantic_dataclass_may_hold_a_set_of_dataclasses():
+    import pydantic
+
+    @pydantic.dataclasses.dataclass(frozen=True)
+    class Login:
+        name: str
+        password: Annotated[str, pydantic.Field(exclude=True)] = ""
+
+    @pydantic.dataclasses.dataclass
+    class Team:
+        members: set[Login]
+        name: Annotated[str, pydantic.PlainSerializer(lambda name: name.upper())]
+        token: Annotated[str, pydantic.Field(exclude=True)] = ""
+
+    assert round_trip(Team({Login("a", "b")}, "red", "c"), Team) == Team({Login("a")}, "RED")
+    model = pydantic.create_model("Model", members=(set[Login], ...))
+    with pytest.raises(TypeError, match="use a list"):
+        encode_value(model(members={Login("a")}))
+
+    @pydantic.dataclasses.dataclass
+    class Scores:
+        points: dict[Login, int]
+
+    with pytest.raises(TypeError, match="use a list"):
+        encode_value(Scores({Login("a"): 1}))
+
+
 def test_values_without_a_pydantic_dataclass_are_not_taken_apart(monkeypatch):
     import pydantic.dataclasses
 
