@@ -303,13 +303,20 @@ def read_block(frame: bytes | memoryview, end: int) -> Block:
 def published_in(frame: Message) -> tuple[bytes, int]:
     """Return the topic of a MESSAGE or BLOCK frame and its number of messages. A BUNDLE has only the number."""
     is_in_pieces = isinstance(frame, list) and not frame[0]  # See `TopicBatch.block`.
-    head = frame if isinstance(frame, bytes) else frame[is_in_pieces]
-    if head[0] not in (Kind.MESSAGE, Kind.BLOCK):
-        return b"", WITH_NUMBER.unpack_from(head)[1] if head[0] == Kind.BUNDLE else 0
+    head_index = 1 if is_in_pieces else 0
+    head = frame if isinstance(frame, bytes) else frame[head_index]
+    kind = head[0]
+    if kind == Kind.BUNDLE:
+        return b"", WITH_NUMBER.unpack_from(head)[1]
+    if kind not in (Kind.MESSAGE, Kind.BLOCK):
+        return b"", 0
     end = HEAD.size + HEAD.unpack_from(head)[1]
+    topic = head[HEAD.size : end]
     if is_in_pieces:
-        return head[HEAD.size : end], len(frame) - 2
-    return head[HEAD.size : end], 1 if head[0] == Kind.MESSAGE else read_block(head, end).count
+        return topic, len(frame) - 2  # The empty marker and the head are not messages.
+    if kind == Kind.MESSAGE:
+        return topic, 1
+    return topic, read_block(head, end).count
 
 
 WANTS_KEPT: Final = 1

@@ -259,9 +259,8 @@ class LossDetector:
             if missing is None:
                 continue
             if missing.state == _BACK_OFF or (again and missing.state == _WAIT_DATA):
-                deadline = deadline or now + self._reorder + self._back_off.delay(
-                    self._confirm.smoothed, factor
-                )
+                if not deadline:
+                    deadline = now + self._reorder + self._back_off.delay(self._confirm.smoothed, factor)
                 missing.state = _BACK_OFF
                 self._timers.set(sequence, deadline)
 
@@ -301,7 +300,7 @@ class LossDetector:
         """
         step = RepairStep()
         slack = min(self._data.smoothed * _SLACK, _SLACK_MAX)
-        again = 0.0
+        retry_at = 0.0
         for sequence in list(self._timers.due(now + slack)):
             missing = self._active[sequence]
             if self._is_unrecoverable(missing, now):
@@ -321,8 +320,9 @@ class LossDetector:
                     missing.unanswered += 1
                     step.overdue.append(sequence)
                 missing.state = _BACK_OFF
-                again = again or now + self._back_off.delay(self._confirm.smoothed)
-                self._timers.set(sequence, again)
+                if not retry_at:  # One back-off for all lets one NAK request them.
+                    retry_at = now + self._back_off.delay(self._confirm.smoothed)
+                self._timers.set(sequence, retry_at)
         if step.lost:
             self._admit(now)
         step.ask.sort()

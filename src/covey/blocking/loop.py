@@ -97,11 +97,13 @@ class Loop(NativeLoop):
         self._outer: list[_Outer] = []
         self._process = os.getpid()
         self.due = _NEVER
-        self.waits = self.uses = 0
+        self.waits = 0
+        self.uses = 0
         self.tick = TICK
         self.is_check_pending = False
         self.next_check: float | None = None
-        self.can_wait = self.is_batching = False
+        self.can_wait = False
+        self.is_batching = False
         self.pollers = 0
         self.observer: Callable[[], None] | None = None
         self._should_close = False
@@ -455,7 +457,8 @@ class Loop(NativeLoop):
         self._is_done = is_done
         self._until = until
         self._iterations = 0
-        self._leader, outer = _get_ident(), _suspend_outer_loop()
+        outer = _suspend_outer_loop()
+        self._leader = _get_ident()
         try:
             self.run_forever()
         finally:

@@ -47,6 +47,8 @@ _STATEMENTS_PER_STEP = 500
 """Maximum number of statements applied before yielding to clients."""
 _SCAN_INTERVAL = 0.2
 _RETRY_INTERVAL = 1.0
+_MAX_LOST_BROKERS = 1000
+"""Maximum number of departed brokers that are recognized if they return."""
 _CLAIM_GRACE = 15.0
 """Seconds for which a session is kept after its client connects elsewhere, as a claim may still be in flight."""
 
@@ -73,7 +75,7 @@ class Cluster:
         self._exchange = exchange
         self._retention = exchange.retention
         self._sessions = sessions
-        self._lost: BoundedTable[UUID, bool] = BoundedTable(1000)
+        self._lost: BoundedTable[UUID, bool] = BoundedTable(_MAX_LOST_BROKERS)
 
     async def run(self) -> None:
         """Work with the other brokers, until cancelled."""
