@@ -267,7 +267,9 @@ class Connector:
         if now >= record.connection.answer_by:
             self._conclude(record, now)
         elif now >= self._check_at(record) and record.connection.state is ConnectionState.UP:
-            self.check(record, now, timeouts.IDLE_PING)
+            # TCP has backed off during an outage, so the connection stays stuck long after the peer is back.
+            timeout = timeouts.PING if record.connection.had_outage else timeouts.IDLE_PING
+            self.check(record, now, timeout)
         elif now >= self._check_at(record):
             self._reconnect(record, now)
         if record.state is not PeerState.GONE:

@@ -6,7 +6,8 @@ import pytest
 
 import covey
 from covey.discovery.gossip.hubs import CONNECTION_OPTIONS
-from tests.simulation import simulated
+from tests.simulation import UDP, simulated
+from tests.waiting import until
 
 LAYOUTS = ["same link", "behind NAT", "both behind NAT"]
 
@@ -115,3 +116,23 @@ async def test_a_registration_that_outlives_its_robot_is_no_sign_of_life(world, 
     await roam(robot, 28)
     assert "offline" in seen
     assert f"{robot.node.uuid}: probed: accepts" not in caplog.text
+
+
+@pytest.mark.parametrize("gap", [16, 18, 31])
+@simulated
+async def test_both_directions_recover_soon_after_a_gap_without_datagrams(world, gap):
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    secret = covey.Secret.generate()
+    seed = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670", secret=secret)
+    robot = await world.host("robot", world.link(routed=True)).start_node(
+        seeds="seed", secret=secret, expired=60
+    )
+
+    def count_alive():
+        return sum(peer.liveness == "alive" for process in (seed, robot) for peer in process.node.peers())
+
+    await asyncio.sleep(15)
+    await roam(robot, gap)
+    await until(count_alive, interval=0.1, timeout=10)
+    await asyncio.sleep(2.5)
+    assert count_alive() == 2
