@@ -263,19 +263,21 @@ class Invariants:
 
     # After healing
 
-    async def check_calls(self):
+    async def check_calls(self, queue_delay=0.0):
+        """Call members after healing. `queue_delay` prolongs each of the round trips in `meeting_time`."""
         await asyncio.sleep(self.meeting_time)
+        timeout = self.meeting_time + 15 * queue_delay
         runs = [member.run for member in self._scenario.members if member.revoked_at == inf]
-        await asyncio.gather(*(run.process.run(self._call_others(run, runs, by_uuid=True)) for run in runs))
+        await asyncio.gather(
+            *(run.process.run(self._call_others(run, runs, timeout, by_uuid=True)) for run in runs)
+        )
 
-    async def _call_others(self, run, runs, *, by_uuid=False):
+    async def _call_others(self, run, runs, timeout, *, by_uuid=False):
         others = [other for other in runs if other is not run]
         for other in run.random.sample(others, min(2, len(others))):
             # A node with long timeouts may still list an earlier run of the member.
             peer = other.uuid if by_uuid else None
-            if (
-                error := await run.requests.echo(other.member, peer=peer, timeout=self.meeting_time)
-            ) is not None:
+            if (error := await run.requests.echo(other.member, peer=peer, timeout=timeout)) is not None:
                 self._fail("calls", f"{run.name} cannot call {other.name}: {error!r}")
 
     def check_liveness(self):
@@ -360,7 +362,7 @@ class Invariants:
 
     async def _check_requests(self, run, runs):
         node = run.node
-        await self._call_others(run, runs)
+        await self._call_others(run, runs, self.meeting_time)
         if run is runs[-1]:
             await self._check_offers(run, runs)
         if run is runs[self._scenario.seed % len(runs)]:

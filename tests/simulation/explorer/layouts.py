@@ -16,6 +16,7 @@ BRIEF_KINDS = ("two links", "routed", "routed", "no udp", "no udp", "firewalls",
 _CLOCK_OFFSETS = (0, 0.3, -3, 3600, -3600)
 _NARROW = 250_000 // 8
 """The bytes per second of a mobile link."""
+_NARROW_QUEUE = 65_536
 _TIGHT_TCP_BUFFER = 32_768
 KEY_POLL_INTERVAL = 8.0
 """There is no inotify, and reading all keys twice a second would take a fifth of the CPU time."""
@@ -91,6 +92,11 @@ class Layout:
         """The longest round trip in seconds, perhaps through a seed."""
         return 0.02 + 2 * self.max_latency * (2 if self.needs_relays else 1) + self._added_round_trip
 
+    @property
+    def queue_delay(self):
+        """The seconds that a full queue adds to the round trip."""
+        return _NARROW_QUEUE / _NARROW if self._is_narrow else 0.0
+
     def transfer_time(self, size):
         """Return the seconds that TCP needs for this many bytes on the slowest path, with tight buffers."""
         on_the_wire = size / _NARROW if self._is_narrow else 0.0
@@ -107,7 +113,7 @@ class Layout:
         self._is_narrow = self._random.random() < 0.4
         if self._is_narrow:
             for interface in host.interfaces:
-                interface.bandwidth, interface.queue_size = _NARROW, 65_536
+                interface.bandwidth, interface.queue_size = _NARROW, _NARROW_QUEUE
 
     def _link(self, **options):
         latency, reordering = self._random.choice((1e-4, 3e-4, 2e-3)), self._random.choice((0, 0, 0.02))

@@ -190,7 +190,8 @@ class Scenario:
 
     async def _check_healing(self, watching, catch_up_time=0.0):
         seconds = max(self.invariants.healing_time, catch_up_time)
-        await asyncio.gather(self.invariants.check_calls(), asyncio.sleep(seconds))
+        queue_delay = self.layout.queue_delay if catch_up_time else 0.0
+        await asyncio.gather(self.invariants.check_calls(queue_delay), asyncio.sleep(seconds))
         watching.cancel()
         self.timeline.note("CHECK")
         interest.check_connections(self, [member.run for member in self.members if member.revoked_at == inf])
