@@ -101,6 +101,7 @@ class Completeness:
         self._is_confirmed = False
         self._is_closed = False
         self._has_warned = False
+        self._has_warned_of_empty_result = False
         self._has_given_up = False
         """Whether `wait_for_known` has ended although a neighbour had not answered."""
         self._unverified_since = inf
@@ -186,6 +187,15 @@ class Completeness:
         """Log that a leaving node has never met a peer, unless a warning has already said why."""
         if not self._has_warned:
             _log.warning("no other node was found, so the messages with wait=True have reached nobody")
+
+    def warn_of_empty_result(self) -> None:
+        """Log, at most once, that a new node has heard nobody. A slow link can look like an empty one for seconds."""
+        is_new = self._loop.time() < self._started_at + timeouts.FIRST_PEER.seconds
+        has_answer = bool(self._connections.table.peers) or self._sources.has_list
+        is_explained = self._has_warned or self._has_warned_of_empty_result
+        if is_new and not has_answer and not is_explained and self._listening_time > 0:
+            self._has_warned_of_empty_result = True
+            _log.warning("no other node has been found yet, so kept values may be missing")
 
     async def wait(
         self, timeout: float | None = None, *, spares_evasive: Callable[[], bool] | None = None

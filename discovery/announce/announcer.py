@@ -74,6 +74,7 @@ class Announcer:
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
         on_off_ring: called with the time when a node is met that is not on the ring.
         forward: sends a datagram through hubs, given its recipient and the preferred hub.
+        is_slow: returns whether the path to a node has proved to be slow.
         topics: supplies and receives the frames about topics.
         large_mesh_until: until when the mesh counts as large, because a member has said so.
         handlers: receive further kinds of notices from known nodes, with the time. They may raise ProtocolError.
@@ -96,6 +97,7 @@ class Announcer:
         self.on_heal: Callable[[float], None] = lambda _now: None
         self.on_off_ring: Callable[[float], None] = lambda _now: None
         self.forward: Forward = lambda _uuid, _datagram, _hub: None
+        self.is_slow: Callable[[UUID], bool] = lambda _uuid: False
         self.handlers: dict[int, Callable[[Notice, float], None]] = {}
         self._returned = Quorum()
         self._dropped_by = Quorum()
@@ -211,6 +213,11 @@ class Announcer:
         """Return the interfaces on which nodes were heard or queried."""
         queried = {challenge.place.interface for challenge in self._challenges.values()}
         return queried | {known.place.interface for known in self._known.values()}
+
+    def slow_links(self) -> set[str]:
+        """Return the interfaces that have a neighbour with a slow path."""
+        neighbours = (known for known in self._known.values() if not known.is_off_link)
+        return {known.place.interface for known in neighbours if self.is_slow(known.uuid)}
 
     def is_first_on(self, interface: str, heard_since: float) -> bool:
         """Whether this node has a lower uuid than all neighbours on an interface that were heard since a time."""

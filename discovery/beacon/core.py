@@ -243,11 +243,14 @@ class BeaconCore:
         self._fillers = []
         if self._announcer is None or self.is_stretched:
             return
+        candidates = self._routes
         if self._announcer.off_link_places():
-            return  # The mesh has a server, which new nodes wait for, and each member may have a link of its own.
+            # Each member may have a link of its own, so fillers on all links would multiply the idle traffic.
+            slow_links = self._announcer.slow_links()
+            candidates = [route for route in candidates if route.interface.name in slow_links]
         heard_since = now - _FILLER_SUCCESSION * self.interval
         routes: dict[str, Route] = {}
-        for route in self._routes:
+        for route in candidates:
             name = route.interface.name
             if not route.interface.has(Flag.LOOPBACK) and self._announcer.is_first_on(name, heard_since):
                 # The first route is the broadcast. A switch may forward multicast only once a new node has joined.

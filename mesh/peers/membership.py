@@ -77,6 +77,11 @@ class Membership(AnnouncementListener):
         self._detector = self.table.detector
         self._timing_limit = TokenBucket(*_TIMING_LIMIT)
         self._overloaded_at = -inf
+        announcer.is_slow = self._is_slow
+
+    def _is_slow(self, uuid: UUID) -> bool:
+        record = self.table.records.get(uuid)
+        return record is not None and record.path.rtt > SLOW_RTT
 
     def use_hubs(self) -> Forwarding:
         """Start using hubs. A node without any never imports their code."""

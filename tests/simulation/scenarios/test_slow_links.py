@@ -5,6 +5,7 @@ import logging
 import random
 import shutil
 import time
+from itertools import pairwise
 
 import pytest
 
@@ -431,6 +432,35 @@ async def test_a_new_node_hears_a_slow_link_whenever_it_starts(world, members, p
     await asyncio.sleep(15 + phase)
     reader = await world.host("reader", link).start_node(secret=secret)
     assert [message.value for message in await reader.run(reader.node.get("state"))] == ["docked"]
+
+
+@simulated
+async def test_a_slow_link_of_a_mesh_with_a_seed_is_never_silent_for_the_settling_time(world):
+    site = await Site.build(world, "slow subscriber", 1.0)
+    link = site.running.host.interface.link
+    other = await world.host("other", link).start_node(**site.options)
+    await other.run(other.node.publish("state", "docked", keep=True))
+    await asyncio.sleep(20)
+    packets = world.capture()
+    await asyncio.sleep(5)
+    hosts = site.running.host, other.host
+    times = [at for at, packet in packets if packet.is_broadcast and packet.sender in hosts]
+    assert max(later - earlier for earlier, later in pairwise(times)) < 0.4
+    reader = await world.host("reader", link).start_node(secret=site.options["secret"])
+    assert [message.value for message in await reader.run(reader.node.get("state"))] == ["docked"]
+
+
+@pytest.mark.parametrize(("members", "age", "warnings"), [(0, 0, 1), (1, 0, 0), (0, 10, 0)])
+@simulated
+async def test_an_empty_get_warns_once_if_a_new_node_has_heard_nobody(world, caplog, members, age, warnings):
+    link, secret = world.link(), covey.Secret.generate()
+    for number in range(members):
+        await world.host(f"base{number}", link).start_node(secret=secret)
+    reader = await world.host("reader", link).start_node(secret=secret)
+    await asyncio.sleep(age)
+    for _ in range(2):
+        assert await reader.run(reader.node.get("state")) == []
+    assert caplog.text.count("kept values may be missing") == warnings
 
 
 @simulated
