@@ -386,7 +386,7 @@ class Completeness:
         start = self._started_at
         limit = self._neighbours_end()
         peers = self._connections.table.peers
-        are_expected = now < limit + _MAX_WAIT or self.is_answer_pending
+        are_expected = now < max(limit, census.wanted_until) + _MAX_WAIT or self.is_answer_pending
         absent = census.count_missing(peers) if are_expected else 0
         if absent:
             yield _Gap(f"{_count(absent, 'member')} not answered", limit, limit, is_certain=True)

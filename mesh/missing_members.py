@@ -8,6 +8,7 @@ from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey import timeouts
 from covey.discovery.announce.census import fingerprint
 from covey.timers import EarliestTimer
 
@@ -64,6 +65,8 @@ class MissingMembers:
         """Ask while the node is new, even if it waits for something else, such as the nodes that a seed has listed."""
         now = self._connections.clock()
         if now < self._census.wanted_until:
+            round_trip = self._connections.table.seed_round_trip()
+            self._census.wanted_until = self._started_at + timeouts.SEED_CENSUS.at(round_trip)
             self.ask_about(self.fingerprints(), now)
             self._timer.set(now + _FIRST_QUERY)
 
@@ -88,7 +91,7 @@ class MissingMembers:
         """Request a new census, because a missing member may have left."""
         if self._census.wants_only_subscribers or self._queries.has_pins:
             self.ask_about(self.fingerprints(), now)
-        if self._refreshed_at + _INTERVAL <= now < self._census.wanted_until:
+        if self._refreshed_at + self._interval <= now < self._census.wanted_until:
             self._refreshed_at = now
             announcer = self._connections.announcer
             for uuid in self._informants():
@@ -97,13 +100,18 @@ class MissingMembers:
 
     def ask_about(self, missing: Collection[int], now: float) -> None:
         """Ask what a few missing members subscribe to, and whether they are evasive."""
-        if now < max(self._started_at + _FIRST_QUERY, self._asked_at + _INTERVAL):
+        if now < max(self._started_at + _FIRST_QUERY, self._asked_at + self._interval):
             return
         is_overdue = self._census.wants_only_subscribers and now >= self._started_at + _BULK_QUERY
         if missing and (len(missing) <= MAX_QUERIED or is_overdue or self._queries.has_pins):
             self._asked_at = now
             for uuid in self._informants():
                 self._queries.ask(uuid, sorted(missing)[:MAX_QUERIED], now)
+
+    @property
+    def _interval(self) -> float:
+        """Seconds between queries. Repeating one before its answer can arrive would only load a slow link."""
+        return max(_INTERVAL, self._connections.table.seed_round_trip())
 
     def _informants(self) -> list[UUID]:
         """Return a few members that have sent a census, and are still present."""

@@ -464,7 +464,7 @@ class Announcer:
             known.is_off_link = known.is_off_link and not notice.is_for_all
             if is_proven:
                 known.acked_version = max(known.acked_version, self._tokens.version_of(notice.echo))
-                self.census.handle_census(notice, self.link_of(uuid), now)
+                self.census.handle_census(notice, self.link_of(uuid), now, is_relayed=place.relay is not None)
             self._follow(known, notice, place, now, is_proven=is_proven)
             if is_proven and notice.flags & WANTS_REPLY:
                 self._challenged_again(known, place, now)
@@ -614,7 +614,7 @@ class Announcer:
         if not advertisement.probe_interval:
             self._off_ring.add(uuid)
             self.on_off_ring(now)
-        self.census.handle_census(notice, self.link_of(uuid), now)
+        self.census.handle_census(notice, self.link_of(uuid), now, is_relayed=place.relay is not None)
         if not self.listener.met(uuid, advertisement, place, partial=bool(notice.flags & wire.PARTIAL)):
             self.forget(uuid, now)
             return

@@ -48,6 +48,7 @@ class CensusExchange:
         self.links: set[str] = set()
         self._requests: BoundedTable[int, int] = BoundedTable(_MAX_NODES)  # `UUID.int` hashes faster.
         self._received: BoundedTable[UUID, Census] = BoundedTable(_MAX_NODES)
+        self._was_relayed: BoundedTable[UUID, bool] = BoundedTable(_MAX_NODES)
         self._listed: set[int] = set()
         self._departed: set[int] = set()
         self._members: dict[int, int] = {}
@@ -96,13 +97,17 @@ class CensusExchange:
         others.pop(uuid.int, None)
         return Census(len(others), tuple(others.values())[max(0, len(others) - limit) :])
 
-    def handle_census(self, notice: Notice, link: str, now: float) -> None:
+    def handle_census(self, notice: Notice, link: str, now: float, *, is_relayed: bool = False) -> None:
         """Store the census in a verified member's notice, if any. `link` is empty if it is not a neighbour."""
         sender = notice.uuid
         census = notice.census
         if census is None or now >= self.wanted_until:
             return
-        if (previous := self._received.get(sender)) is not None and census.count == len(census.fingerprints):
+        previous = self._received.get(sender)
+        # A census through a hub omits its sender's neighbours, which does not mean that they have left.
+        is_comparable = self._was_relayed.get(sender) == is_relayed
+        self._was_relayed[sender] = is_relayed
+        if previous is not None and is_comparable and census.count == len(census.fingerprints):
             self._departed |= set(previous.fingerprints).difference(census.fingerprints)
         self._received[sender] = census
         self._listed.update(census.fingerprints, (fingerprint(sender),))
@@ -121,6 +126,7 @@ class CensusExchange:
         """Stop asking, and release the replies."""
         self.wanted_until = -inf
         self._received.clear()
+        self._was_relayed.clear()
         self._listed.clear()
         self._departed.clear()
 
