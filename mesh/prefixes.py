@@ -87,6 +87,12 @@ def may_match(header: str, topics: Iterable[str]) -> bool:
     return any(_digest(topic.encode()[: digest[0]]) == digest for topic in topics for digest in digests)
 
 
+def announces_match(header: str, topics: Iterable[str]) -> bool:
+    """Like `may_match` for a peer's own header, but False if it has announced no prefixes."""
+    digests, _, _ = header.partition(":")
+    return bool(digests) and may_match(digests, topics)
+
+
 def _split(data: bytes) -> list[bytes]:
     if len(data) % _DIGEST.size:
         raise ValueError("a digest is cut off")

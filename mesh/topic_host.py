@@ -18,7 +18,8 @@ from .config import SMALL_MESH
 from .connections.manager import Connections
 from .headers import HEADER_PREFIXES, TOPICS_PREFIX
 from .peer import Peer
-from .prefixes import header_text, with_prefix
+from .peers.ping_schedule import SLOW_RTT
+from .prefixes import announces_match, header_text, with_prefix
 from .topics.host import NodeCounters, ServiceCounters, Snapshot, TopicHost
 from .wifi import wifi_addresses
 
@@ -80,6 +81,11 @@ class NodeTopicHost(TopicHost):
         # Nodes that are not reached yet may subscribe, too.
         return [*peers, *self._connections.arrivals.expected()]
 
+    def evasive_subscribers(self, topics: Collection[str]) -> Collection[UUID]:
+        peers = self._connections.table.peers.values()
+        evasive = (record for record in peers if record.is_evasive and not record.has_no_subscriptions)
+        return [record.uuid for record in evasive if announces_match(record.announced_prefixes, topics)]
+
     def round_trip(self, uuid: UUID) -> float:
         return self._connections.table.round_trip(uuid)
 
@@ -93,6 +99,10 @@ class NodeTopicHost(TopicHost):
     def is_responsive(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)
         return record is not None and not record.is_evasive
+
+    def may_be_distant(self, uuid: UUID) -> bool:
+        record = self._connections.table.records.get(uuid)
+        return record is not None and not record.path.rtt and record.path.recent > SLOW_RTT
 
     def may_be_leaving(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)

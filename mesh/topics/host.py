@@ -89,6 +89,10 @@ class TopicHost:
         """Return the peers that announce at least one subscription."""
         return ()
 
+    def evasive_subscribers(self, topics: Collection[str]) -> Collection[UUID]:
+        """Return the evasive peers whose announced prefixes may match one of these topics."""
+        return ()
+
     def round_trip(self, uuid: UUID) -> float:
         """Return the seconds of a round trip to a node, for `covey.timeouts`."""
         return 0.0
@@ -103,6 +107,10 @@ class TopicHost:
 
     def is_responsive(self, uuid: UUID) -> bool:
         """Return whether a node is known and not evasive."""
+        return False
+
+    def may_be_distant(self, uuid: UUID) -> bool:
+        """Return whether a node's only round trip was slow. Until the next one, it is evasive as soon as on a LAN."""
         return False
 
     def may_be_leaving(self, uuid: UUID) -> bool:

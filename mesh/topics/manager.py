@@ -102,6 +102,7 @@ class Topics:
         """Shared by all callers, so that cancelling one of them does not restart the timeout."""
         self._unreachable: set[UUID] = set()
         """The subscribers that last words have waited for without success, and that have not connected since."""
+        self._warned_of_will: set[UUID] = set()
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
         self.publisher = TopicPublisher(
@@ -181,9 +182,9 @@ class Topics:
         try:
             async with timers.timeout(timeout):
                 await self._host.wait_for_discovery()
-                await self.publisher.flush(lambda: self._count_unconnected() > 0)
+                await self.publisher.flush(lambda: self._count_unflushed() > 0)
         except TimeoutError:
-            unconnected = self._count_unconnected()
+            unconnected = self._count_unflushed()
             reason = (
                 f"{unconnected} of them are not connected"
                 if unconnected > 0
@@ -192,6 +193,14 @@ class Topics:
             raise TimeoutError(
                 f"not all subscribers have the messages after {timeout:g} s: {reason}"
             ) from None
+
+    def _count_unflushed(self) -> int:
+        return self._count_unconnected() + len(self._unheard_subscribers(self.publisher.table.topics))
+
+    def _unheard_subscribers(self, topics: Collection[str]) -> list[UUID]:
+        """Return the likely subscribers of these topics that became evasive before they could send their patterns."""
+        evasive = self._host.evasive_subscribers(topics)
+        return self.unconnected(uuid for uuid in evasive if uuid not in self.publisher.invitations.pending)
 
     def _round_trip(self, node: bytes) -> float:
         return self._host.round_trip(UUID(bytes=node)) if len(node) == 16 else 0.0
@@ -268,12 +277,17 @@ class Topics:
             await self._host.wait_for_arrivals()
 
     def _warn_of_missing_will(self, name: str) -> None:
-        """Name each invited subscriber once. Unlike a connected one, it has no kernel buffer that holds last words."""
+        """Name each unconnected subscriber once. Unlike a connected one, it has no kernel buffer for last words."""
         topic = self.publisher.table.topic(name)
+        lacking = self._unheard_subscribers([name])
         for uuid, invitation in self.publisher.invitations.pending.items():
             is_out_of_reach = uuid in self._unreachable or not self._host.is_responsive(uuid)
-            if is_out_of_reach and topic in invitation.topics and not invitation.has_warned:
-                invitation.has_warned = True
+            if is_out_of_reach and topic in invitation.topics:
+                lacking.append(uuid)
+        warned = set(self.unconnected(filter(self._host.knows, self._warned_of_will)))
+        self._warned_of_will = warned.union(lacking)
+        for uuid in lacking:
+            if uuid not in warned:
                 _log.warning(
                     "last_words(%r): subscriber %r has not connected, and misses them if this node dies first",
                     name,
@@ -284,10 +298,11 @@ class Topics:
         """Return the reachable peers that are invited for a topic, or whose patterns are still unknown."""
         pending = self.publisher.invitations.pending
         topic = self.publisher.table.topic(name)
-        unconnected = self.unconnected(self._subscribing_peers())
+        unconnected = self.unconnected(self._subscribing_peers()) + self._unheard_subscribers([name])
         self._unreachable.intersection_update(unconnected)
         lacking = {uuid for uuid in unconnected if uuid not in pending or topic in pending[uuid].topics}
-        return set(filter(self._host.is_responsive, lacking - self._unreachable))
+        lacking -= self._unreachable
+        return {uuid for uuid in lacking if self._host.is_responsive(uuid) or self._host.may_be_distant(uuid)}
 
     def publish_wills(self, *, has_failed: bool) -> None:
         """Publish last words as the node leaves: all of them after a failure, or else those with `always`."""

@@ -30,13 +30,11 @@ class Invitation:
         forbidden_until: for topics that have become permitted, the number of the last message before that.
         was_waiting: whether the subscriber had been told that nothing matches, so that all its topics are new to it.
         has_expired: whether it is no longer counted, and nothing is held for it.
-        has_warned: whether the log says that the subscriber lacks last words.
     """
 
     def __init__(self, count_dropped: Callable[[Topic, int], None]) -> None:
         self.was_waiting = False
         self.has_expired = False
-        self.has_warned = False
         self.topics: dict[Topic, int] = {}
         self.frames: deque[ReplayEntry] = deque()
         self.tombstones: deque[bytes] = deque(maxlen=_MAX_TOMBSTONES)

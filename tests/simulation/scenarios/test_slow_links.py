@@ -551,3 +551,59 @@ async def test_a_path_that_was_slow_does_not_delay_an_exit(world):
     site.host.unplug()
     await asyncio.sleep(5)
     assert "sensor" not in [peer.name for peer in site.running.node.peers()]
+
+
+@pytest.mark.parametrize("topic", ["reading", "unrelated"])
+@simulated
+async def test_a_first_flush_waits_for_an_evasive_subscriber_of_its_topic(world, topic):
+    site = await Site.build(world, "same link", 0.021)
+    sensor = await site.host.start_node(**site.options)
+    await asyncio.sleep(3)
+    site.running.stop()
+    await asyncio.sleep(3)
+    resumes_at = world.now + 2
+    asyncio.get_running_loop().call_later(2, site.running.resume)
+    await sensor.run(sensor.node.publish(topic, 21.5))
+    await sensor.run(sensor.node.flush())
+    has_waited = world.now >= resumes_at
+    assert has_waited == bool(site.received) == (topic == "reading")
+
+
+@pytest.mark.parametrize("topic", ["reading", "unrelated"])
+@simulated
+async def test_first_last_words_warn_once_of_an_evasive_subscriber_of_their_topic(world, caplog, topic):
+    site = await Site.build(world, "same link", 0.021)
+    sensor = await site.host.start_node(**site.options)
+    await asyncio.sleep(3)
+    site.running.stop()
+    await asyncio.sleep(3)
+    for _ in range(2):
+        await sensor.run(sensor.node.last_words(topic, "offline"))
+    assert caplog.text.count("subscriber 'base' has not connected") == (topic == "reading")
+
+
+@simulated
+async def test_last_words_wait_for_a_distant_subscriber_that_was_timed_only_once(world):
+    site = await Site.build(world, "slow subscriber", 2.0)
+    sensor = await world.host("robot", world.link(nat="cone")).start_node(**site.options)
+    await sensor.run(sensor.node.wait_for_peers(2, timeout=30))
+    site.running.stop()  # Its next answer is a little late.
+    asyncio.get_running_loop().call_later(2, site.running.resume)
+    await sensor.run(sensor.node.last_words("reading", "offline"))
+    sensor.host.crash()
+    await asyncio.sleep(40)
+    assert [message.value for message in site.received] == ["offline"]
+
+
+@pytest.mark.parametrize("topic", ["reading", "unrelated"])
+@pytest.mark.parametrize(("layout", "round_trip"), [("public", 0.6), ("both behind NAT", 2.0)])
+@simulated
+async def test_a_suspended_subscriber_fails_the_command_on_a_slow_path(world, layout, round_trip, topic):
+    site = await Site.build(world, layout, round_trip)
+    other = await world.host("other", site.running.host.interface.link).start_node(**site.options)
+    await other.enter(other.call(other.node.subscribe, topic))
+    await asyncio.sleep(3)
+    other.stop()
+    receipt = await site.run_pub()
+    assert len(site.received) == 1
+    assert receipt.is_success == (topic == "unrelated")
