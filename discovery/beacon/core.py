@@ -243,7 +243,7 @@ class BeaconCore:
         self._fillers = []
         if self._announcer is None or self.is_stretched:
             return
-        candidates = self._routes
+        candidates = list(self._routes)
         if self._announcer.off_link_places():
             # Each member may have a link of its own, so fillers on all links would multiply the idle traffic.
             slow_links = self._announcer.slow_links()
