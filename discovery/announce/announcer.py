@@ -240,14 +240,20 @@ class Announcer:
         known = self._known.get(uuid)
         return known is not None and known.acked_version < self._tokens.version
 
+    def has_off_link_nodes(self) -> bool:
+        """Whether a node that does not receive our broadcasts has been met by UDP."""
+        return any(node.is_off_link and node.place.relay is None for node in self._known.values())
+
     def off_link_places(self) -> list[Place]:
         """Return the UDP addresses of the nodes that do not receive our broadcasts.
 
-        That includes those that are still being queried, if our echo may have made them meet this node.
+        That includes reported nodes that have not been met yet. The same backend has told them of this node, and
+        without a goodbye they would all look for it.
         """
-        answered = [challenge for challenge in self._challenges.values() if challenge.echo != NO_TOKEN]
-        nodes: list[ProvenNode | Challenge] = [*self._known.values(), *answered]
-        return [node.place for node in nodes if node.is_off_link and node.place.relay is None]
+        nodes: dict[UUID, ProvenNode | Challenge] = {**self._challenges, **self._known}
+        places = [node.place for node in nodes.values() if node.is_off_link and node.place.relay is None]
+        waiting = self.retries.referral
+        return places + [waiting.subject(uuid).place for uuid in waiting if uuid not in nodes]
 
     def direct_place(self, uuid: UUID) -> Place | None:
         """Return the last UDP address that a known node has proved; None if it has only been heard through hubs."""

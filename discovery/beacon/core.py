@@ -244,7 +244,7 @@ class BeaconCore:
         if self._announcer is None or self.is_stretched:
             return
         candidates = list(self._routes)
-        if self._announcer.off_link_places():
+        if self._announcer.has_off_link_nodes():
             # Each member may have a link of its own, so fillers on all links would multiply the idle traffic.
             slow_links = self._announcer.slow_links()
             candidates = [route for route in candidates if route.interface.name in slow_links]

@@ -114,7 +114,7 @@ def unanswered_hello_is_not_repeated():
 
 @_bug("exits")
 def no_goodbye_during_a_remote_handshake():
-    _reword("covey.discovery.announce.announcer:Announcer.off_link_places", ", *answered]", "]")
+    _reword("covey.discovery.announce.announcer:Announcer.off_link_places", "**self._challenges, ", "")
 
 
 @_bug("views")

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+import covey
 from covey.discovery.sighting import Sighting
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.meshes import Mesh, is_syn, peer_of, reject_between, routed_pair
@@ -479,3 +480,21 @@ async def test_a_hello_that_has_waited_for_its_connection_states_the_current_add
             await until(lambda: not lists(observer, mover))
         await asyncio.sleep(10)
         assert lists(observer, mover)
+
+
+@simulated
+async def test_members_do_not_look_for_a_node_that_left_before_it_had_queried_them(world, monkeypatch):
+    options = {"secret": covey.Secret.generate(), "seeds": "seed"}
+    await world.host("seed", world.backbone).start_node(**options)
+    await world.host("member", world.link(routed=True)).start_node(**options)
+    await asyncio.sleep(5)
+    # Queries now wait for their turn, as they do among hundreds of nodes.
+    monkeypatch.setattr("covey.discovery.announce.referrals._STAGGER_ABOVE", -2000)
+    visitor = await world.host("visitor", world.link(routed=True)).start_node(**options)
+    await asyncio.sleep(0.3)
+    assert not visitor.node.peers()
+    await visitor.exit()
+    await asyncio.sleep(0.2)
+    packets = world.capture()
+    await asyncio.sleep(12)
+    assert not [packet for _, packet in packets if packet.destination[0] == visitor.host.address]
