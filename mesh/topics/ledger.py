@@ -190,17 +190,8 @@ class Ledger:
         self._out_of_order[key] = message.published
         return is_new
 
-    def admit_will(self, message: TopicMessage[Any], successors: Sequence[UUID] = ()) -> bool:
-        """Return whether to deliver the last words of a peer that died, and record them if so.
-
-        Args:
-            message: the last words.
-            successors: the peers that have set later ones on that topic. If the author's own value never arrived,
-                nothing else shows that they have replaced it.
-        """
-        state = self._states.get(hash(message.topic))
-        if state is not None and state.publisher in successors:
-            state.add_predecessor(message.publisher.uuid)
+    def admit_will(self, message: TopicMessage[Any]) -> bool:
+        """Return whether to deliver the last words of a peer that died, and record them if so."""
         if self.supersedes_will(message):
             return False
         self._note_substitute(message)
@@ -265,6 +256,12 @@ class Ledger:
         author = state.current.publisher.uuid
         if author == message.publisher.uuid or author not in self._present:
             self._drop_current(state)
+
+    def note_successors(self, topic: str, publisher: UUID, successors: Sequence[UUID]) -> None:
+        """Record that a publisher was replaced if a successor holds the topic, even if its own value never arrived."""
+        state = self._states.get(hash(topic))
+        if state is not None and state.publisher in successors:
+            state.add_predecessor(publisher)
 
     def note_gap_known(self, topic: str, publisher: UUID) -> None:
         """Record that a publisher has counted the losses that follow the message delivered by a keeper."""

@@ -229,6 +229,7 @@ class FrameHandler:
 
     def _handle_leaving(self, head: bytes, _body: bytes | None) -> None:
         self._session.leaving_at = int.from_bytes(head[1:9])
+        self._reader.note_successors(self._peer.uuid)
         self.live.invalidate_cache()
 
     def _handle_forget(self, head: bytes, _body: bytes | None) -> None:

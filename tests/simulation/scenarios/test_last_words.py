@@ -163,16 +163,23 @@ async def test_last_words_that_wait_for_a_backlog_do_not_also_come_from_a_keeper
 
 
 @pytest.mark.parametrize("is_successor", [True, False])
+@pytest.mark.parametrize("end", ["killed", "leaves", "goodbye first"])
 @simulated
-async def test_the_last_words_of_a_run_without_a_value_yield_only_to_a_successor(world, is_successor):
+async def test_the_last_words_of_a_run_without_a_value_yield_only_to_a_successor(world, is_successor, end):
     lan = world.link()
-    _, values = await watch(world.host("watcher", lan))
+    watcher, values = await watch(world.host("watcher", lan))
     first, second = [await world.host(name, lan).start_node() for name in ("first", "second")]
-    await first.run(first.node.last_words("status", "offline"))
+    await first.run(first.node.last_words("status", "offline", always=True))
     if is_successor:
         await second.run(second.node.last_words("status", "offline"))
     await second.run(second.node.publish("status", "second", keep=True))
     await asyncio.sleep(5)
-    first.kill()
+    if end == "killed":
+        first.kill()
+    elif end == "leaves":
+        await first.exit()
+    else:
+        with world.cut(first.host, watcher.host, protocol=TCP):
+            await first.exit()
     await asyncio.sleep(10)
     assert values["status"] == (["second"] if is_successor else ["second", "offline"])
