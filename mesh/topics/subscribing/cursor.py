@@ -48,6 +48,7 @@ class Cursor:
         position: it has the publisher's messages up to this timestamp; 0 for none. While the subscription is live,
             only frames that name it update this field: use `TopicSession.position`.
         catch_up_from: its position when the current catch-up was requested.
+        requested_at: the monotonic time of that request.
         needs_kept: whether its next catch-up repeats the kept values, which last words may have replaced.
         needs_refetch: whether to ask for stored values again once it is complete.
         is_complete: whether it also has the values that the publisher's keepers store.
@@ -73,6 +74,7 @@ class Cursor:
         "needs_refetch",
         "numbers",
         "position",
+        "requested_at",
         "state",
         "takes_earlier",
     )
@@ -81,6 +83,7 @@ class Cursor:
         self.state = State.STARTING
         self.position = 0
         self.catch_up_from = 0
+        self.requested_at = 0.0
         self.needs_kept = False
         self.needs_refetch = False
         self.is_complete = False

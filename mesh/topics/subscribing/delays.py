@@ -1,4 +1,4 @@
-"""Notices live messages that arrive late, and steps of the system clock, which would make all of them look so."""
+"""Notices messages that arrive late, and steps of the system clock, which would make all of them look so."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ class FrameHandler:
         self._reader = reader
         self._requests = requests
         self._backpressure = backpressure
-        self._catch_up = CatchUpReader(peer, session, reader)
+        self._catch_up = CatchUpReader(peer, session, reader, delays)
         self.live = LiveReader(peer, session, reader, self._handle_frame, backpressure, delays)
         self.memory: MemoryReader | None = None
         self.has_keeper = False
