@@ -40,6 +40,7 @@ class _Sent(NamedTuple):
     time: float
     delivered: int
     may_grow: bool
+    is_in_series: bool
 
 
 class _Burst(NamedTuple):
@@ -84,9 +85,15 @@ class Window:
         self._jitter = 0.0
         """The mean difference between consecutive round trips."""
 
-    def add(self, serial: int, size: int, now: float, *, may_grow: bool = True) -> None:
-        """Record a piece that is being sent. Without `may_grow`, its acknowledgement cannot enlarge the window."""
-        self._sent.append(_Sent(serial, size, now, self.delivered, may_grow))
+    def add(
+        self, serial: int, size: int, now: float, *, may_grow: bool = True, is_in_series: bool = False
+    ) -> None:
+        """Record a piece that is being sent.
+
+        Without `may_grow`, its acknowledgement cannot enlarge the window. `is_in_series` means that others are sent
+        along with it, so that a blocked event loop would acknowledge several at once.
+        """
+        self._sent.append(_Sent(serial, size, now, self.delivered, may_grow, is_in_series))
         self.in_flight += size
 
     def forget_path(self) -> None:
@@ -118,8 +125,10 @@ class Window:
     def _cover_burst(self, piece: _Sent) -> None:
         """Keep the link busy while an event loop is blocked. That delays acknowledgements too, but is no queue."""
         burst = self._burst
-        needed = _BURSTS_PER_WINDOW * (self.delivered - burst.delivered)
-        if needed < burst.in_flight:  # A queue releases its pieces one by one.
+        released = self.delivered - burst.delivered
+        needed = _BURSTS_PER_WINDOW * released
+        is_alone = piece.is_in_series and released == piece.size
+        if is_alone or needed < burst.in_flight:  # A queue releases its pieces one by one.
             return
         self.has_seen_queue = burst.has_seen_queue
         self._base_rtt = min(self._base_rtt, burst.base_rtt)

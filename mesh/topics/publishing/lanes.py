@@ -464,6 +464,11 @@ class Lanes:
             return _MAX_BYTES
         return min(self.window.size // _PIECES_PER_WINDOW, MAX_PIECE_BYTES)
 
+    @property
+    def _is_paced(self) -> bool:
+        """Whether the window is a strict limit, because the link has proved slow or the frames are not live."""
+        return self.window.has_seen_queue or self._has_history
+
     def _has_room(self) -> bool:
         # Frames that waited for the kernel could not be overtaken, and their delay would look like a slow link.
         if self._pipe.link is not None and self._pipe.link.in_flight:
@@ -471,9 +476,9 @@ class Lanes:
         in_flight = self.window.in_flight + self._unprobed
         if in_flight < self.window.size and not self._ignores_window:
             return self._connection.has_room()
-        may_be_fast = not self.window.has_seen_queue and in_flight < _MAX_UNMEASURED_BYTES
+        may_be_fast = not self._is_paced and in_flight < _MAX_UNMEASURED_BYTES
         # Only the kernel goes on sending if the program blocks its event loop next, so it gets what it takes.
-        if self._ignores_window or (may_be_fast and not self._has_history):
+        if self._ignores_window or may_be_fast:
             return not self._pipe.unsent and self._connection.has_room()
         return False
 
@@ -498,13 +503,24 @@ class Lanes:
         self._is_sending = True
         try:
             while self._turns and self._has_room():
-                self._pipe.flushes_immediately = False
-                flush_at = self._written + _FLUSH_BYTES
-                while self._turns and self._written < flush_at and self._has_room():
-                    self._take_turn()
-                self._pipe.flush()
+                self._send_until_probe()
         finally:
             self._is_sending = False
+
+    def _send_until_probe(self) -> None:
+        """Give turns for one write. If the window sets the pace, it ends with the next probe at the latest.
+
+        An encrypted record is read only when it is complete. If it held several probes, their receipts would come in a
+        burst, and the window would take a slow link for a blocked event loop.
+        """
+        self._pipe.flushes_immediately = False
+        flush_at = self._written + _FLUSH_BYTES
+        probed = self.window.in_flight
+        while self._turns and self._written < flush_at and self._has_room():
+            self._take_turn()
+            if self.window.in_flight > probed and self._is_paced:
+                break
+        self._pipe.flush()
 
     def discard(self) -> list[Message]:
         """Empty the lanes, and return their frames. Those with messages lack their address, and must not be sent."""
@@ -747,7 +763,9 @@ class Lanes:
     def probe(self, *, may_grow: bool = False) -> None:
         """Ask for a receipt. The first one measures the round trip before any data is queued on the path."""
         serial = self._now()
-        self.window.add(serial, self._unprobed, self._clock(), may_grow=may_grow)
+        self.window.add(
+            serial, self._unprobed, self._clock(), may_grow=may_grow, is_in_series=bool(self._busy)
+        )
         self._unprobed = 0
         self._connection.queue_control(self._bypassing(WITH_LONG_NUMBER.pack(Kind.PROBE, serial)))
 

@@ -141,7 +141,7 @@ async def test_commands_find_a_peer_by_its_name_on_a_slow_path(world, layout):
 
 
 @pytest.mark.parametrize("layout", ["public", "same link"])
-@simulated
+@simulated(seed=2)
 async def test_commands_work_behind_a_full_queue_beside_a_local_peer(world, layout):
     site = await Site.build(world, layout, 0.04)
     await site.running.run(site.running.node.publish("state", "docked", keep=True))

@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 
+import covey
 from covey.mesh.internal import ping_publishers
 from tests.simulation import simulated
 from tests.simulation.meshes import meet, two_sites
@@ -110,6 +111,21 @@ async def test_an_alarm_passes_what_fills_the_link(world, load, others):
     for listener in bulk:
         assert listener.is_in_order()
         assert listener.size > 0.85 * RATE * (world.now - began)
+
+
+@simulated
+async def test_a_slow_encrypted_link_is_not_taken_for_a_blocked_event_loop(world):
+    lan, secret, rate = world.link(), covey.Secret.generate(), 250_000
+    robot, station = [await world.host(name, lan).start_node(secret=secret) for name in ("robot", "station")]
+    robot.host.interface.bandwidth = rate
+    alarms, frames = [await Listener.start(station, topic) for topic in ("alarm", "cam/")]
+    await asyncio.sleep(3)
+    began = world.now
+    robot.run(film(robot.node, 20_000, frames=312))
+    await asyncio.sleep(12)  # What the kernel had accepted cannot be overtaken.
+    await robot.run(raise_alarms(robot.node, 80))
+    assert max(alarms.delays) < 0.35
+    assert frames.size > 0.9 * rate * (world.now - began)
 
 
 @pytest.mark.parametrize("is_behind_first", [False, True])
@@ -607,6 +623,25 @@ async def test_a_subscription_that_falls_behind_warns_once_and_shows_in_the_traf
     warnings = [record.message for record in caplog.records if "behind" in record.message]
     assert len(warnings) == (not wait)
     assert all("'cam/0'" in warning and "latest=True or max_age=" in warning for warning in warnings)
+
+
+@pytest.mark.parametrize(("frames", "wait"), [(100, False), (100, True), (5, False)])
+@simulated
+async def test_only_a_long_replay_counts_as_falling_behind(world, caplog, frames, wait):
+    robot, station = await start_nodes(world)
+    robot.host.interface.bandwidth = 50_000
+    camera = await Listener.start(station, "cam/")
+    traffic = await station.enter(station.call(station.node.traffic))
+    await asyncio.sleep(1)
+    with world.cut(robot.host, station.host):
+        await asyncio.sleep(10)
+        await robot.run(film(robot.node, 10_000, frames, wait=wait))
+        await asyncio.sleep(6)
+    await asyncio.sleep(15)
+    is_replaying = len(camera.messages) < frames
+    assert is_replaying == (frames == 100)
+    assert any(topic.delay > 5 for topic in traffic.topics()) == is_replaying
+    assert caplog.text.count("behind on topic 'cam/0'") == (is_replaying and not wait)
 
 
 @simulated
