@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from covey import timeouts, timers
+from covey import timers
 from covey.errors import NoRoute
 
 if TYPE_CHECKING:
@@ -123,12 +123,6 @@ async def wait_for_slow_link(node: Node) -> None:
         await discovery.wait_for_anybody()
     elif not node.peers():
         await wait_for_announced(node)
-
-
-def on_path(node: Node, seconds: float) -> float:
-    """Return a timeout for a LAN, plus the round trips that a new connection to the most distant peer takes."""
-    round_trip = node._running.connections.table.longest_round_trip()
-    return timeouts.SUBSCRIBE._replace(seconds=seconds).at(round_trip)
 
 
 def incomplete_text(node: Node) -> str:

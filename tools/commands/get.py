@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import click
 
+from covey import timeouts
 from covey.tools.durations import Duration
 from covey.tools.message_reports import age_text, message_fields, message_line
 from covey.tools.nodes import (
     incomplete_text,
     no_peers_text,
-    on_path,
     open_node,
     unreached_lines,
     wait_for_slow_link,
@@ -70,7 +70,7 @@ def command(
             await wait_for_slow_link(node)
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
-            timeout = on_path(node, max(wait, 0.1) + unused) if start is None else None
+            timeout = timeouts.Default(max(wait, 0.1) + unused) if start is None else None
             messages = await node.get(topic, exact=exact, since=start, max_age=max_age, timeout=timeout)
             why = no_peers_text(node)
             incomplete = incomplete_text(node) or "; ".join(unreached_lines(node)[:_MAX_NOTICES])

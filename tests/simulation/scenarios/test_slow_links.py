@@ -141,13 +141,15 @@ async def test_commands_find_a_peer_by_its_name_on_a_slow_path(world, layout):
 
 
 @pytest.mark.parametrize("layout", ["public", "same link"])
-@simulated(seed=2)
+@simulated
 async def test_commands_work_behind_a_full_queue_beside_a_local_peer(world, layout):
     site = await Site.build(world, layout, 0.04)
     await site.running.run(site.running.node.publish("state", "docked", keep=True))
     await site.fill_radio()
     assert await run_command(site.host, get, "state", **site.options) == 0
-    assert await run_command(site.host, call, "echo", "1", "--peer", "base", **site.options) == 0
+    # With 5 s in the queue, a handshake in each direction can take longer than a call's default timeout.
+    arguments = "echo", "1", "--peer", "base", "--timeout", "90"
+    assert await run_command(site.host, call, *arguments, **site.options) == 0
 
 
 @simulated
