@@ -85,12 +85,12 @@ async def test_a_lost_change_is_repeated_although_the_peer_is_heard_meanwhile(no
 def hold(monkeypatch, owner, method):
     """Postpone the calls of a method. Return them, and a function that makes them and stops postponing."""
     original, calls = getattr(owner, method), []
-    monkeypatch.setattr(owner, method, lambda *given: calls.append(given))
+    monkeypatch.setattr(owner, method, lambda *given, **named: calls.append((given, named)))
 
     def release():
         monkeypatch.setattr(owner, method, original)
-        for given in calls:
-            original(*given)
+        for given, named in calls:
+            original(*given, **named)
 
     return calls, release
 
