@@ -53,15 +53,11 @@ def pydantic_validator(kind: Any) -> Any:
     except (pydantic.PydanticUserError, NameError) as error:
         raise TypeError(f"pydantic cannot validate {kind}: {error}") from error
     for required in _required_classes(adapter.core_schema):
-        if _can_be_decoded(required) and not is_protobuf(required):
-            continue
-        is_known_to_msgspec = not isinstance(inspect.type_info(required), inspect.CustomType)
-        if is_known_to_msgspec and has_pydantic_dataclass(kind):
-            return None  # msgspec builds the dataclass, and pydantic validates it afterwards.
-        raise TypeError(
-            f"no message can be decoded to {kind}, which needs a {required.__name__};"
-            " give that field a BeforeValidator that builds one"
-        )
+        if is_protobuf(required) or not _can_be_decoded(required):
+            raise TypeError(
+                f"no message can be decoded to {kind}, which needs a {required.__name__};"
+                " give that field a BeforeValidator that builds one"
+            )
     return validator
 
 

@@ -396,20 +396,6 @@ def test_a_model_with_a_field_that_no_message_can_fill_is_refused(field):
     decoder(model(Annotated[field, pydantic.BeforeValidator(lambda value: value)]))
 
 
-@pytest.mark.parametrize("value", [bytearray(b"ab"), msgspec.defstruct("Point", [("x", int)])(1)])
-def test_a_pydantic_dataclass_may_have_a_field_that_only_msgspec_can_build(value):
-    import pydantic
-
-    @pydantic.dataclasses.dataclass(config={"arbitrary_types_allowed": True})
-    class Holder:
-        inner: type(value)
-        gain: pydantic.PositiveInt
-
-    assert round_trip(Holder(value, 2), Holder) == Holder(value, 2)
-    with pytest.raises(InvalidValue, match="greater than 0"):
-        round_trip({"inner": value, "gain": -5}, Holder)
-
-
 def test_the_base_classes_are_refused():
     import pydantic
     from google.protobuf.message import Message
