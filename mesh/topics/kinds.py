@@ -5,15 +5,21 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from datetime import datetime
-from types import NoneType
-from typing import Any, get_args, get_origin
+from types import NoneType, UnionType
+from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin
 
-from msgspec import inspect
+from msgspec import Raw, inspect, msgpack
 
 from .models import is_protobuf, is_pydantic
 
 _DECODED_TYPES = (NoneType, bool, int, float, str, bytes, list, dict, datetime)
 """What MessagePack is decoded to if no type is named, apart from arrays."""
+_MSGSPEC_CLASSES = {
+    inspect.ByteArrayType: bytearray,
+    inspect.MemoryViewType: memoryview,
+    inspect.RawType: Raw,
+    inspect.ExtType: msgpack.Ext,
+}
 _PYDANTIC_PACKAGES = ("pydantic", "pydantic_core", "annotated_types")
 _TRANSPARENT_SCHEMAS = {
     "dataclass": "schema",
@@ -40,20 +46,26 @@ def pydantic_validator(kind: Any) -> Any:
         TypeError: it is a model that is not fully defined, or has a field that no message can fill.
     """
     pydantic = sys.modules.get("pydantic")
-    if pydantic is None or not (_names_pydantic(kind) or _holds_pydantic_dataclass(kind)):
+    if pydantic is None or not _names_pydantic(kind):
         return None
     if kind is pydantic.BaseModel:
         raise TypeError("BaseModel has no fields; name one of its subclasses")
     try:
-        adapter = pydantic.TypeAdapter(kind)
+        adapter = pydantic.TypeAdapter(_with_instance_checks(kind) if is_pydantic(get_origin(kind)) else kind)
         validator = adapter.validator
         _ = validator.title  # pydantic defers the error of an undefined annotation until the first use.
-    except pydantic.PydanticSchemaGenerationError:  # It also contains a type that only msgspec knows.
-        return None
+    except pydantic.PydanticSchemaGenerationError as error:
+        if is_pydantic(_origin(kind)):
+            raise TypeError(f"pydantic cannot validate {kind}: {error}") from error
+        return None  # It also contains a type that only msgspec knows.
     except (pydantic.PydanticUserError, NameError) as error:
         raise TypeError(f"pydantic cannot validate {kind}: {error}") from error
+    # `MixedReader` builds these classes before pydantic sees them.
+    built = {_origin(msgspec_class(part)) for part in walk(describe(kind))}
     for required in _required_classes(adapter.core_schema):
-        if is_protobuf(required) or not _can_be_decoded(required):
+        if required in built:
+            check_decodable(required)
+        elif is_protobuf(required) or not _can_be_decoded(required):
             raise TypeError(
                 f"no message can be decoded to {kind}, which needs a {required.__name__};"
                 " give that field a BeforeValidator that builds one"
@@ -64,21 +76,29 @@ def pydantic_validator(kind: Any) -> Any:
 def _names_pydantic(kind: Any) -> bool:
     """Return whether a type is or contains a model, or a type or constraint that msgspec would ignore."""
     package = (kind if isinstance(kind, type) else type(kind)).__module__.partition(".")[0]
-    if is_pydantic(kind) or package in _PYDANTIC_PACKAGES:
+    if is_pydantic(_origin(kind)) or package in _PYDANTIC_PACKAGES:
         return True
     return any(_names_pydantic(argument) for argument in get_args(kind))
 
 
-def _holds_pydantic_dataclass(kind: Any) -> bool:
-    """Return whether a type has a pydantic dataclass in a field. Only pydantic can read what its serializers write."""
-    if "pydantic.dataclasses" not in sys.modules:
-        return False
+def _with_instance_checks(kind: Any) -> Any:
+    """Return a generic type in which pydantic accepts instances of the arguments that it does not know."""
+    pydantic = sys.modules["pydantic"]
+    origin = _origin(kind)
+    if origin is UnionType:
+        origin = Union
     try:
-        parts = list(_walk(inspect.type_info(kind), set(), only_required=False))
-    except (NameError, TypeError):  # `check_decodable` reports it.
-        return False
-    needs_msgspec = any(isinstance(part, inspect.CustomType) and not is_pydantic(part.cls) for part in parts)
-    return has_pydantic_dataclass(kind) and not needs_msgspec
+        if origin not in (Annotated, Union) and isinstance(origin, type):
+            pydantic.TypeAdapter(origin)
+    except pydantic.PydanticSchemaGenerationError:
+        return pydantic.InstanceOf[origin]
+    arguments = tuple(map(_with_instance_checks, get_args(kind)))
+    return origin[arguments] if arguments else kind
+
+
+def _origin(kind: Any) -> Any:
+    """Return a generic class without its arguments."""
+    return get_origin(kind) or kind
 
 
 def _required_classes(schema: Any) -> Iterator[type]:
@@ -101,7 +121,7 @@ def check_decodable(kind: Any) -> None:
         info = inspect.type_info(kind)
     except NameError as error:
         raise TypeError(f"the annotations of {kind} cannot be resolved: {error}") from error
-    for part in _walk(info, set(), only_required=True):
+    for part in walk(info, only_required=True):
         if isinstance(part, inspect.CustomType) and not _can_be_decoded(part.cls):
             raise TypeError(
                 f"no message can be decoded to {part.cls!r}; name a dataclass, a pydantic model, a protobuf message,"
@@ -109,18 +129,46 @@ def check_decodable(kind: Any) -> None:
             )
 
 
-def has_pydantic_dataclass(kind: Any) -> bool:
-    """Return whether a type contains a pydantic dataclass, which msgspec builds without validating it."""
-    parts = _walk(inspect.type_info(kind), set(), only_required=False)
-    return any(isinstance(part, inspect.DataclassType) and is_pydantic(part.cls) for part in parts)
+def describe(kind: Any) -> inspect.Type:
+    """Return msgspec's description of a type, or that of `Any` if only pydantic understands it."""
+    try:
+        return inspect.type_info(kind)
+    except (NameError, TypeError):
+        return inspect.AnyType()
 
 
-def _walk(info: inspect.Type, seen: set[int], *, only_required: bool) -> Iterator[inspect.Type]:
-    """Yield a type and those within it. With `only_required`, skip optional fields and the alternatives of unions."""
-    if id(info) in seen:
-        return
-    seen.add(id(info))
-    yield info
+def is_pydantic_dataclass(info: inspect.Type) -> TypeGuard[inspect.DataclassType]:
+    """Return whether a type is a pydantic dataclass, which msgspec would build without validating it."""
+    return isinstance(info, inspect.DataclassType) and is_pydantic(_origin(info.cls))
+
+
+def msgspec_class(info: inspect.Type) -> Any:
+    """Return the class of a type that msgspec and covey's conversions can build, but pydantic cannot; else None."""
+    kind = getattr(info, "cls", None)
+    if isinstance(info, inspect.StructType) or hasattr(_origin(kind), "__attrs_attrs__") or is_protobuf(kind):
+        return kind
+    return _MSGSPEC_CLASSES.get(type(info))
+
+
+def walk(info: inspect.Type, *, only_required: bool = False) -> Iterator[inspect.Type]:
+    """Yield a type and those within it.
+
+    With `only_required`, skip what msgspec may never have to build: optional fields, the alternatives of unions, and
+    the fields of pydantic dataclasses.
+    """
+    seen = set()
+    pending = [info]
+    while pending:
+        part = pending.pop()
+        if id(part) not in seen:
+            seen.add(id(part))
+            yield part
+            pending += _parts(part, only_required=only_required)
+
+
+def _parts(info: inspect.Type, *, only_required: bool) -> list[inspect.Type]:
+    if only_required and is_pydantic_dataclass(info):
+        return []
     parts = [
         getattr(info, name) for name in ("type", "item_type", "key_type", "value_type") if hasattr(info, name)
     ]
@@ -128,8 +176,7 @@ def _walk(info: inspect.Type, seen: set[int], *, only_required: bool) -> Iterato
     parts += [field.type for field in getattr(info, "fields", ()) if field.required or not only_required]
     if isinstance(info, inspect.UnionType) and not only_required:
         parts += info.types
-    for part in parts:
-        yield from _walk(part, seen, only_required=only_required)
+    return parts
 
 
 def _can_be_decoded(kind: Any) -> bool:
@@ -139,6 +186,6 @@ def _can_be_decoded(kind: Any) -> bool:
     numpy = sys.modules.get("numpy")
     candidates = _DECODED_TYPES if numpy is None else (*_DECODED_TYPES, numpy.ndarray)
     try:
-        return any(issubclass(candidate, get_origin(kind) or kind) for candidate in candidates)
+        return any(issubclass(candidate, _origin(kind)) for candidate in candidates)
     except TypeError:  # It is no class, or a protocol that only instances can be checked against.
         return getattr(kind, "_is_runtime_protocol", False)

@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable
 from functools import cache, lru_cache
 from importlib import import_module
 from operator import is_
-from typing import Any, Final
+from typing import Any, Final, get_args, get_origin
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import astuple, force_setattr
 
 PLAIN_TYPES: Final = frozenset({bytes, str, bool, int, float, type(None)})
@@ -83,7 +83,7 @@ def _is_unhashable_dict(error: TypeError) -> bool:
 
 
 def _dump_by_field(dataclass: Any) -> dict[str, Any]:
-    """Dump a dataclass, but leave the fields with sets of dataclasses to msgspec, which can encode them."""
+    """Dump a dataclass, but leave the fields with dataclasses in sets or as keys to msgspec, which can encode them."""
     dumped = {}
     for key, name in (_dumped_fields(dataclass.__class__) or {}).items():
         try:
@@ -91,11 +91,7 @@ def _dump_by_field(dataclass: Any) -> dict[str, Any]:
         except TypeError as error:
             if not _is_unhashable_dict(error):
                 raise
-            value = getattr(dataclass, name)
-            if isinstance(value, dict) and any(_field_names(type(part)) for part in value):
-                # Readers decode to plain values before they validate, and a dict cannot be a key.
-                raise TypeError(f"the field {name!r} has dataclasses as keys; use a list of pairs") from error
-            dumped[key] = value
+            dumped[key] = getattr(dataclass, name)
     return dumped
 
 
@@ -122,6 +118,9 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool) -> None:
             _add_subclass_fields(
                 value, fields | {name: name for name in extra}, dumped, is_in_model=is_in_model
             )
+        # As in other dataclasses, msgspec's marker for an absent value omits the field.
+        for key in [key for key, part in dumped.items() if part is UNSET]:
+            del dumped[key]
         if not _validates_by_name():
             _use_validation_aliases(kind, dumped)
     for part, dumped_part in pairs:
@@ -166,6 +165,41 @@ def _use_validation_aliases(kind: type, dumped: dict[str, Any]) -> None:
         if isinstance(read, str) and read != written and written in dumped:
             renamed[read] = dumped.pop(written)
     dumped.update(renamed)
+
+
+def has_own_format(kind: Any, name: str) -> bool:
+    """Return whether a field of one of pydantic's classes says how its bytes are written as text."""
+    kind = get_origin(kind) or kind
+    field = (_pydantic_fields(kind) or {}).get(name)
+    if field is None:
+        return False
+    if "val_json_bytes" in getattr(kind, "__pydantic_config__", {}):
+        return True
+    validators = [decorator.info for decorator in kind.__pydantic_decorators__.field_validators.values()]
+    if any(name in validator.fields and validator.mode != "after" for validator in validators):
+        return True
+    return _parses_input(field.rebuild_annotation())
+
+
+def _parses_input(annotation: Any) -> bool:
+    pydantic = sys.modules["pydantic"]
+    parsers = (
+        pydantic.BeforeValidator,
+        pydantic.PlainValidator,
+        pydantic.WrapValidator,
+        pydantic.EncodedBytes,
+    )
+    return isinstance(annotation, parsers) or any(map(_parses_input, get_args(annotation)))
+
+
+def field_aliases(kind: Any) -> dict[str, str]:
+    """Return the names of a class's fields by the other keys under which pydantic reads them."""
+    aliases = {}
+    for name, field in (_pydantic_fields(get_origin(kind) or kind) or {}).items():
+        for alias in getattr(field.validation_alias, "choices", [field.validation_alias]):
+            if isinstance(alias, str):
+                aliases[alias] = name
+    return aliases
 
 
 def _pydantic_fields(kind: type) -> dict[str, Any] | None:
@@ -219,6 +253,13 @@ def _has_parts(kind: Any) -> bool:
     return issubclass(kind, tuple(_CONTAINERS)) or bool(_field_names(kind))
 
 
+class Key:
+    """A converted key of a dict, which is no longer hashable by itself."""
+
+    def __init__(self, value: object) -> None:
+        self.value = value
+
+
 def replace_dataclasses(value: Any, convert: Callable[[Any], object]) -> Any:
     """Return a value in which each pydantic dataclass is converted, because msgspec would skip its serializers.
 
@@ -230,7 +271,7 @@ def replace_dataclasses(value: Any, convert: Callable[[Any], object]) -> Any:
     names: list[str] = []
     parts: Iterable[Any]
     if isinstance(value, dict):
-        parts = value.values()
+        parts = [*value, *value.values()]
     elif isinstance(value, COLLECTIONS):
         parts = value
     elif is_pydantic(kind):
@@ -245,7 +286,8 @@ def replace_dataclasses(value: Any, convert: Callable[[Any], object]) -> Any:
     if all(map(is_, parts, replaced)):
         return value
     if isinstance(value, dict):
-        return dict(zip(value, replaced, strict=True))
+        keys = [key if new is key else Key(new) for key, new in zip(value, replaced, strict=False)]
+        return dict(zip(keys, replaced[len(keys) :], strict=True))
     if not names:
         return replaced
     changed = import_module("copy").copy(value)
@@ -278,14 +320,13 @@ def dump_pydantic_field(value: Any) -> Any:
         raise TypeError(f"{name} objects cannot be published; give their field a serializer") from None
 
 
-def validate_pydantic(validator: Any, value: Any, **options: Any) -> Any:
+def validate_pydantic(validator: Any, value: Any) -> Any:
     """Return a decoded value as the type of one of pydantic's validators.
 
     Raises:
         ValueError: the value is invalid, or the application's validator has failed on it.
     """
-    if _validates_by_name():
-        options["by_name"] = True
+    options = {"by_name": True} if _validates_by_name() else {}
     try:
         try:
             return validator.validate_python(value, **options)
@@ -307,27 +348,6 @@ def _is_due_to_encoding(problem: dict[str, Any]) -> bool:
     has_plain_input = isinstance(problem["input"], (str, list, dict))
     is_reshaped = expects_other_type and not expects_scalar and has_plain_input
     return is_enum or is_reshaped
-
-
-def validate_dataclasses(value: Any) -> Any:
-    """Validate the pydantic dataclasses that msgspec has built inside a value, in place, and return the value.
-
-    Raises:
-        ValueError: one of them is invalid.
-    """
-    kind = type(value)
-    names = _field_names(kind)
-    fields = {name: getattr(value, name) for name in names if hasattr(value, name)}
-    parts: Iterable[Any] = fields.values()
-    if isinstance(value, dict):
-        parts = value.values()
-    elif isinstance(value, COLLECTIONS):
-        parts = value
-    for part in parts:
-        validate_dataclasses(part)
-    if names and is_pydantic(kind):
-        validate_pydantic(kind.__pydantic_validator__, fields, self_instance=value)
-    return value
 
 
 # -- protobuf

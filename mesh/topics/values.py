@@ -22,6 +22,7 @@ from .arrays import encode_array, encode_ndarray, from_extension, is_instance, i
 from .deferred import DeferredType, Encoded, Unconverted
 from .models import (
     PLAIN_TYPES,
+    Key,
     dump_protobuf,
     dump_pydantic,
     dump_pydantic_field,
@@ -30,7 +31,6 @@ from .models import (
     may_hold_dataclass,
     parse_protobuf,
     replace_dataclasses,
-    validate_dataclasses,
     validate_pydantic,
 )
 from .tables import is_pandas_time, to_plain_time
@@ -203,6 +203,8 @@ def _encode_other(value: Any) -> object:
         return dump_protobuf(value)
     if is_pandas_time(value):
         return to_plain_time(value)
+    if isinstance(value, Key):
+        return value.value
     for kind, convert in _CONVERSIONS:
         if isinstance(value, kind):
             converted = convert(value)
@@ -226,7 +228,8 @@ def _encode_fields(fields: Any) -> bytes:
 def _encode_field(value: Any) -> object:
     """Convert a field of a pydantic model, which may have a type that only pydantic knows, such as a URL."""
     is_model = is_pydantic(type(value)) or is_protobuf(type(value))
-    if is_model or isinstance(value, bytes) or hasattr(value, "__array__") or is_pandas_time(value):
+    is_array_or_time = hasattr(value, "__array__") or is_pandas_time(value)
+    if is_model or is_array_or_time or isinstance(value, (bytes, Key)):
         return _encode_other(value)
     # The JSON form of a container would change its parts: bytes into text, and secrets into asterisks.
     if isinstance(value, Mapping):
@@ -256,14 +259,6 @@ class Decoder(NamedTuple):
     convert: Callable[[str | bytes], Any]
     """Takes the value of a message that is text or bytes."""
 
-    def then(self, validate: Callable[[Any], Any]) -> Decoder:
-        """Return a decoder that passes the values of this one through a function."""
-        return Decoder(
-            lambda data: validate(self.decode(data)),
-            lambda data: validate(self.decode_json(data)),
-            lambda value: validate(self.convert(value)),
-        )
-
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def decoder(kind: Any) -> Decoder:
@@ -273,19 +268,37 @@ def decoder(kind: Any) -> Decoder:
         TypeError: no message can have a value of this type.
     """
     # Most programs name no type, and inspecting one takes further imports.
-    from .kinds import check_decodable, has_pydantic_dataclass, pydantic_validator
+    from .kinds import check_decodable, describe, is_pydantic_dataclass, pydantic_validator, walk
 
     validator = pydantic_validator(kind)
     if validator is not None:
-        untyped = Decoder(unpack, msgspec.json.decode, lambda value: value)
-        return untyped.then(partial(validate_pydantic, validator))
+        validate = partial(validate_pydantic, validator)
+        return _mixed_decoder(describe(kind), validate, validate, for_pydantic=True)
+
     check_decodable(kind)
-    typed = Decoder(
+    convert = partial(msgspec.convert, type=kind, builtin_types=(bytes,), dec_hook=_convert_other)
+    info = describe(kind)
+    if any(map(is_pydantic_dataclass, walk(info))):
+        for required in filter(is_pydantic_dataclass, walk(info, only_required=True)):
+            check_type(required.cls)
+        convert_json = partial(msgspec.convert, type=kind, str_keys=True, dec_hook=_convert_other)
+        return _mixed_decoder(info, convert, convert_json, for_pydantic=False)
+    return Decoder(
         msgspec.msgpack.Decoder(kind, ext_hook=from_extension, dec_hook=_convert_other).decode,
         partial(msgspec.json.decode, type=kind, dec_hook=_convert_other),
-        partial(msgspec.convert, type=kind, builtin_types=(bytes,), dec_hook=_convert_other),
+        convert,
     )
-    return typed.then(validate_dataclasses) if has_pydantic_dataclass(kind) else typed
+
+
+def _mixed_decoder(
+    info: Any, finish: Callable[[Any], Any], finish_json: Callable[[Any], Any], *, for_pydantic: bool
+) -> Decoder:
+    """Return a decoder that reads plain values first, from which pydantic or msgspec then builds the type."""
+    from .mixed import MixedReader
+
+    msgpack = MixedReader(info, partial(decode_value, MSGPACK), for_pydantic=for_pydantic, is_json=False)
+    json = MixedReader(info, partial(decode_value, Encoding.JSON), for_pydantic=for_pydantic, is_json=True)
+    return Decoder(lambda data: finish(msgpack.read(data)), lambda data: finish_json(json.read(data)), finish)
 
 
 def check_type(kind: Any) -> None:

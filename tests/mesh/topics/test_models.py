@@ -225,8 +225,7 @@ def test_a_nested_pydantic_dataclass_uses_its_serializers():
         value = wrap(Register(16))
         assert encode_value(value) == encode_value(wrap({"address": "0x10"}))
         assert value == wrap(Register(16))
-        if not isinstance(value, msgspec.Struct):
-            assert round_trip(value, kind) == value
+        assert round_trip(value, kind) == value
     assert decode_value(*encode_value(collections.deque([Register(16)]))) == [{"address": "0x10"}]
 
 
@@ -290,8 +289,8 @@ def test_a_pydantic_dataclass_may_hold_a_set_of_dataclasses():
     class Scores:
         points: dict[Login, int]
 
-    with pytest.raises(TypeError, match="use a list"):
-        encode_value(Scores({Login("a"): 1}))
+    assert round_trip(Scores({Login("a", "b"): 1}), Scores) == Scores({Login("a"): 1})
+    assert round_trip({(Login("a", "b"), 1): 2}, dict[tuple[Login, int], int]) == {(Login("a"), 1): 2}
 
 
 def test_values_without_a_pydantic_dataclass_are_not_taken_apart(monkeypatch):
