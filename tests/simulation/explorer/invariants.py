@@ -175,6 +175,13 @@ class Invariants:
         is_kept = expired and (peer.has_vanished or layout.needs_relays)
         return max(usual, expired + 2) if is_kept else usual
 
+    def listening_time(self, run):
+        """Return the seconds that `wait_for_listeners` may take. A dead subscriber is waited for until it exits."""
+        scenario = self._scenario
+        dead = [peer for peer in scenario.runs.values() if peer.name in run.present and peer.killed_at < inf]
+        remaining = [peer.killed_at + self._exit_time(run, peer) - scenario.now for peer in dead]
+        return max([self.meeting_time, *remaining])
+
     async def watch_views(self):
         """Check that every two runs are peers unless one is revoked, once no fault has affected them for a while."""
         scenario = self._scenario

@@ -130,7 +130,7 @@ async def publish_steadily(run, topic, interval, size=8, **options):
 async def publish_last_burst(run):
     """Publish right before leaving, sometimes more than tight queues hold."""
     run.waits_at_end = run.random.random() < 0.5
-    await run.node.wait_for_listeners(timeout=run.scenario.invariants.meeting_time)
+    await run.node.wait_for_listeners(timeout=run.scenario.invariants.listening_time(run))
     for _ in range(run.random.choice((1, 20) if run.scenario.sends_little else (1, 20, 200))):
         await run.publish(f"s/{run.member.name}/last", 1000, wait=run.waits_at_end)
 
