@@ -103,7 +103,8 @@ class MissingMembers:
         if now < max(self._started_at + _FIRST_QUERY, self._asked_at + self._interval):
             return
         is_overdue = self._census.wants_only_subscribers and now >= self._started_at + _BULK_QUERY
-        if missing and (len(missing) <= MAX_QUERIED or is_overdue or self._queries.has_pins):
+        is_worth_asking = len(missing) <= MAX_QUERIED or is_overdue or self._queries.has_pins
+        if missing and is_worth_asking:
             self._asked_at = now
             for uuid in self._informants():
                 self._queries.ask(uuid, sorted(missing)[:MAX_QUERIED], now)

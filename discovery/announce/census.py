@@ -10,6 +10,7 @@ from __future__ import annotations
 from binascii import crc32
 from collections.abc import Callable, Collection, Sequence
 from math import inf
+from typing import NamedTuple
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -22,6 +23,11 @@ _MAX_NODES = 1024
 _LARGE_MESH = 16
 _REUSE_TIME = 0.1
 """Seconds for which a large mesh's list of members is reused. Otherwise its start would have cubic cost."""
+
+
+class _Reply(NamedTuple):
+    census: Census
+    is_relayed: bool
 
 
 class CensusExchange:
@@ -47,8 +53,7 @@ class CensusExchange:
         self.on_census: Callable[[], None] = lambda: None
         self.links: set[str] = set()
         self._requests: BoundedTable[int, int] = BoundedTable(_MAX_NODES)  # `UUID.int` hashes faster.
-        self._received: BoundedTable[UUID, Census] = BoundedTable(_MAX_NODES)
-        self._was_relayed: BoundedTable[UUID, bool] = BoundedTable(_MAX_NODES)
+        self._received: BoundedTable[UUID, _Reply] = BoundedTable(_MAX_NODES)
         self._listed: set[int] = set()
         self._departed: set[int] = set()
         self._members: dict[int, int] = {}
@@ -104,12 +109,11 @@ class CensusExchange:
         if census is None or now >= self.wanted_until:
             return
         previous = self._received.get(sender)
+        names_all = census.count == len(census.fingerprints)
         # A census through a hub omits its sender's neighbours, which does not mean that they have left.
-        is_comparable = self._was_relayed.get(sender) == is_relayed
-        self._was_relayed[sender] = is_relayed
-        if previous is not None and is_comparable and census.count == len(census.fingerprints):
-            self._departed |= set(previous.fingerprints).difference(census.fingerprints)
-        self._received[sender] = census
+        if previous is not None and previous.is_relayed == is_relayed and names_all:
+            self._departed |= set(previous.census.fingerprints).difference(census.fingerprints)
+        self._received[sender] = _Reply(census, is_relayed)
         self._listed.update(census.fingerprints, (fingerprint(sender),))
         if link:
             self.links.add(link)
@@ -126,7 +130,6 @@ class CensusExchange:
         """Stop asking, and release the replies."""
         self.wanted_until = -inf
         self._received.clear()
-        self._was_relayed.clear()
         self._listed.clear()
         self._departed.clear()
 
@@ -147,7 +150,7 @@ class CensusExchange:
 
     def shortfall(self, peers: int) -> int:
         """Return by how much the largest census exceeds this number of peers. It may not name all its members."""
-        size = max((1 + census.count for census in self._received.values()), default=0)
+        size = max((1 + reply.census.count for reply in self._received.values()), default=0)
         return size - len(self._departed) - peers
 
 
