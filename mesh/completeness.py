@@ -126,11 +126,14 @@ class Completeness:
     @property
     def is_confirmed(self) -> bool:
         """Whether a census has completed discovery, and no peer has entered since."""
-        has_census = self._is_confirmed or bool(self._census.senders)
         # `is_complete` checks the gaps, which may set the two fields below.
-        if not (has_census and self.is_complete):
+        if not (self._has_census and self.is_complete):
             return False
         return self._is_confirmed and self._entered_at == -inf
+
+    @property
+    def _has_census(self) -> bool:
+        return self._is_confirmed or bool(self._census.senders)
 
     @property
     def is_answer_pending(self) -> bool:
@@ -190,10 +193,11 @@ class Completeness:
 
     def warn_of_empty_result(self) -> None:
         """Log, at most once, that a new node has heard nobody. A slow link can look like an empty one for seconds."""
+        if self._has_warned or self._has_warned_of_empty_result:
+            return
         is_new = self._loop.time() < self._started_at + timeouts.FIRST_PEER.seconds
         has_answer = bool(self._connections.table.peers) or self._sources.has_list
-        is_explained = self._has_warned or self._has_warned_of_empty_result
-        if is_new and not has_answer and not is_explained and self._listening_time > 0:
+        if is_new and not has_answer and self._listening_time > 0:
             self._has_warned_of_empty_result = True
             _log.warning("no other node has been found yet, so kept values may be missing")
 
@@ -261,13 +265,19 @@ class Completeness:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._link_round_trip)
         missing = self._census.count_missing(peers)
         if peers and not missing:
-            return False
+            return self._expects_unlisted(now)
         # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
         if self._connections.announcer.has_unverified() or self._sources.is_pending:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
         if missing:
             return now < self._neighbours_end()
         return now < self._started_at + self._listening_time
+
+    def _expects_unlisted(self, now: float) -> bool:
+        """Return whether to keep listening because no peer knows the mesh. They may all be new, or revoked."""
+        if self._has_census or self._sources.has_list or not self._listening_time:
+            return False
+        return now < self._started_at + self._listening_time + timeouts.ENTERING.at(self._link_round_trip)
 
     def _expects_unreadable(self) -> bool:
         """Return whether members with a newer revocation list are about to enter. They connect instead of answering."""
@@ -278,6 +288,11 @@ class Completeness:
     def _is_outdated(self) -> bool:
         trust = self._connections.config.trust
         return trust is not None and trust.hears_newer_list()
+
+    def _is_shut_out(self) -> bool:
+        """Return whether there may be members that refuse this node, but accept a new one."""
+        trust = self._connections.config.trust
+        return trust is not None and (trust.hears_newer_list() or bool(trust.certificate_problem()))
 
     @cached_property
     def _listening_time(self) -> float:
@@ -429,10 +444,11 @@ class Completeness:
         return record is None or not record.has_no_subscriptions
 
     def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
-        """Return the nodes that a new node at a place should find; None if this node cannot tell yet."""
+        """Return the nodes that a new node at a place should find; None if this node cannot tell."""
         connections = self._connections
         now = self._loop.time()
-        if not self._is_confirmed and now < self._started_at + ESTABLISHED_AFTER:
+        is_established = self._is_confirmed or now >= self._started_at + ESTABLISHED_AFTER
+        if not is_established or self._is_shut_out():
             return None
         peers = connections.table.peers
         nodes = [uuid for uuid, record in peers.items() if not _is_needless(record, now)]

@@ -5,13 +5,14 @@
     a leaving node waits for         if                                      at most
     seeds and the nodes they list    it has published                        ARRIVAL for each step
     nodes on its link                it has published with `wait=True`       CENSUS after its start
+    further nodes to be heard        the same, and it has no census or list  `settle` plus ENTERING after its start
     a seed, or a neighbour it hears  the same, and it has no peer            FIRST_PEER after its start
     subscribers to connect           the same, or if distant or invited      SUBSCRIBE
     distant peers to be connected    whispers or shouts wait for them        LAST_WHISPERS
     all that is still missing        always                                  `Timings.leaving` plus CLOSING
     acknowledgements                 it has published with `wait=True`       while they make progress
 
-The names are those of `covey.timeouts`. A cancelled or interrupted program gets only the sixth row.
+The names are those of `covey.timeouts`. A cancelled or interrupted program gets only the row that always applies.
 """
 
 from __future__ import annotations

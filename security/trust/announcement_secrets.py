@@ -132,14 +132,16 @@ class EpochKeys:
     def missing(self) -> int:
         """Return the number of a newer list that members use here and that we lack; 0 for none.
 
-        Datagrams from another mesh decode to random list numbers, so a number counts only if it is seen repeatedly.
+        Datagrams from another mesh decode to random list numbers, so a number counts only if it is seen repeatedly,
+        or if no datagram has another one. A short program cannot wait for repetitions.
         """
         numbers = Counter(
             number
             for number in self._unreadable.values()
             if self.newest < number <= self.newest + _MAX_LISTS_AHEAD
         )
-        return next((number for number, count in numbers.most_common(1) if count >= _MIN_SIGHTINGS), 0)
+        needed = min(_MIN_SIGHTINGS, len(self._unreadable))
+        return next((number for number, count in numbers.most_common(1) if count >= needed), 0)
 
     def is_behind(self, nonce: bytes) -> bool:
         """Whether the sender of this nonce has an older list, and so may be unable to read our announcements."""

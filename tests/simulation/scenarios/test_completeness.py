@@ -126,6 +126,24 @@ async def test_without_a_census_an_empty_result_is_trusted_later_than_others(wor
     assert world.now - started == pytest.approx(2, abs=0.05)
 
 
+@pytest.mark.parametrize("phase", [0.05, 0.2, 0.35])
+@simulated
+async def test_short_programs_that_start_together_do_not_take_each_other_for_the_mesh(world, phase):
+    [base] = await established(world, link := world.link(latency=0.3), 1)
+    received = []
+    await base.enter(base.call(base.call(base.node.subscribe, "reading").on_message, received.append))
+    await asyncio.sleep(3 + phase)
+    host = world.host("sensors", link)
+
+    async def report(name):
+        sensor = await host.start_node(name)
+        await sensor.run(sensor.node.publish("reading", name, wait=True))
+        await sensor.exit()
+
+    await asyncio.gather(report("a"), report("b"))
+    assert sorted(message.value for message in received) == ["a", "b"]
+
+
 @simulated
 async def test_the_neighbours_of_a_member_on_its_other_link_are_not_expected(world):
     near, far = world.link(), world.link()

@@ -54,17 +54,25 @@ async def test_a_member_that_missed_a_revocation_reads_the_records_that_came_bef
     await mesh.heals()
 
 
-@pytest.mark.parametrize("round_trip", [0.15, 0.3])
+@pytest.mark.parametrize(("round_trip", "phase"), [(0.001, 0), (0.15, 0), (0.15, 0.3), (1.0, 0.6)])
+@pytest.mark.parametrize("revoked_host", [None, "base", "sensor"])
 @simulated
-async def test_a_short_program_that_missed_a_revocation_delivers(world, tmp_path, round_trip):
+async def test_a_short_program_that_missed_a_revocation_delivers(
+    world, tmp_path, round_trip, phase, revoked_host
+):
+    """A revoked member that is still running answers first, and knows none of the others."""
     link, security = world.link(latency=round_trip / 2), Certificates(tmp_path)
     for name in ("base", "sensor", "revoked"):
         security.enroll(name, restricted=False)
     base = await world.host("base", link).start_node(mesh=MESH, **security.credentials("base"))
     readings = await base.enter(base.call(base.node.subscribe, "reading"))
     security.revoke("revoked", base)
-    await asyncio.sleep(15)
-    sensor = await world.host("sensor", link).start_node(mesh=MESH, **security.credentials("sensor"))
+    await asyncio.sleep(10)
+    host = world.host("sensor", link)
+    if revoked_host:
+        await world.hosts[revoked_host].start_node("revoked", mesh=MESH, **security.credentials("revoked"))
+    await asyncio.sleep(5 + phase)
+    sensor = await host.start_node(mesh=MESH, **security.credentials("sensor"))
     await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
     await sensor.exit()
     assert (await base.run(asyncio.wait_for(anext(readings), 5))).value == 21.5
