@@ -30,13 +30,13 @@ async def ping_publishers(node: Node, topic: str, timeout: float) -> frozenset[U
     return await node._running.topics.ping_publishers(topic, timeout)
 
 
-def set_will_nowait(node: Node, topic: str, data: bytes, properties: Mapping[str, str] | None) -> bool:
-    """Like `Node.last_words` with `encoding="any"`, but return whether a known subscriber still lacks them."""
+def set_will_nowait(node: Node, topic: str, data: bytes, properties: Mapping[str, str] | None) -> set[UUID]:
+    """Like `Node.last_words` with `encoding="any"`, but return the known subscribers that have yet to connect."""
     topics = node._authorize("publish", topic).topics
     topics.set_will_nowait(topic, encode_message(data, "any", properties))
-    return topics.is_will_pending(topic)
+    return topics.will_waiter.newcomers(topic)
 
 
-async def wait_for_will(node: Node, topic: str) -> None:
-    """Wait until the known subscribers hold a topic's last words; see `Topics.wait_for_will`."""
-    await node._running.topics.wait_for_will(topic)
+async def wait_for_will(node: Node, topic: str, subscribers: set[UUID]) -> None:
+    """Wait a limited time until these subscribers hold a topic's last words."""
+    await node._running.topics.will_waiter.wait_for(subscribers, topic)

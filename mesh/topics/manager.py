@@ -6,10 +6,9 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
@@ -26,10 +25,12 @@ from .interest import read_answer, read_interest
 from .message import TopicMessage
 from .multicast.start import FeedStarter
 from .properties import WAITED
+from .publishing.audience import Audience
 from .publishing.history import serve_locally
 from .publishing.publisher import TopicPublisher
 from .publishing.subscriber import MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES
 from .publishing.table import TopicTable
+from .publishing.will_waiter import WillWaiter
 from .subscribing.local import LocalDelivery
 from .subscribing.reader import TopicReader
 from .subscribing.traffic import TrafficWatch, wants
@@ -48,10 +49,6 @@ _LOOKBACK = 2.0
 entered. Programs that start together thus get each other's first messages, even on a busy machine."""
 _FIRST_MESSAGE_GRACE = 1.0
 """Seconds after its first message during which a leaving node waits for subscribers to connect."""
-_NEIGHBOURS_TIMEOUT = 0.25
-"""Seconds after entering during which last words wait for discovery. On a LAN, that takes a few milliseconds."""
-_ARRIVALS_PERIOD = 2.0
-"""Last words that are set within this many seconds of entering also wait for seeds, and for peers about to enter."""
 _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
 
@@ -81,6 +78,7 @@ class Topics:
 
     Attributes:
         publisher: the socket that subscribers connect to. The node's listener binds and closes it.
+        will_waiter: waits until subscribers hold last words.
     """
 
     def __init__(
@@ -100,9 +98,6 @@ class Topics:
         self._is_publishing = False
         self._first_subscribers: asyncio.Task[None] | None = None
         """Shared by all callers, so that cancelling one of them does not restart the timeout."""
-        self._unreachable: set[UUID] = set()
-        """The subscribers that last words have waited for without success, and that have not connected since."""
-        self._warned_of_will: set[UUID] = set()
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
         self.publisher = TopicPublisher(
@@ -119,6 +114,8 @@ class Topics:
             **socket_options,
         )
         self.publisher.round_trip = self._round_trip
+        self._audience = Audience(self.publisher, host)
+        self.will_waiter = WillWaiter(self.publisher, self._audience, host)
         self._reader = TopicReader(tasks, host, access, tombstones)
         self._closing: dict[asyncio.Future[None], Subscription[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
@@ -170,7 +167,7 @@ class Topics:
 
     async def _wait_for_first_subscribers(self) -> None:
         await self._host.wait_for_discovery()
-        round_trip = max(map(self._host.round_trip, self._subscribing_peers()), default=0.0)
+        round_trip = max(map(self._host.round_trip, self._audience.peers()), default=0.0)
         with suppress(TimeoutError):
             async with timers.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):
                 await self.publisher.wait_while(self.lacks_subscribers)
@@ -195,12 +192,7 @@ class Topics:
             ) from None
 
     def _count_unflushed(self) -> int:
-        return self._count_unconnected() + len(self._unheard_subscribers(self.publisher.table.topics))
-
-    def _unheard_subscribers(self, topics: Collection[str]) -> list[UUID]:
-        """Return the likely subscribers of these topics that became evasive before they could send their patterns."""
-        evasive = self._host.evasive_subscribers(topics)
-        return self.unconnected(uuid for uuid in evasive if uuid not in self.publisher.invitations.pending)
+        return self._count_unconnected() + len(self._audience.unheard(self.publisher.table.topics))
 
     def _round_trip(self, node: bytes) -> float:
         return self._host.round_trip(UUID(bytes=node)) if len(node) == 16 else 0.0
@@ -241,68 +233,12 @@ class Topics:
             self.publisher.notices.withdraw_will(topic)
             return
         self.set_will_nowait(topic, message, always=always)
-        await self._wait_for_neighbours()
-        await self.wait_for_will(topic)
-        self._warn_of_missing_will(topic)
+        await self.will_waiter.wait_for_all(topic)
 
     def set_will_nowait(self, topic: str, message: tuple[int, bytes], *, always: bool = False) -> None:
         """Set the last words of a topic. Subscribers that have yet to connect get them later."""
         self.start_publishing()
         self.publisher.notices.set_will(topic, *message, always=always)
-
-    def is_will_pending(self, topic: str) -> bool:
-        """Return whether `wait_for_will` would wait."""
-        return bool(self._lacking_will(topic))
-
-    async def wait_for_will(self, topic: str) -> None:
-        """Wait a limited time until the subscribers that have yet to connect hold a topic's last words."""
-        if not (lacking := self._lacking_will(topic)):
-            return
-        round_trip = max(map(self._host.round_trip, lacking))
-        try:
-            async with timers.timeout(timeouts.SUBSCRIBE.at(round_trip)):
-                await self.publisher.wait_while(lambda: not lacking.isdisjoint(self._lacking_will(topic)))
-                await self.publisher.confirm(lacking)
-        except TimeoutError:
-            self._unreachable |= self._lacking_will(topic)
-
-    async def _wait_for_neighbours(self) -> None:
-        """Let a node that has just started meet its peers, without delaying a lone one for long."""
-        age = time.monotonic() - self._host.entered_at()
-        if age < _NEIGHBOURS_TIMEOUT:
-            with suppress(TimeoutError):
-                async with timers.timeout(_NEIGHBOURS_TIMEOUT - age):
-                    await self._host.wait_for_discovery()
-        if age < _ARRIVALS_PERIOD:
-            await self._host.wait_for_arrivals()
-
-    def _warn_of_missing_will(self, name: str) -> None:
-        """Name each unconnected subscriber once. Unlike a connected one, it has no kernel buffer for last words."""
-        topic = self.publisher.table.topic(name)
-        lacking = self._unheard_subscribers([name])
-        for uuid, invitation in self.publisher.invitations.pending.items():
-            is_out_of_reach = uuid in self._unreachable or not self._host.is_responsive(uuid)
-            if is_out_of_reach and topic in invitation.topics:
-                lacking.append(uuid)
-        warned = set(self.unconnected(filter(self._host.knows, self._warned_of_will)))
-        self._warned_of_will = warned.union(lacking)
-        for uuid in lacking:
-            if uuid not in warned:
-                _log.warning(
-                    "last_words(%r): subscriber %r has not connected, and misses them if this node dies first",
-                    name,
-                    self._host.peer_name(uuid.bytes),
-                )
-
-    def _lacking_will(self, name: str) -> set[UUID]:
-        """Return the reachable peers that are invited for a topic, or whose patterns are still unknown."""
-        pending = self.publisher.invitations.pending
-        topic = self.publisher.table.topic(name)
-        unconnected = self.unconnected(self._subscribing_peers()) + self._unheard_subscribers([name])
-        self._unreachable.intersection_update(unconnected)
-        lacking = {uuid for uuid in unconnected if uuid not in pending or topic in pending[uuid].topics}
-        lacking -= self._unreachable
-        return {uuid for uuid in lacking if self._host.is_responsive(uuid) or self._host.may_be_distant(uuid)}
 
     def publish_wills(self, *, has_failed: bool) -> None:
         """Publish last words as the node leaves: all of them after a failure, or else those with `always`."""
@@ -338,34 +274,14 @@ class Topics:
 
     def lacks_subscribers(self) -> bool:
         """Return whether a peer announces subscriptions but has not connected yet."""
-        return bool(self.unconnected(self._subscribing_peers()))
-
-    def _subscribing_peers(self) -> Collection[UUID]:
-        # An invited peer may be evasive, or its announcement may be late.
-        return dict.fromkeys([*self._host.subscribing_peers(), *self.publisher.invitations.pending])
+        return bool(self._audience.missing())
 
     def _count_unconnected(self) -> int:
-        return len(self.unconnected(self._subscribing_peers(), includes_away=True))
+        return len(self._audience.missing(includes_away=True))
 
     def unconnected(self, peers: Iterable[UUID], *, includes_away: bool = False) -> list[UUID]:
-        """Return those of these peers that have no subscription at this node, unless they are known to need none.
-
-        Args:
-            includes_away: whether to include peers whose connection has broken.
-        """
-        table = self.publisher.table
-        subscribed = [one.node for one in table.subscribers.values() if one.patterns and one.node]
-        known = set(subscribed)
-        if not includes_away:
-            known.update(absence.node for absence in table.away.values())
-        invitations = self.publisher.invitations
-        known.difference_update(uuid.bytes for uuid in invitations.pending)
-        missing = [uuid for uuid in peers if uuid.bytes not in known and not invitations.is_waiting(uuid)]
-        # Older nodes do not say who they are, so each anonymous connection stands for any one of them.
-        anonymous = self.publisher.listeners() - len(subscribed)
-        older = (uuid for uuid in missing if not self._host.answers_interests(uuid))
-        matched = set(islice(older, max(0, anonymous))).difference(invitations.pending)
-        return [uuid for uuid in missing if uuid not in matched]
+        """See `Audience.unconnected`."""
+        return self._audience.unconnected(peers, includes_away=includes_away)
 
     # -- subscribing
 

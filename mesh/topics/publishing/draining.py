@@ -15,7 +15,7 @@ from covey.transports.stream import StreamLink
 from ..feed_frames import messages_in
 from ..wire import Kind
 from .final_report import LastWords, replace_queue
-from .progress import delivered_by
+from .progress import delivered_by, has_unsent
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .zmq_subscribers import ZmqSubscribers
@@ -49,7 +49,7 @@ class Barrier:
             for pipe, subscriber in list(self._table.subscribers.items())
             if self._is_behind(pipe, subscriber)
         ]
-        plain = [pipe for pipe in self._plain.pipes if self._plain.is_behind(pipe) or _has_unsent(pipe)]
+        plain = [pipe for pipe in self._plain.pipes if self._plain.is_behind(pipe) or has_unsent(pipe)]
         return pipes + plain
 
     def other_progress(self) -> int:
@@ -79,7 +79,7 @@ class Barrier:
         if not subscriber.had_topics:
             return False
         if not subscriber.has_acks:
-            return subscriber.backlog.is_behind or _has_unsent(pipe)
+            return subscriber.backlog.is_behind or has_unsent(pipe)
         if subscriber not in self._tokens:
             subscriber.release_held()
             subscriber.report_losses()
@@ -111,7 +111,7 @@ async def wait_while_progressing(
         before = delivered
         delivered = {pipe: delivered_by(pipe) for pipe in pipes}
         stable = (pipe for pipe in pipes if now >= stable_at[pipe])
-        has_delivered = any(delivered[pipe] != before[pipe] and _has_unsent(pipe) for pipe in stable)
+        has_delivered = any(delivered[pipe] != before[pipe] and has_unsent(pipe) for pipe in stable)
         other_before = other
         other = other_progress()
         if has_delivered or other != other_before:
@@ -199,7 +199,7 @@ async def _leave_feeds(table: TopicTable, deadline: float) -> None:
 async def wait_acknowledged(pipes: Collection[Pipe], deadline: float) -> None:
     """Wait until the subscribers' machines have acknowledged everything, or until the deadline (loop time)."""
     clock = asyncio.get_running_loop().time
-    while any(map(_has_unsent, pipes)) and clock() < deadline:  # noqa: ASYNC110 - the kernel has no such event
+    while any(map(has_unsent, pipes)) and clock() < deadline:  # noqa: ASYNC110 - the kernel has no such event
         await asyncio.sleep(_ACK_POLL_INTERVAL)
 
 
@@ -232,7 +232,3 @@ def count_unsent(pipe: Pipe) -> int:
     """Return how many published messages are in the frames that the kernel has not accepted."""
     in_flight: Iterable[Message] = pipe.link.messages_in_flight if isinstance(pipe.link, StreamLink) else ()
     return sum(map(messages_in, (*in_flight, *pipe.outbox)))
-
-
-def _has_unsent(pipe: Pipe) -> bool:
-    return pipe.unsent > 0 or (isinstance(pipe.link, StreamLink) and pipe.link.unacknowledged > 0)

@@ -191,3 +191,7 @@ class Lane:
         self.overdraft = Overdraft()
         self.reserve = Reserve()
         self.lost: dict[Topic | None, int] = {}
+
+    def may_change_wills(self) -> bool:
+        """Return whether it holds a catch-up or a barrier. Only those can set or delete last words."""
+        return any(entry.is_addressed or entry.on_passed for entry in reversed(self.entries))

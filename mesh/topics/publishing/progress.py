@@ -14,6 +14,11 @@ def delivered_by(pipe: Pipe) -> int:
     return pipe.link.sent - pipe.link.unacknowledged if isinstance(pipe.link, StreamLink) else 0
 
 
+def has_unsent(pipe: Pipe) -> bool:
+    """Return whether a connection has bytes that the subscriber's machine has not acknowledged."""
+    return pipe.unsent > 0 or (isinstance(pipe.link, StreamLink) and pipe.link.unacknowledged > 0)
+
+
 def backlog_of(pipe: Pipe | None) -> int:
     """Return about how many bytes were written to a connection or its lanes, but not acknowledged."""
     if pipe is None or not isinstance(link := pipe.link, StreamLink):

@@ -183,3 +183,58 @@ async def test_the_last_words_of_a_run_without_a_value_yield_only_to_a_successor
             await first.exit()
     await asyncio.sleep(10)
     assert values["status"] == (["second"] if is_successor else ["second", "offline"])
+
+
+async def start_backlog(world, seconds, *, has_lanes):
+    """Return a robot with pictures for that many seconds in its queue, its watcher, and what that receives."""
+    lan = world.link(bandwidth=100_000)
+    robot = await start_robot(world.host("robot", lan), "online")
+    watcher, values = await watch(world.host("watcher", lan))
+    if has_lanes:
+        await watcher.enter(watcher.call(watcher.node.subscribe, "unused"))
+    await asyncio.sleep(1)
+    await robot.run(robot.node.publish("picture", bytes(100_000)))
+    await asyncio.sleep(2)
+    for _ in range(seconds):
+        await robot.run(robot.node.publish("picture", bytes(100_000)))
+    return robot, watcher, values
+
+
+@pytest.mark.parametrize("has_lanes", [False, True])
+@pytest.mark.parametrize("obstacle", ["backlog", "reset", "forgotten"])
+@simulated
+async def test_subscribers_have_last_words_when_the_call_returns(world, caplog, obstacle, has_lanes):
+    robot, _, values = await start_backlog(world, 0 if obstacle == "reset" else 1, has_lanes=has_lanes)
+    if obstacle == "reset":
+        robot.host.reset_connections()
+    elif obstacle == "forgotten":
+        await robot.run(robot.node.forget("alarms"))
+    await robot.run(robot.node.last_words("alarms", "new"))
+    await asyncio.sleep(3 * (obstacle == "forgotten"))
+    robot.host.unplug()
+    await asyncio.sleep(20)
+    assert values["alarms"] == ["new"]
+    assert "last_words" not in caplog.text
+
+
+@simulated
+async def test_last_words_overtake_a_long_lane(world):
+    robot, _, values = await start_backlog(world, 30, has_lanes=True)
+    await asyncio.wait_for(robot.run(robot.node.last_words("alarms", "new")), 2)
+    robot.host.unplug()
+    await asyncio.sleep(20)
+    assert values["alarms"] == ["new"]
+
+
+@pytest.mark.parametrize("is_suspended", [False, True], ids=["behind", "suspended"])
+@simulated
+async def test_last_words_wait_only_once_for_a_subscriber_that_does_not_confirm(world, caplog, is_suspended):
+    robot, watcher, _ = await start_backlog(world, 0 if is_suspended else 60, has_lanes=False)
+    if is_suspended:
+        watcher.stop()
+    await robot.run(robot.node.last_words("alarms", 0))
+    began = world.now
+    for number in range(3):
+        await robot.run(robot.node.last_words("alarms", number))
+    assert world.now - began < 0.5
+    assert caplog.text.count("may miss them") == (not is_suspended)

@@ -254,7 +254,7 @@ async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(w
         for count, size in ((1, 20_000), (5, 100)):
             await studio.burst(count, size)
             await asyncio.sleep(0.01)
-        await publisher.run(publisher.node.last_words("t/state", "lost"))
+        publisher.run(publisher.node.last_words("t/state", "lost"))
         await asyncio.sleep(0.01)
         publisher.kill()
     await asyncio.sleep(5)

@@ -104,11 +104,11 @@ class MeshLink:
             if will is None:
                 await self._node.last_words(topic, None)
                 return
-            # `last_words` would wait for discovery, and hold up the messages of all clients of a new broker.
-            is_pending = set_will_nowait(self._node, topic, will.payloads[0], for_brokers(will))
-            if is_pending:
+            # `last_words` would hold up the messages of all clients for a round trip, and at first for discovery.
+            newcomers = set_will_nowait(self._node, topic, will.payloads[0], for_brokers(will))
+            if newcomers:
                 await continue_in_task()
-                await wait_for_will(self._node, topic)
+                await wait_for_will(self._node, topic, newcomers)
         except CoveyError as error:
             if not self._has_warned_of_wills:
                 self._has_warned_of_wills = True
