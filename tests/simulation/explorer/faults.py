@@ -83,6 +83,8 @@ class Faults:
         self._disturbances = []
         self._gaps = []
         """The host, the start and the end of each time in which a host loses all packets."""
+        self.last_datagram_at = {}
+        """By process, when it last sent a datagram. If it has left, that was its goodbye."""
         self._by_hosts = {}
         """By pair of hosts, the faults that affect it, and how many of all faults have been examined for that."""
         self._taken = set()
@@ -90,7 +92,7 @@ class Faults:
         self._countdown = None
         # Leaving kinds out makes the others meet more often.
         self._kinds = kinds or [kind for kind in _WEIGHTS if random.random() < 0.6] or ["unplug"]
-        self._world.network.taps.append(self._watch_handshakes)
+        self._world.network.taps += [self._watch_handshakes, self._watch_datagrams]
 
     async def run(self, seconds):
         """Start faults for this long, and return when all have ended."""
@@ -222,6 +224,10 @@ class Faults:
     async def _provoke(self, kind):
         await self.apply(kind, self._any_member(), 6 if kind == "silence" else 0.1)
 
+    def _watch_datagrams(self, packet):
+        if packet.protocol is UDP:
+            self.last_datagram_at[packet.process] = self._world.now
+
     def _watch_handshakes(self, packet):
         """Signal a handshake after a certain number of segments on the next connection."""
         if self._countdown is None or packet.protocol is not TCP or packet.process is None:
@@ -270,6 +276,8 @@ class Faults:
     async def _unplug(self, member, seconds):
         unplugged = self._random.choice([member.host, member.host.interface])
         unplugged.unplug()
+        if not any(interface.is_plugged for interface in member.host.interfaces):
+            self._gaps.append((member.host, self._scenario.now, self._scenario.now + seconds))
         await self._during(nullcontext(), seconds, member.host)
         unplugged.plug()
 

@@ -142,7 +142,10 @@ class Invariants:
             return False
         if self._exit_reasons[run, peer.name] not in ("link lost", "expired", "replaced"):
             return False
-        if any(self._scenario.faults.was_silent(one.host, peer.ended_at) for one in (run, peer)):
+        faults = self._scenario.faults
+        # A host whose cable is out sends nothing, so its last datagram may precede its departure.
+        sent_at = max(peer.left_at, faults.last_datagram_at.get(peer.process, -inf))
+        if any(faults.was_silent(one.host, at) for one in (run, peer) for at in (sent_at, peer.ended_at)):
             return True
         dropped_at = run.process.overflowed_at.get((peer.process, 5670), -inf)
         return self._scenario.world.loop.now - dropped_at <= self._scenario.now - peer.left_at
