@@ -23,6 +23,7 @@ from math import inf
 from typing import Protocol
 from uuid import UUID
 
+from covey import timeouts
 from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.rate_limits import TokenBucket
@@ -36,14 +37,13 @@ from .mass_failure import MassFailure
 from .ping_schedule import (
     PING_AFTER,
     RETRY,
-    SLOW_RTT,
     SUSPECT_AFTER,
     OwnIntervals,
     PingSchedule,
     fixed_times,
     has_fixed_times,
 )
-from .pinger import PROBE_TIMEOUT, REPORTED_RETRY, Pinger
+from .pinger import PROBE_TIMEOUT, REPORTED_RETRY, Pinger, probe_timeout
 from .record import ConnectionState, PeerRecord, PeerState
 from .reporter import FailureReporter
 from .ring import Ring
@@ -66,6 +66,7 @@ _BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy pee
 _RECONNECT = 4.5         # seconds      at least, if the connection broke and probes are inconclusive
 _MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved must announce its new address
 _OVERTAKING = 0.04       # seconds      by which the end of a dead peer's connection may overtake its last datagram
+_CLOSING_POLL = 0.05     # seconds      between checks whether the connection from a peer with a closed port has ended
 _JUST_HEARD = (0.5, 1.2) # intervals    left on the timer of a peer that was heard a moment ago
 _SWEEP_LIMIT = (0.1, 1)  # rate, burst  of pings to all peers after a failure that nobody has reported
 _UNMET_REPORTS = (.7, 3) # seconds      until an unmet client is reported; others may still be checking its port
@@ -127,6 +128,7 @@ class FailureDetector:
     Attributes:
         wake_at: when `handle_timeout` is due.
         has_calls: returns whether service calls to or from a peer are pending.
+        has_incoming: returns whether a peer has a connection to this node's mailbox.
         hubs: None until this node uses one.
         own_silence: the seconds for which this node has announced that it may be cut off.
     """
@@ -136,6 +138,7 @@ class FailureDetector:
     ) -> None:
         self.wake_at = inf
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
+        self.has_incoming: Callable[[UUID], bool] = lambda _uuid: False
         self.hubs: Hubs | None = None
         self.own_silence = 0.0
         self.ring = Ring(own)
@@ -241,9 +244,8 @@ class FailureDetector:
         if now < record.silence.broken_at + _OVERTAKING:
             return
         if record.silence.pings and not record.is_evasive and not record.is_connected:
-            # A distant peer has longer timeouts of its own, and must not prolong those of the others.
-            distance = record.path.rtt if record.path.rtt > SLOW_RTT else 0.0
-            self._rtt.answered(health.pinged_at + distance, now)
+            # Distance is not overload, and must not slow down the pings that a verdict on any peer needs.
+            self._rtt.answered(health.pinged_at + record.path.distance, now)
         if record.silence.reporters:
             self._mass_failure.refuted(now)
         record.silence = Silence()
@@ -431,12 +433,22 @@ class FailureDetector:
         silence = record.silence
         recently = (SUSPECT_AFTER - _MOVE_GRACE) * (record.health.interval or 0.0)
         if not record.is_connected or now - record.health.heard_at >= recently:
-            self._declare_dead(record, Verdict.PORT_CLOSED, now)
+            self._remove_closed(record, now)
             return
         if not record.is_evasive:
             self._suspect(record, now)
         silence.deadline = min(silence.deadline, now + _MOVE_GRACE * self.schedule.interval(record))
         self._plan_by(record, silence.deadline)
+
+    def _remove_closed(self, record: PeerRecord, now: float) -> None:
+        """Remove a peer whose port is closed, unless its kernel may be retransmitting its last messages and GOODBYE."""
+        silence = record.silence
+        is_recent = now < silence.broken_at + timeouts.LATE_GOODBYE.at(record.path.rtt)
+        if is_recent and self.has_incoming(record.uuid):
+            silence.deadline = now + _CLOSING_POLL
+            self._plan_by(record, silence.deadline)
+        else:
+            self._declare_dead(record, Verdict.PORT_CLOSED, now)
 
     def _probe_failed(self, record: PeerRecord, now: float) -> None:
         silence = record.silence
@@ -455,8 +467,10 @@ class FailureDetector:
         if record.health.is_neighbour and is_report_due:
             self._report(record, now)
         interval = self.schedule.interval(record)
-        if silence.failed_probes >= _PROBES and now < self._kept_until(record):
-            silence.probe_at = now + _AFTER_GREETING * interval
+        # The peer may return at the last moment, and without UDP only a probe shows that.
+        last_probe_at = self._kept_until(record) - probe_timeout(self.schedule, record)
+        if silence.failed_probes >= _PROBES and now < last_probe_at:
+            silence.probe_at = min(now + _AFTER_GREETING * interval, last_probe_at)
         else:
             self._probe(record)
         self._plan_by(record, now + REPORTED_RETRY * interval)
@@ -491,7 +505,8 @@ class FailureDetector:
         """
         if (record := self._peers.records.get(uuid)) is None or record.path.is_only_through(asker):
             return None  # That hub heard the peer first, and a retransmission makes old news look fresh.
-        if record.is_evasive:
+        # A failed probe may have led to a report, which older news from the same node must not refute.
+        if record.is_evasive or record.silence.failed_probes:
             return now if record.silence.is_open else None
         return record.health.heard_at if record.is_ready else None
 
@@ -601,7 +616,7 @@ class FailureDetector:
             self._probe(record)
             self.plan(record, self._ping(record, now))
         elif silence.is_closed:
-            self._declare_dead(record, Verdict.PORT_CLOSED, now)
+            self._remove_closed(record, now)
         elif silence.is_open:
             self._declare_dead(record, Verdict.STALLED, now)
         elif record.is_broken:
@@ -725,6 +740,8 @@ class FailureDetector:
         self.plan(record, min(self._ping(record, now), silence.report_stall_at))
         if self._allowed_silence(record) and (due := self._kept_until(record)) > now:
             self._plan_by(record, due)
+        if silence.failed_probes and silence.probe_at > now:
+            self._plan_by(record, silence.probe_at)
         if record.is_left_to_hub and silence.reporters and (due := self._verified_at(record)) > now:
             self._plan_by(record, due)  # No probe will end then, and pings through a hub are far apart.
 

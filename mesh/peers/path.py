@@ -23,8 +23,8 @@ MAILBOX = 0
 TOPICS = 1
 """The relay protocol's numbers for the two connections to a node."""
 _MAX_SIGHTINGS = 4
-_QUEUED_RTT = 0.4
-"""Seconds of a round trip from which a queue may be its cause."""
+SLOW_RTT = 0.4
+"""Seconds of a round trip above which a path is slow: a queue may be the cause, and a LAN's times are too short."""
 _RTT_SAMPLES = 8
 """Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
 MAX_RTT = 4.0
@@ -134,7 +134,7 @@ class Path:
     def recent(self) -> float:
         """Its current round trip, for timeouts. The slowest sample never counts, as a lost query prolongs one."""
         latest = min(self.round_trips[:2], default=self.connect_time)
-        if latest < _QUEUED_RTT or len(self.round_trips) < 2:
+        if latest < SLOW_RTT or len(self.round_trips) < 2:
             return latest
         # A full queue drains whenever TCP backs off, and fills again within one handshake.
         return sorted(self.round_trips)[-2]
@@ -145,6 +145,16 @@ class Path:
         if len(self.round_trips) < 2:
             return 0.0
         return sorted(self.round_trips)[(len(self.round_trips) - 1) // 2]
+
+    @property
+    def distance(self) -> float:
+        """The seconds of a reply that the path explains. A single slow sample explains none, as it may be overload."""
+        return self.rtt if self.fastest > SLOW_RTT else self.fastest
+
+    @property
+    def has_all_samples(self) -> bool:
+        """Whether a further round trip would replace an earlier one."""
+        return len(self.round_trips) == _RTT_SAMPLES
 
     @property
     def is_direct(self) -> bool:

@@ -22,6 +22,7 @@ from covey import timeouts
 from covey.discovery.beacon.pace import phase_of
 
 from ..peer import Timings
+from .path import SLOW_RTT
 from .record import ConnectionState, PeerRecord, PeerState
 from .ring import Ring
 
@@ -35,7 +36,6 @@ _EARLIEST_IN_ROUND = 0.7 # rounds       of silence before an off-link peer is pi
 #                                       pick different times up to PING_AFTER, so one ping serves both
 _RELAYED_ROUND = 4       # rounds       between pings through a hub, whose reports arrive over TCP
 _NAT_KEEPALIVE = 20.0    # seconds      at most per round if only pings keep the path through a NAT open
-SLOW_RTT = 0.4           # seconds      of a round trip above which a peer's interval grows in proportion
 _STEADY_GAP = 1.35       # intervals    between the pings of a peer that takes this node for its neighbour
 _STEADY = 2              # pings        of these after which the next one is expected
 _MIN_PING_SHARE = 1 / 3  # share        of the usual pings that suffices when slow round trips space them out
@@ -57,7 +57,7 @@ class PingSchedule:
     """Computes the times for one node's failure detector. All times are monotonic seconds.
 
     Attributes:
-        delay: the extra seconds that replies currently get because round trips are slow; set by the detector.
+        delay: the extra seconds that replies currently get because of overload; set by the detector.
     """
 
     def __init__(self, own: UUID, ring: Ring, timings: Timings, intervals: OwnIntervals) -> None:

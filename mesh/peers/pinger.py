@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from uuid import UUID
 
 from .actions import Action, Probe, SendIndirectProbe, SendPing
+from .path import SLOW_RTT
 from .ping_schedule import RETRY, PingSchedule
 from .record import PeerRecord, PeerState
 from .ring import Ring
@@ -55,7 +56,12 @@ class Pinger:
         if asks_hub and is_premature and self._schedule.delay:
             return min(news_at, record.silence.deadline)  # The verdict does not wait for a slowed-down retry.
         delay = _retry_delay(record) * interval
-        retry_at = self._schedule.retry_at(now, delay) if record.silence.pings > 1 else now + delay
+        if record.silence.pings > 1:
+            retry_at = self._schedule.retry_at(now, delay)
+        elif record.is_suspect or record.path.rtt > SLOW_RTT:
+            retry_at = now + delay
+        else:  # Otherwise each routine ping to a distant peer would be repeated before its reply can arrive.
+            retry_at = now + max(delay, record.path.distance + self._schedule.delay + RETRY * interval)
         return min(max(due, retry_at), record.silence.deadline)
 
     def probe(self, record: PeerRecord, *, needs_port: bool) -> None:

@@ -112,5 +112,7 @@ STALL = Timeout(0.0, 8)
 """The addition to the time for which a subscriber may make no progress, in which it may have to connect again."""
 CLOSING = Timeout(0.0, 3)
 """The addition to `Timings.leaving` for the last messages and their acknowledgements."""
+LATE_GOODBYE = Timeout(1.8, 2)
+"""The end of the connection from a peer that has closed its port. That allows for three retransmissions."""
 GOODBYE = Timeout(1.0, 3)
 """The hubs' confirmation of the goodbyes, even after a retransmission. A reset would discard them."""

@@ -219,6 +219,26 @@ def test_a_peer_that_only_greets_is_kept_for_a_minute_and_probed_again(then) -> 
     assert watch.names()[-1] == "Exited expired"
 
 
+@pytest.mark.parametrize("allowed", [10.0, 10.7, 11.4, 12.1])
+def test_a_port_that_opens_just_before_the_allowed_silence_ends_keeps_its_peer(allowed: float) -> None:
+    watch = Watch()
+    watch.detector.own_silence = allowed
+    watch.meet(ONE)
+    watch.machine = (Evidence.SILENT, 9.0)
+    watch.pass_time(allowed - 0.7)
+    watch.machine = (Evidence.ACCEPTS, 0.01)
+    watch.pass_time(3.0)
+    assert watch.names() == ["Entered", "Evasive"]
+
+
+def test_a_node_does_not_vouch_for_a_peer_after_a_failed_probe() -> None:
+    watch = Watch()
+    watch.meet(ONE)
+    watch.detector.reported(ONE, "hub", Suspicion.UNREACHABLE, watch.now)
+    watch.detector.evidence(ONE, Evidence.SILENT, watch.now)
+    assert watch.detector.confirmed_at(ONE, TWO, watch.now) is None
+
+
 def test_a_vouch_no_newer_than_our_own_evidence_is_ignored() -> None:
     watch = Watch()
     watch.meet(ONE)

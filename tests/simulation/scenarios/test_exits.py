@@ -107,6 +107,19 @@ async def test_timeouts_follow_the_round_trip_time_of_each_peer(world, layout, r
     assert "far" not in [report.peer for report in mesh.exits]
 
 
+@pytest.mark.parametrize("victim", [0, -1], ids=["near", "distant"])
+@simulated
+async def test_distant_members_are_not_taken_for_an_overload(world, victim):
+    mesh = await Mesh(world, "nat").start(2)
+    far = [world.host(f"far{number}", mesh.new_link()) for number in range(3)]
+    world.delay(0.17, lambda packet, host: host in far or packet.sender in far)
+    for host in far:
+        await mesh.add(host)
+    await asyncio.sleep(25)
+    mesh.members[victim].host.interface.loss = 1
+    await mesh.loses(mesh.members[victim], 4.3, mesh.seeds)
+
+
 @simulated
 async def test_timeouts_shrink_again_once_a_path_is_no_longer_slow(world):
     mesh = await Mesh(world, "link").start(7)  # Not all of them are neighbours, which ping each other anyway.
@@ -368,6 +381,26 @@ async def test_a_goodbye_through_the_seed_outlasts_a_retransmission(world):
         await asyncio.sleep(0.3)
     await leaving
     await asyncio.sleep(1)
+    assert [report.reason for report in mesh.exits_among_members()] == ["goodbye"]
+
+
+@simulated
+async def test_a_goodbye_counts_although_it_is_retransmitted_after_the_port_has_closed(world):
+    mesh = await Mesh(world, "link").start(2)
+    leaver = mesh.members[1]
+    await mesh.call_each_other()
+    await asyncio.sleep(3)
+
+    def is_lost(packet, _):
+        is_goodbye = packet.protocol is TCP and b"\xaa\xa1\x0a" in packet.data
+        return packet.sender is leaver.host and (packet.protocol is UDP or is_goodbye)
+
+    with world.drop(is_lost):
+        leaving = asyncio.create_task(leaver.exit())
+        await until(lambda: mesh.suspicions, interval=0.01)
+        await asyncio.sleep(0.5)
+    await leaving
+    await asyncio.sleep(2)
     assert [report.reason for report in mesh.exits_among_members()] == ["goodbye"]
 
 
