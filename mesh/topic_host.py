@@ -18,7 +18,6 @@ from .config import SMALL_MESH
 from .connections.manager import Connections
 from .headers import HEADER_PREFIXES, TOPICS_PREFIX
 from .peer import Peer
-from .peers.ping_schedule import SLOW_RTT
 from .prefixes import announces_match, header_text, with_prefix
 from .topics.host import NodeCounters, ServiceCounters, Snapshot, TopicHost
 from .wifi import wifi_addresses
@@ -102,7 +101,7 @@ class NodeTopicHost(TopicHost):
 
     def may_be_distant(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)
-        return record is not None and not record.path.rtt and record.path.recent > SLOW_RTT
+        return record is not None and record.path.may_be_slow
 
     def may_be_leaving(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)

@@ -18,8 +18,7 @@ from covey.values import Value
 from ..headers import HEADER_HUB
 from .host import MembershipHost
 from .meeting import Meeting
-from .path import MAILBOX, MAX_RTT, Relay, Route
-from .ping_schedule import SLOW_RTT
+from .path import MAILBOX, MAX_RTT, SLOW_RTT, Relay, Route
 from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
 
@@ -144,8 +143,7 @@ class Dialing:
         if record is not None:
             # Without hubs, the failure says nothing about whether the node is running.
             may_be_running = record.place is not None or not self._host.has_relays()
-            is_known_fast = bool(record.path.round_trips) and record.path.recent <= SLOW_RTT
-            if may_be_running and not is_known_fast:
+            if may_be_running and not record.path.is_known_fast:
                 return
         self._host.stop_expecting(uuid)
 
@@ -166,7 +164,7 @@ class Dialing:
             if record.state is not PeerState.SIGHTED:
                 continue
             # The first port check allows only for a LAN. Its failure means little until the path has been timed.
-            is_being_timed = record.place is not None and not record.path.round_trips
+            is_being_timed = record.place is not None and not record.path.is_timed
             if is_being_timed and now < record.met_at + MAX_RTT:
                 continue
             is_late = now > record.met_at + usual.at(self._table.round_trip(record.uuid))
@@ -185,7 +183,7 @@ class Dialing:
         if not record.path.is_indirect:
             # Every node probes a killed process. Its neighbours ask the hubs before they report it, so others need not.
             is_first = record.is_watched or not record.silence.reporters
-            is_slow = record.path.rtt > SLOW_RTT
+            is_slow = record.path.is_slow
             return ProbePlan(asks_hubs=is_first, asks_peers=not self._host.has_relays(), is_slow=is_slow)
         # Behind NAT, only the mapping to a hub is sure to be alive.
         is_pinged_directly = record.path.hub is None and (is_client or not record.is_off_link)

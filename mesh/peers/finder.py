@@ -32,8 +32,7 @@ from covey.unexpected import contained
 from ..headers import HEADER_TOPICS
 from .host import MembershipHost, PortReport
 from .meeting import Attempt
-from .path import Cause, Datagrams, Path
-from .ping_schedule import SLOW_RTT
+from .path import SLOW_RTT, Cause, Datagrams, Path
 from .record import PeerRecord
 from .table import PeerTable
 
@@ -47,7 +46,6 @@ _log = logging.getLogger(__name__)
 #                            unit        meaning
 _MAX_QUERIES = 5           # queries     through a hub before a node gets a connection instead
 _PROMPT_REPLY = 0.3        # seconds     within which the reply to a repeated query shows that its hub has no queue
-_SLOW_PORT_CHECK = 2.2     # seconds     for the second check of a port, whose path may have a round trip of 2 s
 _URGENT_RETRY = 6.0        # seconds     at most between attempts to find a node that may well be alive
 _MEMORY = 300.0            # seconds     after which a lost node is left to the backends, if those work
 _MAX_LINK_QUERIES = 3      # queries     to a node that was lost on the link; its announcements do the rest
@@ -76,7 +74,7 @@ class Finder:
         self._referrals: Referrals | None = None
         self._referrals_due = inf
         self._reported_at = -inf
-        self._maybe_slow: set[UUID] = set()
+        self._second_checks: set[UUID] = set()
         """The new nodes whose port is being checked a second time."""
         self._hub_retries = TokenBucket(*_HUB_RETRIES)
         self._reset_limits()
@@ -230,7 +228,7 @@ class Finder:
         else:
             is_translated = (self._announcer.direct_place(record.uuid) or place).port != place.port
             # On the link, the answer to an earlier broadcast can make the first round trip seem too short.
-            is_timed = record.is_off_link and bool(record.path.round_trips)
+            is_timed = record.is_off_link and record.path.is_timed
             is_conclusive = is_translated or is_timed
             then = partial(self._new_node_checked, record.uuid, retry_place=None if is_conclusive else place)
             self._check_port(record.path, place, then, asks_owner=is_translated)
@@ -239,7 +237,7 @@ class Finder:
         self, uuid: UUID, failure: OSError | None, retry_place: Place | None = None
     ) -> None:
         """Let a node enter, or find another way to it. `retry_place` is its port if the check may be too short."""
-        self._maybe_slow.discard(uuid)
+        self._second_checks.discard(uuid)
         record = self._table.records.get(uuid)
         if record is None or record.is_ready or record.is_connected:
             return
@@ -248,22 +246,23 @@ class Finder:
             record.path.change(Cause.PORT_OPEN)
             self._table.enter(record, self._clock())
             return
-        if not record.path.round_trips and record.path.hub is None:  # The path may just be slow.
+        if not record.path.is_timed and record.path.hub is None:  # The path may just be slow.
             self._announcer.time_round_trip(uuid, self._clock())
         if self._use_hub(record):
             return
-        is_known_fast = bool(record.path.round_trips) and record.path.recent <= SLOW_RTT
-        if retry_place is not None and isinstance(failure, TimeoutError) and not is_known_fast:
+        if retry_place is not None and isinstance(failure, TimeoutError) and not record.path.is_known_fast:
             # A connection would show the same, but stay open. On a slow link, all pairs would get one.
-            self._maybe_slow.add(uuid)
+            self._second_checks.add(uuid)
             then = partial(self._new_node_checked, uuid)
-            self._check_port(record.path, retry_place, then, asks_owner=False, min_timeout=_SLOW_PORT_CHECK)
+            self._check_port(
+                record.path, retry_place, then, asks_owner=False, min_timeout=timeouts.UNTIMED_PORT_CHECK
+            )
         else:
             self._host.reach(uuid)
 
     def timed(self, uuid: UUID, seconds: float) -> None:
         """Handle a measured round trip. If it is short, a port that has not answered in time is blocked."""
-        if seconds <= SLOW_RTT and uuid in self._maybe_slow:
+        if seconds <= SLOW_RTT and uuid in self._second_checks:
             self._new_node_checked(uuid, TimeoutError())
 
     # -- through hubs

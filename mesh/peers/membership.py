@@ -84,7 +84,7 @@ class Membership(AnnouncementListener):
 
     def _is_slow(self, uuid: UUID) -> bool:
         record = self.table.records.get(uuid)
-        return record is not None and record.path.rtt > SLOW_RTT
+        return record is not None and record.path.is_slow
 
     def use_hubs(self) -> Forwarding:
         """Start using hubs. A node without any never imports their code."""
@@ -344,9 +344,9 @@ class Membership(AnnouncementListener):
         is_slow = seconds > SLOW_RTT
         if is_slow and self.announcer.rtt.delay(now) > SLOW_RTT:
             self._overloaded_at = now
-            path.timed(None if path.round_trips else seconds, now)
+            path.timed(None if path.is_timed else seconds, now)
             return
-        if is_slow and not path.round_trips and (to_seed := self.table.seed_round_trip()) > SLOW_RTT:
+        if is_slow and not path.is_timed and (to_seed := self.table.seed_round_trip()) > SLOW_RTT:
             path.timed(to_seed, now)  # This node's own link is slow, which confirms the first sample.
         path.timed(seconds, now)
         self._host.path_timed(uuid)

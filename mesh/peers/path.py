@@ -147,6 +147,26 @@ class Path:
         return sorted(self.round_trips)[(len(self.round_trips) - 1) // 2]
 
     @property
+    def is_timed(self) -> bool:
+        """Whether a round trip has been measured."""
+        return bool(self.round_trips)
+
+    @property
+    def is_known_fast(self) -> bool:
+        """Whether a LAN's timeouts are known to suffice, so that their expiry is evidence."""
+        return self.is_timed and self.recent <= SLOW_RTT
+
+    @property
+    def may_be_slow(self) -> bool:
+        """Whether its only measurement is slow. The failure detector then still uses a LAN's times."""
+        return not self.rtt and self.recent > SLOW_RTT
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether it is confirmed to be slow."""
+        return self.rtt > SLOW_RTT
+
+    @property
     def distance(self) -> float:
         """The seconds of a reply that the path explains. A single slow sample explains none, as it may be overload."""
         return self.rtt if self.fastest > SLOW_RTT else self.fastest

@@ -75,7 +75,7 @@ class PingSchedule:
             interval = self._scale * max(record.health.probe_interval, self._own.probe)
         else:
             interval = self._announcement_interval(record)
-        return max(interval, record.path.rtt / SLOW_RTT) if record.path.rtt > SLOW_RTT else interval
+        return max(interval, record.path.rtt / SLOW_RTT) if record.path.is_slow else interval
 
     def steadiness(self, record: PeerRecord, now: float) -> int:
         """Return how regularly an unconnected off-link peer is heard, now that it has been heard again."""

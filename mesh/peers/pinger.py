@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from uuid import UUID
 
 from .actions import Action, Probe, SendIndirectProbe, SendPing
-from .path import SLOW_RTT
 from .ping_schedule import RETRY, PingSchedule
 from .record import PeerRecord, PeerState
 from .ring import Ring
@@ -58,7 +57,7 @@ class Pinger:
         delay = _retry_delay(record) * interval
         if record.silence.pings > 1:
             retry_at = self._schedule.retry_at(now, delay)
-        elif record.is_suspect or record.path.rtt > SLOW_RTT:
+        elif record.is_suspect or record.path.is_slow:
             retry_at = now + delay
         else:  # Otherwise each routine ping to a distant peer would be repeated before its reply can arrive.
             retry_at = now + max(delay, record.path.distance + self._schedule.delay + RETRY * interval)
