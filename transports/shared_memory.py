@@ -120,8 +120,6 @@ class MemoryWriter:
         self._ring_written_at_trim = 0
         self._arena_written = 0
         self._is_closed = False
-        self._is_abandoned = False
-        """Whether it was already closed at the last `trim`."""
         self.accepts_blocks = False
 
     def close_descriptor(self) -> None:
@@ -131,9 +129,14 @@ class MemoryWriter:
             self.descriptor = -1
 
     def close(self) -> None:
-        """Note that the connection is gone. The peer gets a few more seconds to read its frames in the arena."""
-        self.close_descriptor()
+        """Unmap the ring, and revoke the unread frames in the arena. The peer can still read those in the ring."""
+        if self._is_closed:
+            return
         self._is_closed = True
+        self.close_descriptor()
+        self._control[_ARENA_REVOKED] = 1
+        self._control.release()
+        self._memory.close()
 
     def place(self, messages: list[Message]) -> list[Message]:
         """Return the messages with large frames replaced by references, stopping early if the next must wait.
@@ -194,7 +197,7 @@ class MemoryWriter:
         if unread > 0 and unread + len(frame) > _MAX_UNREAD:
             return None
         end = self._arena_written + len(frame)
-        offset = arena.place(frame, lambda: control[_ARENA_READ] < end and not control[_ARENA_REVOKED])
+        offset = arena.place(frame, lambda: not self._is_closed and control[_ARENA_READ] < end)
         if offset is None:
             # If only other readers hold the arena, waiting would let a stopped one stop this one, too.
             return None if unread > 0 else message
@@ -204,16 +207,14 @@ class MemoryWriter:
 
     def trim(self) -> bool:
         """Release what was not used since the last call, and return whether to call this again."""
-        if self._is_abandoned:
-            self._control[_ARENA_REVOKED] = 1
+        if self._is_closed:
             return False
-        self._is_abandoned = self._is_closed
         is_idle = self._ring_written == self._ring_written_at_trim
         self._ring_written_at_trim = self._ring_written
         if not is_idle or self._control[_RING_READ] < self._ring_written:
             return True
         release_pages(self._memory, 0, _SIZE)
-        return self._control[_ARENA_READ] < self._arena_written
+        return False
 
 
 class MemoryReader:

@@ -161,9 +161,9 @@ async def test_a_disconnected_reader_never_reads_a_place_that_was_reused(pool):
     writer, reader = connect(pool)
     messages = [[b"head", bytes([number]) * (1 << 20)] for number in (1, 2)]
     first, second = writer.place(messages)
+    assert restored(reader, [first]) == messages[:1]
     writer.close()
     pool.trim()
-    assert restored(reader, [first]) == messages[:1]
     pool.trim()
     assert megabytes_in(pool) == 0
     with pytest.raises(CoveyError, match="released its shared memory"):

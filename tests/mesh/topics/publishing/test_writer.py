@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import pairwise
+from pathlib import Path
 from random import Random
 from typing import Any
 from uuid import UUID
@@ -44,6 +45,33 @@ async def near_and_far(publisher: TopicPublisher) -> AsyncIterator[list[Subscrip
             await anext(subscription)
         await until(lambda: any(pipe.link.memory for pipe in publisher.table.subscribers))
         yield heard
+
+
+def shared_mappings() -> set[str]:
+    return {line for line in Path("/proc/self/maps").read_text().splitlines() if "memfd:covey" in line}
+
+
+@linux_only("only Linux has shared memory between nodes")
+async def test_both_ends_unmap_the_memory_of_a_broken_connection() -> None:
+    others = shared_mappings()
+    async with TopicPublisher(linger=0) as publisher, near_and_far(publisher):
+        both_ends = shared_mappings() - others
+        assert len(both_ends) == 2
+        for pipe in [*publisher.table.subscribers]:
+            publisher.pipe_refused(pipe, "the test breaks the connection")
+        assert len(shared_mappings() & both_ends) == 1
+        await until(lambda: not shared_mappings() & both_ends)
+
+
+@linux_only("only Linux has shared memory between nodes")
+async def test_a_frame_in_the_arena_can_be_read_after_its_publisher_has_closed() -> None:
+    frame = bytes(600_000)
+    async with TopicPublisher(linger=0) as publisher, near_and_far(publisher) as (near, _):
+        publisher.publish("t", frame)  # This offers the arena.
+        await anext(near)
+        publisher.publish("t", frame)
+        await publisher.close()
+        assert (await anext(near)).data == frame
 
 
 def numbered(random: Random) -> list[bytes]:
