@@ -29,16 +29,17 @@ class Backlog:
 
     Attributes:
         is_behind: whether anything is waiting.
+        messages: number of live messages that are waiting.
         written: number of frames that have passed through to the connection.
     """
 
-    __slots__ = ("_frames", "_is_feeding", "_messages", "_pipe", "is_behind", "written")
+    __slots__ = ("_frames", "_is_feeding", "_pipe", "is_behind", "messages", "written")
 
     def __init__(self, pipe: Pipe) -> None:
         self._pipe = pipe
         self._frames: deque[tuple[Message | Iterator[Message], int]] = deque()
         """Frames and catch-ups, each with the number of live messages in it."""
-        self._messages = 0
+        self.messages = 0
         self.written = 0
         self.is_behind = False
         self._is_feeding = False
@@ -61,23 +62,18 @@ class Backlog:
 
     def accepts(self, messages: int) -> bool:
         """Whether a catch-up is in progress, and this many live messages still fit behind it."""
-        return self.is_behind and self._messages + messages <= _MAX_MESSAGES
+        return self.is_behind and self.messages + messages <= _MAX_MESSAGES
 
     def add(self, frame: Message, messages: int = 0) -> None:
         """Queue a frame that has this many live messages, regardless of the limit."""
         self._frames.append((frame, messages))
-        self._messages += messages
-
-    @property
-    def messages(self) -> int:
-        """Number of live messages that are waiting."""
-        return self._messages
+        self.messages += messages
 
     def take_entries(self) -> list[Message | Iterator[Message]]:
         """Remove and return all frames and catch-ups."""
         entries = [entry for entry, _ in self._frames]
         self._frames.clear()
-        self._messages = 0
+        self.messages = 0
         self.is_behind = False
         return entries
 
@@ -105,7 +101,7 @@ class Backlog:
             is_used_up = frame is None or not isinstance(first, Iterator)
             if is_used_up:
                 self._frames.popleft()
-                self._messages -= messages
+                self.messages -= messages
             if frame is not None:
                 size += message_size(frame)
                 self._write(frame)
