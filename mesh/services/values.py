@@ -31,8 +31,7 @@ def encode_content(value: object, encoding: EncodingName | None) -> tuple[int, b
 def encode_answer(service: str, value: object) -> tuple[int, bytes]:
     """Return what a handler has returned or yielded as (encoding, data). Raises ServiceError if it cannot be sent."""
     try:
-        encoded = encode_value(value)
-        return encoded if len(encoded[1]) <= MAX_FRAME_SIZE else (encoded[0], content(encoded[1]))
+        return encode_content(value, None)
     except Exception as error:
         _log.warning("service %r returned an answer that cannot be sent: %s", service, error)
         raise ServiceError(str(error)) from error
