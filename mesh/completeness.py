@@ -113,7 +113,7 @@ class Completeness:
         census.members = self._members_for
         census.may_subscribe = self._may_subscribe
         census.on_census = self._wake
-        self._missing = MissingMembers(connections, self._wake)
+        self._missing = MissingMembers(connections, sources, self._wake)
 
     # -- for callers
 
@@ -127,13 +127,9 @@ class Completeness:
     def is_confirmed(self) -> bool:
         """Whether a census has completed discovery, and no peer has entered since."""
         # `is_complete` checks the gaps, which may set the two fields below.
-        if not (self._has_census and self.is_complete):
+        if not (self._census.has_arrived and self.is_complete):
             return False
         return self._is_confirmed and self._entered_at == -inf
-
-    @property
-    def _has_census(self) -> bool:
-        return self._is_confirmed or bool(self._census.senders)
 
     @property
     def is_answer_pending(self) -> bool:
@@ -150,11 +146,12 @@ class Completeness:
         now = self._loop.time()
         return any(gap.wait_until > now for gap in self._check(now)) or self.is_answer_pending
 
-    def missing(self, *, is_certain: bool = False) -> list[str]:
+    def missing(self, *, is_certain: bool = False, includes_overdue: bool = False) -> list[str]:
         """Return why peers may be missing, as phrases such as "2 members have not answered".
 
         Args:
             is_certain: whether to name only nodes and servers that are known to exist.
+            includes_overdue: whether to include listed nodes that have stayed silent, although most of them are dead.
         """
         reasons = [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
         if not reasons and self._has_given_up and self._connections.announcer.has_unverified():
@@ -163,6 +160,8 @@ class Completeness:
         # On a slow path, a connection can outlast all waits.
         if not reasons and (late := dialing.count_connecting(self._arrivals_end())):
             reasons.append(f"{_count(late, 'announced node')} not been reached")
+        if includes_overdue and not reasons and (overdue := self._connections.arrivals.count_overdue()):
+            reasons.append(f"{_count(overdue, 'announced node')} not been reached")
         return reasons
 
     def expect_only_subscribers(self, *topics: str) -> None:
@@ -171,17 +170,16 @@ class Completeness:
 
     def count_silent_members(self) -> int:
         """Return how many members have not answered this new node, although others list them."""
-        return self._census.count_missing(self._connections.table.peers)
+        connections = self._connections
+        if self._census.has_arrived:
+            return self._census.count_missing(connections.table.peers)
+        # Only a census can tell which of the nodes in a server's list are members, and subscribe to topics.
+        connecting = connections.membership.dialing.count_connecting(self._arrivals_end())
+        return max(connecting, connections.arrivals.count_overdue())
 
     def warn_of_missing(self, *, includes_overdue: bool = False) -> None:
-        """Log, at most once, that a result may lack the nodes or servers that have not answered.
-
-        Args:
-            includes_overdue: whether to include listed nodes that have stayed silent, although most of them are dead.
-        """
-        missing = self.missing(is_certain=True)
-        if includes_overdue and not missing and (overdue := self._connections.arrivals.count_overdue()):
-            missing.append(f"{_count(overdue, 'announced node')} not been reached")
+        """Log, at most once, that a result may lack the nodes or servers that have not answered; see `missing`."""
+        missing = self.missing(is_certain=True, includes_overdue=includes_overdue)
         if missing and not self._has_warned:
             self._has_warned = True
             _log.warning("some nodes may be missing: %s", "; ".join(missing))
@@ -275,7 +273,7 @@ class Completeness:
 
     def _expects_unlisted(self, now: float) -> bool:
         """Return whether to keep listening because no peer knows the mesh. They may all be new, or revoked."""
-        if self._has_census or self._sources.has_list or not self._listening_time:
+        if self._census.has_arrived or self._sources.has_list or not self._listening_time:
             return False
         return now < self._started_at + self._listening_time + timeouts.ENTERING.at(self._link_round_trip)
 
@@ -381,7 +379,8 @@ class Completeness:
             if self._census.senders and now < self._started_at + _MAX_WAIT:
                 self._is_confirmed = True
                 self._entered_at = -inf
-            self._census.close()
+            if not self._sources.is_pending:  # A slow seed has yet to send its census.
+                self._census.close()
         return servers + gaps
 
     def _neighbours_end(self) -> float:

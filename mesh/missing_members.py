@@ -16,6 +16,7 @@ from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
 
 if TYPE_CHECKING:
     from .connections.manager import Connections
+    from .media.manager import Sources
 
 _FIRST_QUERY = 0.05
 """Seconds after the start by which running members have answered on a LAN."""
@@ -33,8 +34,9 @@ class MissingMembers:
         on_change: called when a wait for them may be over.
     """
 
-    def __init__(self, connections: Connections, on_change: Callable[[], None]) -> None:
+    def __init__(self, connections: Connections, sources: Sources, on_change: Callable[[], None]) -> None:
         self._connections = connections
+        self._sources = sources
         self._census = connections.announcer.census
         self._on_change = on_change
         self._queries = PrefixQueries(
@@ -64,11 +66,16 @@ class MissingMembers:
     def _keep_asking(self) -> None:
         """Ask while the node is new, even if it waits for something else, such as the nodes that a seed has listed."""
         now = self._connections.clock()
+        if self._sources.is_pending:  # Even the first round trip to a seed may outlast the usual time.
+            self._want_census_for(timeouts.FIRST_PEER)
         if now < self._census.wanted_until:
-            round_trip = self._connections.table.seed_round_trip()
-            self._census.wanted_until = self._started_at + timeouts.SEED_CENSUS.at(round_trip)
+            self._want_census_for(timeouts.SEED_CENSUS)
             self.ask_about(self.fingerprints(), now)
             self._timer.set(now + _FIRST_QUERY)
+
+    def _want_census_for(self, timeout: timeouts.Timeout) -> None:
+        end = self._started_at + timeout.at(self._connections.table.seed_round_trip())
+        self._census.wanted_until = max(self._census.wanted_until, end)
 
     def close(self) -> None:
         """Stop asking."""

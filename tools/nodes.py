@@ -125,9 +125,9 @@ async def wait_for_slow_link(node: Node) -> None:
         await wait_for_announced(node)
 
 
-def incomplete_text(node: Node) -> str:
+def incomplete_text(node: Node, *, includes_overdue: bool = False) -> str:
     """Return a line that says why a result may lack some nodes; empty if nothing suggests that."""
-    missing = node._running.discovery.missing(is_certain=True)
+    missing = node._running.discovery.missing(is_certain=True, includes_overdue=includes_overdue)
     return f"some nodes may be missing: {'; '.join(missing)}" if missing else ""
 
 

@@ -41,6 +41,7 @@ class CensusExchange:
             while this node is too new to know.
         may_subscribe: returns whether one of those may subscribe to a topic.
         on_census: called after a census has arrived.
+        has_arrived: whether any census has arrived, even if it has been released since.
         links: the interfaces on which a neighbour has sent a census.
     """
 
@@ -51,6 +52,7 @@ class CensusExchange:
         self.may_subscribe: Callable[[UUID], bool] = lambda _uuid: True
         self.members: Callable[[Place, bool], Sequence[UUID] | None] = lambda _place, _several: None
         self.on_census: Callable[[], None] = lambda: None
+        self.has_arrived = False
         self.links: set[str] = set()
         self._requests: BoundedTable[int, int] = BoundedTable(_MAX_NODES)  # `UUID.int` hashes faster.
         self._received: BoundedTable[UUID, _Reply] = BoundedTable(_MAX_NODES)
@@ -115,6 +117,7 @@ class CensusExchange:
             self._departed |= set(previous.census.fingerprints).difference(census.fingerprints)
         self._received[sender] = _Reply(census, is_relayed)
         self._listed.update(census.fingerprints, (fingerprint(sender),))
+        self.has_arrived = True
         if link:
             self.links.add(link)
         self.on_census()

@@ -133,7 +133,7 @@ async def publish(
             write_notice("later subscribers get the last value, too; press Ctrl-C to stop")
             await asyncio.Event().wait()
         is_unheard = receipt.messages > 0 and receipt.most == 0
-        why = no_receivers_text(node, topic) if is_unheard else incomplete_text(node)
+        why = no_receivers_text(node, topic) if is_unheard else incomplete_text(node, includes_overdue=True)
         publisher = running.topics.publisher
     # Leaving waits for the subscribers, so only now are all losses known.
     receipt.dropped = node.statistics().publish_dropped

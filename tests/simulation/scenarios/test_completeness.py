@@ -7,7 +7,7 @@ import pytest
 
 import covey
 from covey.mesh.config import MEDIA
-from covey.tools.commands import get
+from covey.tools.commands import get, pub
 from tests.simulation import simulated
 from tests.simulation.commands import run_command
 from tests.simulation.meshes import Mesh, names
@@ -322,3 +322,41 @@ async def test_a_census_names_a_member_that_its_sender_knows_from_another_shared
     new = await world.host("new", links[seed // 2]).start_node()
     await settle(world, new)
     assert names(new) == ["late", "quick"]
+
+
+@pytest.mark.parametrize(("topic", "status"), [("reading", 1), ("unrelated", 0)])
+@pytest.mark.parametrize("wait", ["2", "5"])
+@simulated
+async def test_pub_gets_a_census_from_a_seed_that_takes_seconds_to_connect(world, wait, topic, status):
+    seed = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    other = await world.host("other", world.link(routed=True)).start_node(seeds="seed")
+    await seed.enter(seed.call(seed.node.subscribe, "reading"))
+    await other.enter(other.call(other.node.subscribe, topic))
+    await asyncio.sleep(5)
+    other.stop()
+    host = world.host("sensor", world.link(routed=True, latency=1.75))
+    assert await run_command(host, pub, "reading", "1", "--wait", wait, seeds="seed") == status
+
+
+@simulated
+async def test_without_a_census_pub_fails_if_a_listed_node_stays_silent(world, capsys):
+    seed = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    other = await world.host("other", world.link(routed=True)).start_node(seeds="seed")
+    for member in seed, other:
+        await member.enter(member.call(member.node.subscribe, "reading"))
+    await asyncio.sleep(5)
+    seed.node._running.connections.announcer.census.members = lambda *_: None
+    other.stop()
+    host = world.host("sensor", world.link(routed=True))
+    assert await run_command(host, pub, "reading", "1", seeds="seed") == 1
+    assert "received by 1 node; 1 may subscribe" in capsys.readouterr().out
+
+
+@simulated
+async def test_pub_mentions_a_listed_node_that_has_not_joined_the_mesh_yet(world, capsys):
+    seed = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    await seed.enter(seed.call(seed.node.subscribe, "reading"))
+    await world.host("other", world.link(nat="cone", latency=1)).start_node(seeds="seed")
+    await asyncio.sleep(11)
+    await run_command(world.host("sensor", world.link(nat="cone")), pub, "reading", "1", seeds="seed")
+    assert "some nodes may be missing" in capsys.readouterr().err
