@@ -385,14 +385,14 @@ class Completeness:
 
     def _neighbours_end(self) -> float:
         """Return until when members on the link that do not answer are waited for."""
-        return self._started_at + timeouts.CENSUS.at(self._link_round_trip)
+        return self._started_at + timeouts.CENSUS.at(max(self._link_round_trip, self._missing.round_trip))
 
     def _arrivals_end(self) -> float:
         """Return until when the nodes that are listed by servers, or have answered on the link, are waited for."""
         connections = self._connections
         round_trips = map(connections.table.round_trip, connections.arrivals.expected())
         self._arrival_round_trip = max([self._arrival_round_trip, *round_trips])
-        slowest = max(self._sources.round_trip(), self._arrival_round_trip)
+        slowest = max(self._sources.round_trip(), self._arrival_round_trip, self._missing.round_trip)
         return self._listed_at + _MAX_ARRIVAL_STEPS * timeouts.ARRIVAL.at(slowest)
 
     def _neighbour_gaps(self, now: float) -> Iterator[_Gap]:

@@ -32,9 +32,13 @@ class MissingMembers:
 
     Args:
         on_change: called when a wait for them may be over.
+
+    Attributes:
+        round_trip: the seconds of the slowest round trip that was reported for a running subscriber among them.
     """
 
     def __init__(self, connections: Connections, sources: Sources, on_change: Callable[[], None]) -> None:
+        self.round_trip = 0.0
         self._connections = connections
         self._sources = sources
         self._census = connections.announcer.census
@@ -126,7 +130,7 @@ class MissingMembers:
         present = filter(self._connections.announcer.is_present, self._census.senders)
         return list(islice(present, _FANOUT))
 
-    def _handle_answer(self, uuid: UUID, header: str, state: MemberState) -> None:
+    def _handle_answer(self, uuid: UUID, header: str, state: MemberState, round_trip: float) -> None:
         if self._asked_at == -inf or uuid in self._connections.table:
             return
         trust = self._connections.config.trust
@@ -138,11 +142,16 @@ class MissingMembers:
             if MemberState.SILENT in state:
                 self._silent.add(fingerprint(uuid))
             self._on_change()
-        if self._census.wants_only_subscribers and not self._may_subscribe(header):
+        if not self._census.wants_only_subscribers:
+            return
+        if not self._may_subscribe(header):
             self._rule_out(uuid)
             # A running member is still waited for, because its newest subscription may not have reached the seed.
             if MemberState.EVASIVE in state:
                 self._connections.arrivals.resolve(uuid)
+        elif MemberState.EVASIVE not in state:
+            self.round_trip = max(self.round_trip, round_trip)
+            self._connections.arrivals.allow_for(uuid, round_trip)
 
     def _may_subscribe(self, header: str) -> bool:
         """Return whether a member with these prefixes may want one of this node's topics."""

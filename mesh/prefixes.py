@@ -2,7 +2,8 @@
 
 Each subscriber announces digests of its patterns' prefixes. A suspended one cannot tell a new node anything, so that
 node asks a member that has heard it before. A digest may match by chance, which only keeps the publisher waiting.
-The answer also says whether the member is evasive and has never published, which lets `get` do without it.
+The answer also says whether the member is evasive and has never published, which lets `get` do without it, and
+whether its path is slow, so that the new node does not give up before its first reply can arrive.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from covey.discovery.announce.wire import (
 )
 from covey.errors import ProtocolError
 
+from .peers.ping_schedule import SLOW_RTT
+
 if TYPE_CHECKING:
     from covey.discovery.announce.announcer import Announcer
 
@@ -40,6 +43,9 @@ _DIGEST = Struct("!BH")
 _FINGERPRINT = Struct("!H")
 _REFERENCE_SIZE = 20
 _SALT_SIZE = 6
+_STATE_BITS = 16
+"""The number in an answer has the flags in these low bits, and the milliseconds of a slow round trip above them."""
+_MAX_MILLISECONDS = 8000
 
 
 def _digest(prefix: bytes) -> bytes:
@@ -111,7 +117,8 @@ class PrefixQueries:
     """Asks members for the prefixes of other members, and answers such queries.
 
     Args:
-        on_answer: called with a member, its digests if they are known, and its state.
+        on_answer: called with a member, its digests if they are known, its state, and the seconds that a round trip
+            to it takes at least.
     """
 
     def __init__(
@@ -119,7 +126,7 @@ class PrefixQueries:
         table: PeerTable,
         announcer: Announcer,
         trust: Trust | None,
-        on_answer: Callable[[UUID, str, MemberState], None],
+        on_answer: Callable[[UUID, str, MemberState, float], None],
     ) -> None:
         self._trust = trust
         self.has_pins = trust is not None and bool(trust.members_digest)
@@ -144,14 +151,18 @@ class PrefixQueries:
             may_be_outdated = record.is_off_link and record.is_connected
             header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
             state = MemberState.EVASIVE * record.is_evasive | MemberState.SILENT * record.is_silent
-            is_informative = bool(header) or record.is_evasive or self.has_pins
+            is_slow = record.path.rtt > SLOW_RTT
+            is_informative = any((header, record.is_evasive, is_slow, self.has_pins))
             if is_informative and fingerprint(uuid) in wanted:
-                content = encode_reference(uuid.bytes, state) + header.encode()
+                milliseconds = min(round(1000 * record.path.rtt), _MAX_MILLISECONDS) if is_slow else 0
+                content = encode_reference(uuid.bytes, milliseconds << _STATE_BITS | state) + header.encode()
                 self._announcer.send(notice.uuid, KIND_PREFIX_ANSWER, content, now)
 
     def _handle_answer(self, notice: Notice, _now: float) -> None:
-        member, state = decode_reference(notice.content)
+        member, number = decode_reference(notice.content)
         header = notice.content[_REFERENCE_SIZE:].decode(errors="replace")
-        self._on_answer(
-            UUID(bytes=member), header, MemberState(state & (MemberState.EVASIVE | MemberState.SILENT))
-        )
+        state = MemberState(number & (MemberState.EVASIVE | MemberState.SILENT))
+        reported = min(number >> _STATE_BITS, _MAX_MILLISECONDS) / 1000
+        # The slow link may be the sender's own.
+        round_trip = max(0.0, reported - self._table.round_trip(notice.uuid))
+        self._on_answer(UUID(bytes=member), header, state, round_trip)

@@ -39,6 +39,7 @@ class Arrivals:
         """The expected nodes and seeds, and when each last made progress."""
         self._announced_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
         self._overdue_at: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
+        self._reported_round_trips: BoundedTable[UUID, float] = BoundedTable(_MAX_NODES)
         self._seeds: set[UUID] = set()
         self._changed = asyncio.Event()
 
@@ -51,7 +52,10 @@ class Arrivals:
         return any(map(self._is_expected, self._seeds))
 
     def _deadline(self, key: UUID) -> float:
-        return self._progress_at.get(key, -inf) + self._timeout.at(self._round_trip(key))
+        return self._progress_at.get(key, -inf) + self._seconds_for(key)
+
+    def _seconds_for(self, key: UUID) -> float:
+        return self._timeout.at(max(self._round_trip(key), self._reported_round_trips.get(key, 0.0)))
 
     def _is_expected(self, key: UUID) -> bool:
         return self._loop.time() < self._deadline(key)
@@ -95,14 +99,20 @@ class Arrivals:
     def progressed(self, uuid: UUID) -> None:
         """Extend a node's deadline, but only early on: a node that keeps reconnecting may never enter."""
         now = self._loop.time()
-        early_until = self._announced_at.get(uuid, -inf) + self._timeout.at(self._round_trip(uuid))
+        early_until = self._announced_at.get(uuid, -inf) + self._seconds_for(uuid)
         if uuid in self._progress_at and now < early_until:
             self._progress_at[uuid] = now
+
+    def allow_for(self, uuid: UUID, round_trip: float) -> None:
+        """Extend an expected node's deadlines by a round trip, in seconds, that another member has measured."""
+        if uuid in self._progress_at:
+            self._reported_round_trips[uuid] = round_trip
 
     def resolve(self, uuid: UUID) -> None:
         """Stop expecting a node, because it has entered or cannot be reached."""
         self._progress_at.pop(uuid, None)
         self._overdue_at.pop(uuid, None)
+        self._reported_round_trips.pop(uuid, None)
         self._changed.set()
 
     def close(self) -> None:

@@ -356,7 +356,26 @@ async def test_without_a_census_pub_fails_if_a_listed_node_stays_silent(world, c
 async def test_pub_mentions_a_listed_node_that_has_not_joined_the_mesh_yet(world, capsys):
     seed = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
     await seed.enter(seed.call(seed.node.subscribe, "reading"))
-    await world.host("other", world.link(nat="cone", latency=1)).start_node(seeds="seed")
-    await asyncio.sleep(11)
+    await world.host("other", world.link(nat="cone", latency=2)).start_node(seeds="seed")
+    await asyncio.sleep(5)
+    while not seed.node._running.connections.arrivals.expected():  # noqa: ASYNC110 - virtual time
+        await asyncio.sleep(0.1)
     await run_command(world.host("sensor", world.link(nat="cone")), pub, "reading", "1", seeds="seed")
     assert "some nodes may be missing" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("topic", ["reading", "unrelated"])
+@pytest.mark.parametrize("link", [{"routed": True}, {"nat": "cone"}], ids=["public", "behind NAT"])
+@simulated
+async def test_a_seed_tells_a_short_program_how_long_a_distant_subscriber_needs(world, link, topic):
+    await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    robot = await world.host("robot", world.link(nat="cone", latency=1.5)).start_node(seeds="seed")
+    received = []
+    await robot.enter(robot.call(robot.call(robot.node.subscribe, topic).on_message, received.append))
+    await asyncio.sleep(60)
+    started_at = world.now
+    sensor = await world.host("sensor", world.link(**link)).start_node(seeds="seed")
+    await sensor.run(sensor.node.publish("reading", 1, wait=True))
+    await sensor.exit()
+    has_waited = world.now - started_at > 5
+    assert has_waited == bool(received) == (topic == "reading")
