@@ -74,7 +74,7 @@ class Announcer:
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
         on_off_ring: called with the time when a node is met that is not on the ring.
         forward: sends a datagram through hubs, given its recipient and the preferred hub.
-        is_slow: returns whether the path to a node has proved to be slow.
+        is_slow: returns whether the path to a node is slow.
         topics: supplies and receives the frames about topics.
         large_mesh_until: until when the mesh counts as large, because a member has said so.
         handlers: receive further kinds of notices from known nodes, with the time. They may raise ProtocolError.

@@ -29,8 +29,8 @@ _GLOBAL_UNKNOWN_NODE_LIMIT = (200.0, 2000.0)
 """Rate per second and burst of unknown nodes that all addresses together may report."""
 _DUE_FRACTION = 0.9
 """Fraction of an interval after which the next beacon counts as due, since timers are inexact."""
-_FILLERS = (1 / 6, 3 / 6, 5 / 6)
-"""Fractions of an interval at which one node on each link repeats its announcement. On a slow link, the answers to a
+_FILLERS = 3
+"""How often per unstretched interval one node on each link repeats its announcement. On a slow link, the answers to a
 new node come too late to tell it from an empty one, but this steady stream reaches it within `settle`."""
 _FILLER_SUCCESSION = 2.5
 """Intervals of silence after which the next node takes that over."""
@@ -146,8 +146,7 @@ class BeaconCore:
     def handle_timeout(self, now: float) -> None:
         """Queue the datagrams that are due. Answers use the new node's mode; others rotate through the modes."""
         if self._fillers and now >= self._fillers[0][0]:
-            _, routes = self._fillers.pop(0)
-            self._introduce(routes, now)
+            self._send_filler(now)
         if now < self._pace.next_timeout():
             return
         self._audience.forget_silent(now, self._settings.forget_after * self._pace.interval)
@@ -239,13 +238,13 @@ class BeaconCore:
             self._outgoing += [(route, self._announcer.announcement(now)) for route in routes]
 
     def _plan_fillers(self, now: float) -> None:
-        """Plan the fillers for the links on which this node is responsible for them. Large meshes have none."""
+        """Plan the fillers for the links on which this node is responsible for them."""
         self._fillers = []
-        if self._announcer is None or self.is_stretched:
+        if self._announcer is None:
             return
         candidates = list(self._routes)
-        if self._announcer.has_off_link_nodes():
-            # Each member may have a link of its own, so fillers on all links would multiply the idle traffic.
+        if self.is_stretched or self._announcer.has_off_link_nodes():
+            # Fillers would multiply the idle traffic of a large mesh, or of members that each have their own link.
             slow_links = self._announcer.slow_links()
             candidates = [route for route in candidates if route.interface.name in slow_links]
         heard_since = now - _FILLER_SUCCESSION * self.interval
@@ -256,7 +255,16 @@ class BeaconCore:
                 # The first route is the broadcast. A switch may forward multicast only once a new node has joined.
                 routes.setdefault(name, route)
         if routes:
-            self._fillers = [(now + fraction * self.interval, list(routes.values())) for fraction in _FILLERS]
+            pause = self._settings.interval / _FILLERS
+            times = (now + (number + 0.5) * pause for number in range(round(self.interval / pause)))
+            self._fillers = [(at, list(routes.values())) for at in times]
+
+    def _send_filler(self, now: float) -> None:
+        _, routes = self._fillers.pop(0)
+        self._introduce(routes, now)
+        # A stretched interval can last a minute, and the link may have seemed slow only during a busy start.
+        if self.is_stretched and self._announcer is not None and not self._announcer.slow_links():
+            self._fillers = []
 
     def _advertise_intervals(self) -> None:
         if (announcer := self._announcer) is not None and (current := announcer.advertisement) is not None:

@@ -83,8 +83,11 @@ class Membership(AnnouncementListener):
         announcer.is_slow = self._is_slow
 
     def _is_slow(self, uuid: UUID) -> bool:
-        record = self.table.records.get(uuid)
-        return record is not None and record.path.is_slow
+        if (record := self.table.records.get(uuid)) is None:
+            return False
+        # If all paths are slow, that looks like an overload, and none is confirmed. Neighbours keep being timed.
+        seems_slow = record.health.is_neighbour and record.path.fastest > SLOW_RTT
+        return seems_slow or record.path.is_slow
 
     def use_hubs(self) -> Forwarding:
         """Start using hubs. A node without any never imports their code."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from itertools import pairwise
 
 import pytest
 
@@ -379,3 +380,20 @@ async def test_a_seed_tells_a_short_program_how_long_a_distant_subscriber_needs(
     await sensor.exit()
     has_waited = world.now - started_at > 5
     assert has_waited == bool(received) == (topic == "reading")
+
+
+@simulated
+async def test_the_link_of_a_large_mesh_is_never_silent_for_the_settling_time_while_it_is_slow(world):
+    await established(world, link := world.link(latency=0.5), 27)
+    packets = world.capture()
+
+    async def longest_silence():
+        await asyncio.sleep(15)
+        packets.clear()
+        await asyncio.sleep(8)
+        times = [at for at, packet in packets if packet.is_broadcast]
+        return max(later - earlier for earlier, later in pairwise(times))
+
+    assert await longest_silence() < 0.4
+    link.latency = 0.001
+    assert await longest_silence() > 0.4
