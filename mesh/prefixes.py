@@ -1,7 +1,7 @@
 """Lets a short-lived publisher rule out members that do not answer it, because they subscribe only to other topics.
 
-Each subscriber announces digests of its patterns' prefixes. A suspended one cannot tell a new node anything, so that
-node asks a member that has heard it before. A digest may match by chance, which only keeps the publisher waiting.
+Each subscriber announces digests of how its patterns begin and end. A suspended one cannot tell a new node anything, so
+that node asks a member that has heard it before. A digest may match by chance, which only keeps the publisher waiting.
 The answer also says whether the member is evasive and has never published, which lets `get` do without it, and
 whether its path is slow, so that the new node does not give up before its first reply can arrive.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import enum
 import os
+import re
 from binascii import crc32
 from collections.abc import Callable, Collection, Iterable
 from struct import Struct, iter_unpack
@@ -36,10 +37,10 @@ if TYPE_CHECKING:
 
 MAX_QUERIED = 8
 """Maximum number of members in one query."""
-_MAX_PREFIXES = 16
-_MAX_PREFIX_BYTES = 255
-_DIGEST = Struct("!BH")
-"""The length of a prefix, and its checksum."""
+_MAX_DIGESTS = 16
+_MAX_TEXT_BYTES = 255
+_ENTRY = re.compile(r"([0-9a-f]{6})(?:\*([0-9a-f]{6}))?")
+"""The digests of a prefix and an optional suffix. Older nodes reject the star, and then rule out nothing."""
 _FINGERPRINT = Struct("!H")
 _REFERENCE_SIZE = 20
 _SALT_SIZE = 6
@@ -48,9 +49,9 @@ _STATE_BITS = 16
 _MAX_MILLISECONDS = 8000
 
 
-def _digest(prefix: bytes) -> bytes:
-    prefix = prefix[:_MAX_PREFIX_BYTES]
-    return _DIGEST.pack(len(prefix), crc32(prefix) & 0xFFFF)
+def _digest(text: bytes) -> str:
+    """Return the length of a text and its checksum, in hexadecimal."""
+    return f"{len(text):02x}{crc32(text) & 0xFFFF:04x}"
 
 
 _EVERYTHING = _digest(b"")
@@ -72,25 +73,28 @@ def shareable_digests(header: str, trust: Trust | None) -> str:
     return digests if members_digest == own else ""
 
 
-def with_prefix(header: str, prefix: bytes) -> str:
-    """Return hexadecimal digests with those of another prefix. Too many are replaced by one that matches any topic."""
-    digests = _split(bytes.fromhex(header))
-    if _EVERYTHING in digests or _digest(prefix) in digests:
+def with_prefix(header: str, prefix: bytes, suffix: bytes = b"") -> str:
+    """Return digests with those of another pattern. If there are too many, the result matches further topics."""
+    entries = _ENTRY.findall(header)
+    start = _digest(prefix[:_MAX_TEXT_BYTES])
+    end = _digest(suffix[-_MAX_TEXT_BYTES:]) if suffix else ""
+    covering = {(_EVERYTHING, ""), (start, ""), (start, end)}
+    if not covering.isdisjoint(entries):
         return header
-    if len(digests) >= _MAX_PREFIXES:
-        return _EVERYTHING.hex()
-    return header + _digest(prefix).hex()
+    entries.append((start, end))
+    if sum(2 if last else 1 for _, last in entries) <= _MAX_DIGESTS:
+        return _join(entries)
+    prefixes = dict.fromkeys(first for first, _ in entries)
+    return "".join(prefixes) if len(prefixes) <= _MAX_DIGESTS else _EVERYTHING
 
 
 def may_match(header: str, topics: Iterable[str]) -> bool:
     """Return whether a node with these digests may subscribe to one of these topics; True if they are invalid."""
-    try:
-        digests = _split(bytes.fromhex(header))
-    except ValueError:
+    entries = _ENTRY.findall(header)
+    is_valid = 0 < len(entries) <= _MAX_DIGESTS and _join(entries) == header
+    if not is_valid:
         return True
-    if not 0 < len(digests) <= _MAX_PREFIXES:
-        return True
-    return any(_digest(topic.encode()[: digest[0]]) == digest for topic in topics for digest in digests)
+    return any(_matches(topic.encode(), start, end) for topic in topics for start, end in entries)
 
 
 def announces_match(header: str, topics: Iterable[str]) -> bool:
@@ -99,10 +103,18 @@ def announces_match(header: str, topics: Iterable[str]) -> bool:
     return bool(digests) and may_match(digests, topics)
 
 
-def _split(data: bytes) -> list[bytes]:
-    if len(data) % _DIGEST.size:
-        raise ValueError("a digest is cut off")
-    return [data[start : start + _DIGEST.size] for start in range(0, len(data), _DIGEST.size)]
+def _matches(topic: bytes, start: str, end: str) -> bool:
+    if _digest(topic[: _length_in(start)]) != start:
+        return False
+    return not end or _digest(topic[-_length_in(end) :]) == end
+
+
+def _length_in(digest: str) -> int:
+    return int(digest[:2], 16)
+
+
+def _join(entries: Iterable[tuple[str, str]]) -> str:
+    return "".join(f"{start}*{end}" if end else start for start, end in entries)
 
 
 class MemberState(enum.IntFlag):

@@ -149,8 +149,8 @@ class NodeTopicHost(TopicHost):
         self._prefixes = ""
         self._connections.announce_subscribing(subscribes=subscribes)
 
-    def announce_prefix(self, prefix: bytes) -> None:
-        prefixes = with_prefix(self._prefixes, prefix)
+    def announce_prefix(self, prefix: bytes, suffix: bytes) -> None:
+        prefixes = with_prefix(self._prefixes, prefix, suffix)
         if prefixes != self._prefixes:
             self._prefixes = prefixes
             self._announce_prefixes()

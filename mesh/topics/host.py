@@ -152,8 +152,8 @@ class TopicHost:
     def announce_subscribing(self, *, subscribes: bool) -> None:
         """Announce whether this node has subscriptions, so that leaving publishers know to wait for it."""
 
-    def announce_prefix(self, prefix: bytes) -> None:
-        """Announce a subscription to topics that begin like this. It is withdrawn with the last subscription."""
+    def announce_prefix(self, prefix: bytes, suffix: bytes) -> None:
+        """Announce a subscription to topics that begin and end like this, until the last subscription ends."""
 
     def watch_silent_peers(self, *, enabled: bool) -> None:
         """Start or stop connecting to peers that publish nothing. Calls nest."""

@@ -91,6 +91,15 @@ class TopicPattern:
             else:
                 self._levels.append(_level(level))
 
+    @property
+    def suffix(self) -> bytes:
+        """For a pattern with wildcards, the end of every matching topic; otherwise empty."""
+        before, star, literal = self.text.encode().rpartition(b"*")
+        if not star:
+            return b""
+        # `**/pose` also matches `pose`.
+        return literal[1:] if before.endswith(b"*") else literal
+
     def matches(self, topic: bytes) -> bool:
         """Whether a topic matches."""
         if not topic.startswith(self.prefix):

@@ -202,7 +202,7 @@ async def test_a_subscriber_that_cannot_connect_is_named_and_fails_the_command(w
 
 
 @pytest.mark.parametrize(
-    ("pattern", "matches"), [("read", True), ("*", True), ("ready", False), (None, False)]
+    ("pattern", "matches"), [("read", True), ("*ing", True), ("ready", False), ("*/x", False), (None, False)]
 )
 @simulated
 async def test_a_busy_member_fails_the_command_only_if_it_subscribes(world, pattern, matches):
