@@ -11,6 +11,7 @@ from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin
 from msgspec import Raw, inspect, msgpack
 
 from .models import is_protobuf, is_pydantic
+from .schemas import message_validator
 
 _DECODED_TYPES = (NoneType, bool, int, float, str, bytes, list, dict, datetime)
 """What MessagePack is decoded to if no type is named, apart from arrays."""
@@ -52,8 +53,8 @@ def pydantic_validator(kind: Any) -> Any:
         raise TypeError("BaseModel has no fields; name one of its subclasses")
     try:
         adapter = pydantic.TypeAdapter(_with_instance_checks(kind) if is_pydantic(get_origin(kind)) else kind)
-        validator = adapter.validator
-        _ = validator.title  # pydantic defers the error of an undefined annotation until the first use.
+        # pydantic defers the error of an undefined annotation until the first use.
+        _ = adapter.validator.title
     except pydantic.PydanticSchemaGenerationError as error:
         if is_pydantic(_origin(kind)):
             raise TypeError(f"pydantic cannot validate {kind}: {error}") from error
@@ -70,7 +71,7 @@ def pydantic_validator(kind: Any) -> Any:
                 f"no message can be decoded to {kind}, which needs a {required.__name__};"
                 " give that field a BeforeValidator that builds one"
             )
-    return validator
+    return message_validator(adapter)
 
 
 def _names_pydantic(kind: Any) -> bool:

@@ -16,8 +16,9 @@ from msgspec import Raw, inspect
 
 from covey.errors import InvalidValue
 
+from .arrays import is_ndarray
 from .kinds import is_pydantic_dataclass, msgspec_class, walk
-from .models import field_aliases, has_own_format
+from .models import field_aliases, has_own_format, pydantic_fields
 
 _ANY = inspect.AnyType()
 _RECORDS = (inspect.StructType, inspect.DataclassType, inspect.TypedDictType)
@@ -61,6 +62,8 @@ class MixedReader:
         self._reads_base64 = is_json and any(map(is_pydantic_dataclass, walk(info)))
         """JSON has the bytes of a dataclass in base64, which pydantic would take literally."""
         self._split = _split_json if is_json else _split_msgpack
+        self._arrays = _array_annotations(info)
+        """pydantic would not check the elements of an `NDArray[numpy.uint8]`."""
         self._mixed = {id(part) for part in walk(info) if any(map(self._is_special, walk(part)))}
         """The parts of the type that cannot be decoded to plain values in one call."""
         self._fields = {id(part): _field_types(part) for part in walk(info) if isinstance(part, _RECORDS)}
@@ -82,7 +85,7 @@ class MixedReader:
             return info.cls if is_pydantic_dataclass(info) else None
         if self._reads_base64 and isinstance(info, inspect.BytesType):
             return bytes
-        return msgspec_class(info)
+        return self._arrays.get(id(info)) or msgspec_class(info)
 
     def _read(self, info: inspect.Type, data: bytes | Raw) -> Any:
         if id(info) not in self._mixed:
@@ -113,10 +116,14 @@ class MixedReader:
         try:
             return self._decode(data, kind)
         except InvalidValue:
-            if kind is bytes or not self._for_pydantic:
+            if not self._for_pydantic:
+                raise
+            plain = self._decode(data, Any)
+            would_pass_unchecked = isinstance(plain, str) if kind is bytes else is_ndarray(type(plain))
+            if would_pass_unchecked:
                 raise
         # The field may have a validator that reads another form. If it has none, pydantic rejects the value.
-        return self._decode(data, Any)
+        return plain
 
     def _read_key(self, info: inspect.Type, key: Any) -> Any:
         return _hashable(self._read(info, key)) if isinstance(key, _EncodedKey) else key
@@ -141,6 +148,19 @@ class MixedReader:
         if isinstance(info, _SEQUENCES):
             return isinstance(parts, list)
         return parts is None or isinstance(info, inspect.CustomType)
+
+
+def _array_annotations(info: inspect.Type) -> dict[int, Any]:
+    """Return the annotations of the array fields of pydantic dataclasses, by the IDs of their types."""
+    annotations = {}
+    for record in filter(is_pydantic_dataclass, walk(info)):
+        declared = pydantic_fields(record.cls) or {}
+        for field in record.fields:
+            alternatives = getattr(field.type, "types", [field.type])
+            is_array = any(is_ndarray(getattr(part, "cls", object)) for part in alternatives)
+            if is_array and field.name in declared:
+                annotations[id(field.type)] = declared[field.name].annotation
+    return annotations
 
 
 def _item_types(info: Any) -> Iterable[inspect.Type]:

@@ -44,7 +44,7 @@ def is_protobuf(kind: Any) -> bool:
 
 
 @cache
-def _validates_by_name() -> bool:
+def validates_by_name() -> bool:
     """Return whether pydantic has an option to accept the names of fields that have aliases."""
     major, minor = sys.modules["pydantic"].VERSION.split(".")[:2]
     return (int(major), int(minor)) >= (2, 11)
@@ -67,14 +67,12 @@ def dump_pydantic(model: Any) -> Any:
                 "dump; use a list, or give that field a serializer"
             ) from error
         dumped = _dump_by_field(model)
-    _complete(model, dumped, is_in_model=False)
+    _complete(model, dumped, is_in_model=False, needs_aliases=False)
     return dumped
 
 
 def _dump(model: Any, include: set[str] | None = None) -> Any:
-    return model.__pydantic_serializer__.to_python(
-        model, include=include, round_trip=True, by_alias=not _validates_by_name()
-    )
+    return model.__pydantic_serializer__.to_python(model, include=include, round_trip=True, by_alias=False)
 
 
 def _is_unhashable_dict(error: TypeError) -> bool:
@@ -85,17 +83,17 @@ def _is_unhashable_dict(error: TypeError) -> bool:
 def _dump_by_field(dataclass: Any) -> dict[str, Any]:
     """Dump a dataclass, but leave the fields with dataclasses in sets or as keys to msgspec, which can encode them."""
     dumped = {}
-    for key, name in (_dumped_fields(dataclass.__class__) or {}).items():
+    for name in _dumped_fields(dataclass.__class__) or ():
         try:
             dumped.update(_dump(dataclass, {name}))
         except TypeError as error:
             if not _is_unhashable_dict(error):
                 raise
-            dumped[key] = getattr(dataclass, name)
+            dumped[name] = getattr(dataclass, name)
     return dumped
 
 
-def _complete(value: Any, dumped: Any, *, is_in_model: bool) -> None:
+def _complete(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool) -> None:
     """Correct what pydantic has dumped for a value and its parts, so that `validate_pydantic` can read all of it.
 
     Raises:
@@ -103,6 +101,8 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool) -> None:
     """
     kind: type = type(value)
     is_in_model = is_in_model or hasattr(kind, "model_fields")
+    # A model's own `__init__` starts a new validation, which does not accept names in place of aliases.
+    needs_aliases = needs_aliases or getattr(kind, "__pydantic_custom_init__", False)
     pairs: Iterable[tuple[Any, Any]] = ()
     if isinstance(value, (list, tuple, deque)) and isinstance(dumped, (list, tuple, deque)):
         if not PLAIN_TYPES.issuperset(map(type, value)):
@@ -112,25 +112,25 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool) -> None:
     elif getattr(kind, "__pydantic_root_model__", False):
         pairs = [(value.root, dumped)]
     elif isinstance(dumped, dict) and (fields := _dumped_fields(kind)) is not None:
-        pairs = [(getattr(value, name, None), dumped[key]) for key, name in fields.items() if key in dumped]
+        pairs = [(getattr(value, name, None), dumped[name]) for name in fields if name in dumped]
         extra = getattr(value, "__pydantic_extra__", None) or {}
         if len(dumped) < len(fields) + len(extra):
-            _add_subclass_fields(
-                value, fields | {name: name for name in extra}, dumped, is_in_model=is_in_model
-            )
+            _add_subclass_fields(value, [*fields, *extra], dumped, is_in_model=is_in_model)
+        if not is_in_model:
+            derived = [name for name in derived_fields(kind) if name not in dumped]
+            dumped.update({name: getattr(value, name, UNSET) for name in derived})
         # As in other dataclasses, msgspec's marker for an absent value omits the field.
         for key in [key for key, part in dumped.items() if part is UNSET]:
             del dumped[key]
-        if not _validates_by_name():
-            _use_validation_aliases(kind, dumped)
+        if needs_aliases:
+            aliases = field_aliases(kind).items()
+            dumped.update({alias: dumped.pop(name) for alias, name in aliases if name in dumped})
     for part, dumped_part in pairs:
         if type(part) not in PLAIN_TYPES:
-            _complete(part, dumped_part, is_in_model=is_in_model)
+            _complete(part, dumped_part, is_in_model=is_in_model, needs_aliases=needs_aliases)
 
 
-def _add_subclass_fields(
-    value: Any, fields: dict[str, str], dumped: dict[str, Any], *, is_in_model: bool
-) -> None:
+def _add_subclass_fields(value: Any, fields: list[str], dumped: dict[str, Any], *, is_in_model: bool) -> None:
     """Add the fields that pydantic omits if a value is of a subclass of the annotated class.
 
     Raises:
@@ -141,36 +141,38 @@ def _add_subclass_fields(
     base = next((base for base in kind.__mro__[1:] if _has_keys(base, dumped)), None)
     if base is None:  # A serializer has left them out.
         return
-    missing = {key: name for key, name in fields.items() if key not in dumped}
+    missing = [name for name in fields if name not in dumped]
     if is_in_model:
         raise TypeError(
             f"a {kind.__name__} in a field of type {base.__name__} would arrive without {', '.join(missing)}; "
             f"annotate the field with `SerializeAsAny[{base.__name__}]` or a union, or convert the value to "
             f"{base.__name__}"
         )
-    dumped.update({key: getattr(value, name) for key, name in missing.items()})
+    dumped.update({name: getattr(value, name) for name in missing})
 
 
 def _has_keys(kind: type, dumped: dict[str, Any]) -> bool:
     fields = _dumped_fields(kind)
-    return fields is not None and fields.keys() == dumped.keys()
+    return fields is not None and set(fields) == dumped.keys()
 
 
-def _use_validation_aliases(kind: type, dumped: dict[str, Any]) -> None:
-    """Rename the fields that pydantic before 2.11 writes under one alias, but reads only under another."""
-    renamed = {}
-    for name, field in (_pydantic_fields(kind) or {}).items():
-        written = field.serialization_alias or name
-        read = field.validation_alias or name
-        if isinstance(read, str) and read != written and written in dumped:
-            renamed[read] = dumped.pop(written)
-    dumped.update(renamed)
+@lru_cache(maxsize=_CACHE_SIZE)
+def derived_fields(kind: Any) -> tuple[str, ...]:
+    """Return the fields of a dataclass that pydantic overlooks: those with `init=False` and no default."""
+    if not hasattr(kind, "__dataclass_fields__"):
+        return ()
+    dataclasses = import_module("dataclasses")
+    return tuple(
+        field.name
+        for field in dataclasses.fields(kind)
+        if not field.init and field.default is field.default_factory is dataclasses.MISSING
+    )
 
 
 def has_own_format(kind: Any, name: str) -> bool:
     """Return whether a field of one of pydantic's classes says how its bytes are written as text."""
     kind = get_origin(kind) or kind
-    field = (_pydantic_fields(kind) or {}).get(name)
+    field = (pydantic_fields(kind) or {}).get(name)
     if field is None:
         return False
     if "val_json_bytes" in getattr(kind, "__pydantic_config__", {}):
@@ -195,31 +197,28 @@ def _parses_input(annotation: Any) -> bool:
 def field_aliases(kind: Any) -> dict[str, str]:
     """Return the names of a class's fields by the other keys under which pydantic reads them."""
     aliases = {}
-    for name, field in (_pydantic_fields(get_origin(kind) or kind) or {}).items():
+    for name, field in (pydantic_fields(kind) or {}).items():
         for alias in getattr(field.validation_alias, "choices", [field.validation_alias]):
             if isinstance(alias, str):
                 aliases[alias] = name
     return aliases
 
 
-def _pydantic_fields(kind: type) -> dict[str, Any] | None:
+def pydantic_fields(kind: type) -> dict[str, Any] | None:
+    """Return pydantic's descriptions of the fields of a class, if it has any."""
+    kind = get_origin(kind) or kind
     return getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", None)
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
-def _dumped_fields(kind: Any) -> dict[str, str] | None:
-    """Return the names of the fields that pydantic dumps for a class, by their keys; None if it has no fields."""
-    fields = _pydantic_fields(kind)
+def _dumped_fields(kind: Any) -> list[str] | None:
+    """Return the names of the fields that pydantic dumps for a class; None if it has no fields."""
+    fields = pydantic_fields(kind)
     if is_pydantic(kind) and fields is not None:
-        uses_aliases = not _validates_by_name()
-        return {
-            (uses_aliases and field.serialization_alias) or name: name
-            for name, field in fields.items()
-            if not field.exclude
-        }
+        return [name for name, field in fields.items() if not field.exclude]
     if hasattr(kind, "__dataclass_fields__"):
-        return {field.name: field.name for field in import_module("dataclasses").fields(kind)}
-    return {} if is_pydantic(kind) else None
+        return [field.name for field in import_module("dataclasses").fields(kind)]
+    return [] if is_pydantic(kind) else None
 
 
 def may_hold_dataclass(value: Any) -> bool:
@@ -326,7 +325,7 @@ def validate_pydantic(validator: Any, value: Any) -> Any:
     Raises:
         ValueError: the value is invalid, or the application's validator has failed on it.
     """
-    options = {"by_name": True} if _validates_by_name() else {}
+    options = {"by_name": True} if validates_by_name() else {}
     try:
         try:
             return validator.validate_python(value, **options)

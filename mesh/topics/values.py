@@ -242,7 +242,7 @@ def _encode_field(value: Any) -> object:
 def _convert_other(kind: Any, value: Any) -> Any:
     """Convert a decoded value to a type that msgspec does not support, also inside other types."""
     if is_pydantic(kind):
-        return validate_pydantic(kind.__pydantic_validator__, value)
+        return decoder(kind).convert(value)
     if is_protobuf(kind):
         return parse_protobuf(kind, value)
     if is_instance(value, kind):
@@ -256,8 +256,8 @@ class Decoder(NamedTuple):
     decode: Callable[[bytes], Any]
     """Reads MessagePack."""
     decode_json: Callable[[bytes], Any]
-    convert: Callable[[str | bytes], Any]
-    """Takes the value of a message that is text or bytes."""
+    convert: Callable[[Any], Any]
+    """Takes a value that is already decoded, such as that of a message that is text or bytes."""
 
 
 @lru_cache(maxsize=_CACHE_SIZE)

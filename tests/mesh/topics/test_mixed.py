@@ -9,7 +9,9 @@ import uuid
 from typing import Annotated, Generic, NamedTuple, TypeVar
 
 import msgspec
+import numpy
 import pytest
+from numpy.typing import NDArray
 
 from covey.errors import InvalidValue
 from covey.mesh.topics.values import Encoding, decode_value, decoder, encode_value
@@ -150,3 +152,19 @@ def test_a_part_that_no_message_can_fill_is_refused_on_either_side():
     for kind in (pydantic_dataclass({"part": struct}), msgspec.defstruct("Outer", [("part", checked)])):
         with pytest.raises(TypeError, match="no message can be decoded"):
             decoder(kind)
+
+
+def test_bytes_in_json_may_be_one_of_several_alternatives():
+    kind = pydantic_dataclass({"parts": list[bytes | int]})
+    assert decode_value(Encoding.JSON, b'{"parts": ["YWI=", 3]}', kind) == kind([b"ab", 3])
+    with pytest.raises(InvalidValue):
+        decode_value(Encoding.JSON, b'{"parts": ["?"]}', kind)
+
+
+def test_the_elements_of_an_array_in_a_pydantic_dataclass_are_checked():
+    for field in (NDArray[numpy.uint8], NDArray[numpy.uint8] | None):
+        kind = pydantic_dataclass({"pixels": field})
+        assert round_trip(kind(numpy.ones(2, numpy.uint8)), kind).pixels.tolist() == [1, 1]
+        with pytest.raises(InvalidValue, match="float64"):
+            round_trip(kind(numpy.ones(2)), kind)
+    assert round_trip(kind(None), kind) == kind(None)
