@@ -7,6 +7,7 @@ router or a relay.
 from __future__ import annotations
 
 from collections import deque
+from itertools import takewhile
 from math import inf
 from typing import NamedTuple
 
@@ -76,6 +77,8 @@ class Window:
         self.delivered = 0
         self.rtt = 0.0
         self.has_seen_queue = False
+        self._queued_until = -1
+        """The value of `delivered` up to which pieces are known to have waited in a queue."""
         self._sent: deque[_Sent] = deque()
         self._base_rtt = inf
         self._acknowledged_at = -inf
@@ -95,6 +98,16 @@ class Window:
         """
         self._sent.append(_Sent(serial, size, now, self.delivered, may_grow, is_in_series))
         self.in_flight += size
+
+    def overdue(self, now: float) -> int:
+        """Return the bytes in flight that a path without a queue would have acknowledged by now."""
+        sent_before = now - self._target_rtt
+        return sum(piece.size for piece in takewhile(lambda piece: piece.time < sent_before, self._sent))
+
+    def note_queue(self) -> None:
+        """Record that the pieces in flight wait for the path, even if they are then acknowledged in bursts."""
+        self.has_seen_queue = True
+        self._queued_until = self.delivered + self.in_flight
 
     def forget_path(self) -> None:
         """Measure the base round-trip time again. Nothing may be in flight, or its delay would count as the base."""
@@ -119,7 +132,7 @@ class Window:
             self.in_flight -= piece.size
             self.delivered += piece.size
             self._adapt(piece, max(now - piece.time, 1e-6))
-            if self._covers_bursts:
+            if self._covers_bursts and self.delivered > self._queued_until:
                 self._cover_burst(piece)
 
     def _cover_burst(self, piece: _Sent) -> None:
@@ -142,13 +155,17 @@ class Window:
             # On a slow link, each piece follows a silence, so a single one counts for less.
             self.size = max(self.size, min(needed - piece.size, _MAX_WINDOW))
 
+    @property
+    def _target_rtt(self) -> float:
+        jitter_delay = min(_JITTER_FACTOR * self._jitter, _MAX_JITTER_DELAY)
+        return self._base_rtt + max(_TARGET_DELAY, jitter_delay, _TARGET_SHARE * self._base_rtt)
+
     def _adapt(self, piece: _Sent, rtt: float) -> None:
         if self.rtt:
             self._jitter += (min(abs(rtt - self.rtt), _MAX_JITTER_DELAY) - self._jitter) / _JITTER_SAMPLES
         self.rtt = rtt
         self._base_rtt = min(self._base_rtt, rtt)
-        jitter_delay = min(_JITTER_FACTOR * self._jitter, _MAX_JITTER_DELAY)
-        target_rtt = self._base_rtt + max(_TARGET_DELAY, jitter_delay, _TARGET_SHARE * self._base_rtt)
+        target_rtt = self._target_rtt
         flight = self.delivered - piece.delivered
         ideal_size = int(flight * target_rtt / rtt)
         self.has_seen_queue |= rtt > target_rtt

@@ -395,6 +395,7 @@ class MulticastFeed:
         lagging = self.sender.lagging()
         is_link_busy = bool(lagging) and self._sockets.is_busy
         for member in lagging:
+            member.has_lanes = self.slots[member].subscriber.lanes is not None
             member.awaits_backlog = self.is_behind and not self.slots[member].is_drained
         can_send = self.state is State.SENDING and not self._sockets.current.is_blocked
         for member in self.sender.tick(elapsed, can_send=can_send, is_link_busy=is_link_busy):

@@ -57,6 +57,7 @@ class Member:
         after: the frame count in the last AFTER frame on its connection.
         holding: ticks during which it held up the others, minus ticks during which it did not.
         awaits_backlog: set by the owner while the feed is behind, and the member's key waits behind a backlog.
+        has_lanes: set by the owner if it may have subscriptions that bypass the feed.
         failure: set when it must leave the feed.
     """
 
@@ -66,6 +67,7 @@ class Member:
         self.is_reached = False
         self.is_started = False
         self.awaits_backlog = False
+        self.has_lanes = False
         self.first_frame: int | None = None
         self.received = 0
         self.heard = 0
@@ -122,6 +124,7 @@ class Member:
             self.failure = _REQUESTED.get(report.status, Failure.FORGED)
             return []
         self.has_joined = True
+        delays_lanes = self.has_lanes and self._unheard_ticks >= tuning.LATE_REPORT_TICKS
         if report.heard > self.heard or (report.heard and not self.is_reached):
             self._handle_progress(report)
         elif report.status is Status.POLLED and self._is_polled:
@@ -140,7 +143,7 @@ class Member:
                 ranges.append((begin, end))
                 self._lost += end - begin
                 self._repaired_until = end
-        self._adjust_window(_max_window_in(report))
+        self._adjust_window(_max_window_in(report), may_grow=not delays_lanes)
         return ranges
 
     def handle_complete(self, report: Report, sent: int) -> bool:
@@ -170,14 +173,14 @@ class Member:
         self._unheard_ticks = 0
         self._is_polled = False
 
-    def _adjust_window(self, max_window: int) -> None:
+    def _adjust_window(self, max_window: int, *, may_grow: bool) -> None:
         count = self.heard - self._round_start
         if count < max(tuning.MIN_ROUND, self.window // 2):
             return
         if self._lost > tuning.CONGESTION_LOSS * count:
             self.window = max(MIN_WINDOW, self.window // 2)
             self._has_lost = True
-        else:
+        elif may_grow:
             growth = self.window // 8 if self._has_lost else self.window
             self.window = min(max_window, self.window + growth)
         self._round_start = self.heard

@@ -116,6 +116,9 @@ MIN_ROUND = 128
 CONGESTION_LOSS = 0.1
 """The window is adjusted after each round of datagrams, and halves if this part was lost. A switch with a slower port
 drops the end of each burst, which would all have to be repaired."""
+LATE_REPORT_TICKS = 2
+"""The window of a member with lanes does not grow after a report that took this long. Its port is busy already, and a
+larger window would only fill the queue in which its other subscriptions wait too (`test_turns.py`)."""
 MAX_RECORDS_AT_ONCE = 16
 LARGE_RECORD = 48 << 10
 """Records that leave together wake the members only once (`40`). Only large ones show that the link takes them."""

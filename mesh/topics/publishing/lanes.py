@@ -473,11 +473,30 @@ class Lanes:
         """Whether the window is a strict limit, because the link has proved slow or the frames are not live."""
         return self.window.has_seen_queue or self._has_history
 
+    def _look_for_queue(self) -> None:
+        """Tell the window if TCP is still sending overdue bytes.
+
+        That shows a slow link long before a receipt does, and a blocked event loop at either end cannot cause it.
+        """
+        link = self._pipe.link
+        overdue = self.window.overdue(self._clock())
+        if not (overdue and isinstance(link, StreamLink)):
+            return
+        recent = self.window.in_flight + self._unprobed - overdue
+        # One piece allows for framing and for a delayed acknowledgement.
+        holds_overdue = link.unacknowledged > recent + self._piece_size
+        if holds_overdue and link.unanswered_for > 0:
+            self.window.note_queue()
+
     def _has_room(self) -> bool:
+        in_flight = self.window.in_flight + self._unprobed
+        # Behind the datagrams of a feed, receipts arrive in bursts, as if an event loop were blocked.
+        may_miss_queue = not self._is_paced or self.shared is not None
+        if may_miss_queue and in_flight >= self.window.size:
+            self._look_for_queue()
         # Frames that waited for the kernel could not be overtaken, and their delay would look like a slow link.
         if self._pipe.link is not None and self._pipe.link.in_flight:
             return False
-        in_flight = self.window.in_flight + self._unprobed
         if in_flight < self.window.size and not self._ignores_window:
             return self._connection.has_room()
         may_be_fast = not self._is_paced and in_flight < _MAX_UNMEASURED_BYTES

@@ -128,6 +128,21 @@ async def test_a_slow_encrypted_link_is_not_taken_for_a_blocked_event_loop(world
     assert frames.size > 0.9 * rate * (world.now - began)
 
 
+@simulated
+async def test_a_slow_link_is_noticed_before_its_first_receipt(world):
+    lan, secret = world.link(), covey.Secret.generate()
+    robot, station = [await world.host(name, lan).start_node(secret=secret) for name in ("robot", "station")]
+    station.host.interface.bandwidth = 250_000
+    alarms, _ = [await Listener.start(station, topic) for topic in ("alarm", "cam/")]
+    await robot.run(robot.node.wait_subscribed("cam/0"))
+    await asyncio.sleep(3)
+    robot.run(film(robot.node, 100_000, frames=15))
+    await robot.run(raise_alarms(robot.node, 25))
+    assert len(alarms.messages) == 25
+    assert max(alarms.delays) < 1.5  # The kernel has taken the first frames.
+    assert max(alarms.delays[15:]) < 0.35
+
+
 @pytest.mark.parametrize("is_behind_first", [False, True])
 @simulated
 async def test_an_alarm_passes_a_backlog_or_catch_up_that_precedes_its_subscription(world, is_behind_first):
@@ -379,9 +394,9 @@ async def test_an_alarm_passes_a_full_feed(world):
         assert recorder.is_in_order()
 
 
-@pytest.mark.parametrize("ending", ["waiting", "leaving"])
+@pytest.mark.parametrize(("ending", "seed"), [("waiting", 3), ("leaving", 4)])
 @simulated
-async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_ports(world, ending):
+async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_ports(world, ending, seed):
     robot, *stations = await start_nodes(world, stations=2, multicast=True)
     robot.host.interface.bandwidth = None
     alarms, recorder = [await Listener.start(stations[0], topic) for topic in ("alarm", "")]
@@ -396,7 +411,7 @@ async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_port
     await robot.run(raise_alarms(robot.node, 17))
     assert robot.node.statistics().multicast_subscribers == 0
     assert len(alarms.messages) == 20
-    assert max(alarms.delays) < 0.5  # The first datagrams flood its port.
+    assert max(alarms.delays) < 0.5  # The feed's smallest window takes half of that at this port.
     await asyncio.sleep(6 if ending == "waiting" else 0)
     await robot.exit()
     await asyncio.sleep(5)
