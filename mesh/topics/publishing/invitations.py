@@ -121,7 +121,9 @@ class Invitations:
         is_needed = bool(topics) or self._has_other_reason(interest, prospect)
         self._wait(uuid, prospect)
         invitation = self.pending.get(uuid)
-        if invitation is not None and prospect.patterns and (is_needed or invitation.tombstones):
+        if invitation is None or not prospect.patterns:
+            self._withdraw(uuid)
+        elif is_needed or invitation.tombstones:
             invitation.keep_only(topics)
             is_needed = True
         else:
