@@ -27,8 +27,6 @@ from covey.discovery.announce.wire import (
 )
 from covey.errors import ProtocolError
 
-from .peers.ping_schedule import SLOW_RTT
-
 if TYPE_CHECKING:
     from covey.discovery.announce.announcer import Announcer
 
@@ -163,7 +161,7 @@ class PrefixQueries:
             may_be_outdated = record.is_off_link and record.is_connected
             header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
             state = MemberState.EVASIVE * record.is_evasive | MemberState.SILENT * record.is_silent
-            is_slow = record.path.rtt > SLOW_RTT
+            is_slow = record.path.is_slow
             is_informative = any((header, record.is_evasive, is_slow, self.has_pins))
             if is_informative and fingerprint(uuid) in wanted:
                 milliseconds = min(round(1000 * record.path.rtt), _MAX_MILLISECONDS) if is_slow else 0
