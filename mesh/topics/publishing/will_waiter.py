@@ -127,7 +127,8 @@ class WillWaiter:
     def _out_of_reach(self, name: str) -> list[UUID]:
         """Return the unconnected subscribers of a topic that are not waited for."""
         topic = self._publisher.table.topic(name)
-        lacking = self._audience.unheard([name])
+        away = {absence.node for absence in self._publisher.table.away.values()}
+        lacking = self._audience.unheard([name]) + [uuid for uuid in self._unreachable if uuid.bytes in away]
         for uuid, invitation in self._publisher.invitations.pending.items():
             is_out_of_reach = uuid in self._unreachable or not self._host.is_responsive(uuid)
             if is_out_of_reach and topic in invitation.topics:
@@ -137,7 +138,8 @@ class WillWaiter:
     def _is_still_lacking(self, uuid: UUID) -> bool:
         subscribers = self._publisher.table.subscribers.values()
         is_behind = any(one.unconfirmed for one in subscribers if one.node == uuid.bytes)
-        return self._host.knows(uuid) and (is_behind or bool(self._audience.unconnected([uuid])))
+        is_unconnected = bool(self._audience.unconnected([uuid], includes_away=True))
+        return self._host.knows(uuid) and (is_behind or is_unconnected)
 
 
 def _has_undelivered(subscriber: TopicSubscriber) -> bool:

@@ -238,3 +238,13 @@ async def test_last_words_wait_only_once_for_a_subscriber_that_does_not_confirm(
         await robot.run(robot.node.last_words("alarms", number))
     assert world.now - began < 0.5
     assert caplog.text.count("may miss them") == (not is_suspended)
+
+
+@simulated
+async def test_last_words_warn_once_of_a_subscriber_that_cannot_reconnect(world, caplog):
+    robot, watcher, _ = await start_backlog(world, 0, has_lanes=False)
+    with world.cut(robot.host, watcher.host, protocol=TCP):
+        robot.host.reset_connections()
+        for number in range(3):
+            await robot.run(robot.node.last_words("alarms", number))
+    assert caplog.text.count("misses them") == 1
