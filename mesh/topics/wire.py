@@ -302,7 +302,7 @@ def read_block(frame: bytes | memoryview, end: int) -> Block:
 
 def published_in(frame: Message) -> tuple[bytes, int]:
     """Return the topic of a MESSAGE or BLOCK frame and its number of messages. A BUNDLE has only the number."""
-    is_in_pieces = isinstance(frame, list) and not frame[0]  # See `TopicBatch.block`.
+    is_in_pieces = isinstance(frame, list) and not frame[0]  # See `Batch.block`.
     head_index = 1 if is_in_pieces else 0
     head = frame if isinstance(frame, bytes) else frame[head_index]
     kind = head[0]

@@ -28,7 +28,7 @@ from ..publishing.conflation import FeedConflator
 from ..publishing.overdraft import Overdraft
 from ..publishing.progress import backlog_of, delivered_by
 from ..publishing.reserve import Reserve
-from ..publishing.subscriber import TopicSubscriber
+from ..publishing.subscriber import MAX_RELIABLE_BYTES, MAX_RELIABLE_FRAMES, TopicSubscriber
 from . import tuning
 from .member import Failure, Member
 from .network import SendingSockets
@@ -267,7 +267,7 @@ class MulticastFeed:
         queue = self.sender.queue
         if self.is_full:
             return True
-        if queue.size <= tuning.MAX_RELIABLE_BYTES and len(queue) <= tuning.MAX_RELIABLE_FRAMES:
+        if queue.size <= MAX_RELIABLE_BYTES and len(queue) <= MAX_RELIABLE_FRAMES:
             return False
         if self._overdraft.take(size, queue.passed):
             return False

@@ -94,9 +94,6 @@ MAX_FRAMES = 10_000
 MAX_BYTES = 256 << 20
 KERNEL_BYTES = 16 << 20
 """A feed queues as much as a connection, plus what the kernels at both ends would hold for one."""
-MAX_RELIABLE_FRAMES = 256
-MAX_RELIABLE_BYTES = 16 << 20
-"""Queue length and size at which `wait=True` blocks, as on a connection."""
 BLOCKED_DELAY = 0.01
 """How long a member leaves datagrams in its socket while the application has no room for more messages."""
 MAX_MERGING_BYTES = 32 << 20

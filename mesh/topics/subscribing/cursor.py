@@ -95,6 +95,11 @@ class Cursor:
         self.last_words: set[int] = set()
         self.listed: list[int] = []
 
+    def repeats_kept(self, *, is_latest: bool) -> bool:
+        """Return whether its catch-up includes the kept values from before its position."""
+        # A conflated kept value may have been held back while newer messages of other topics were sent.
+        return self.needs_kept or (is_latest and self.state is State.INTERRUPTED)
+
     def advance(self, topic: bytes, number: int, count: int = 0) -> Step:
         """Account for a topic's messages up to a number, of which the last `count` have just arrived."""
         if not self.is_counting:

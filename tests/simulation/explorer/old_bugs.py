@@ -163,7 +163,7 @@ def losses_in_a_first_catch_up_are_not_counted():
 @_bug("delivery", "--nodes 2 --trial first-catch-up")
 def kept_values_do_not_undo_last_words():
     path = "covey.mesh.topics.subscribing.requests:Requests.subscribe"
-    _reword(path, "= cursor.needs_kept or", "= (cursor.needs_kept and request.resumes) or")
+    _reword(path, "= cursor.repeats_kept(", "= request.resumes and cursor.repeats_kept(")
 
 
 @_bug("last words", "--drills last-words")
