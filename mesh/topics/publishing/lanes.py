@@ -511,7 +511,8 @@ class Lanes:
         self.window.acknowledge(serial, self._clock())
         if self.window.is_often_stalled and not was_often_stalled and isinstance(self._pipe.link, StreamLink):
             self._pipe.link.widen_send_buffer()
-        self._probe_if_due()  # The window may have shrunk.
+        if self._is_probe_due():  # The window may have shrunk.
+            self.probe(may_grow=bool(self._busy))
         self.send()
 
     def ignore_window(self) -> None:
@@ -774,14 +775,23 @@ class Lanes:
     def _write(self, frame: Message, size: int, messages: int, *, bypasses: bool = True) -> None:
         self._written += size
         self._unprobed += size
-        self._connection.queue_control(self._bypassing(frame) if bypasses else frame, messages)
-        self._probe_if_due(size)
+        if bypasses:
+            frame = self._bypassing(frame)
+        if not self._is_probe_due():
+            self._connection.queue_control(frame, messages)
+            return
+        # The probe shares the frame's write, because another one would wake the subscriber again.
+        at_once = self._pipe.flushes_immediately
+        self._pipe.flushes_immediately = False
+        self._connection.queue_control(frame, messages)
+        # Light traffic says nothing about the link, and must not let the next burst fill its queues.
+        self.probe(may_grow=bool(self._busy) or size > self._piece_size)
+        if at_once:
+            self._pipe.flush()
 
-    def _probe_if_due(self, frame_size: int = 0) -> None:
+    def _is_probe_due(self) -> bool:
         probes = _PIECES_PER_WINDOW if self._busy else _IDLE_PROBES_PER_WINDOW
-        if self._unprobed >= self.window.size // probes and not self._ignores_window:
-            # Light traffic says nothing about the link, and must not let the next burst fill its queues.
-            self.probe(may_grow=bool(self._busy) or frame_size > self._piece_size)
+        return self._unprobed >= self.window.size // probes and not self._ignores_window
 
     def probe(self, *, may_grow: bool = False) -> None:
         """Ask for a receipt. The first one measures the round trip before any data is queued on the path."""
