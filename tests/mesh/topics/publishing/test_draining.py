@@ -12,7 +12,7 @@ from covey.mesh.topics.publishing import draining
 def connections_always_progress(monkeypatch):
     delivered = count()
     monkeypatch.setattr(draining, "delivered_by", lambda pipe: next(delivered))
-    monkeypatch.setattr(draining, "_has_unsent", lambda pipe: True)
+    monkeypatch.setattr(draining, "has_unsent", lambda pipe: True)
 
 
 async def test_a_subscriber_that_keeps_reconnecting_is_not_waited_for_indefinitely():
