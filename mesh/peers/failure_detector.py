@@ -129,6 +129,7 @@ class FailureDetector:
         wake_at: when `handle_timeout` is due.
         has_calls: returns whether service calls to or from a peer are pending.
         has_incoming: returns whether a peer has a connection to this node's mailbox.
+        published_at: returns when a peer's topics last delivered a frame that had not waited for this node.
         hubs: None until this node uses one.
         own_silence: the seconds for which this node has announced that it may be cut off.
     """
@@ -139,6 +140,7 @@ class FailureDetector:
         self.wake_at = inf
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
         self.has_incoming: Callable[[UUID], bool] = lambda _uuid: False
+        self.published_at: Callable[[UUID], float] = lambda _uuid: -inf
         self.hubs: Hubs | None = None
         self.own_silence = 0.0
         self.ring = Ring(own)
@@ -567,15 +569,26 @@ class FailureDetector:
         return 2 * max(self._timings.expired, record.announced_expired)
 
     def _kept_until(self, record: PeerRecord) -> float:
-        """Return until when only a closed port removes a peer: its silence is allowed, or its hub may be restarting."""
+        """Return until when only a closed port removes a peer, because roaming, congestion or its hub may hide it."""
         if record.silence.is_closed:
             return -inf
         silent_since = record.health.silent_since
         allowed = self._allowed_silence(record)
         # A peer that another member has heard was not silent, but that keeps it no longer than a stopped one.
         excused_until = min(record.silence.indirect_ack_at + allowed, silent_since + self._stall_time(record))
-        until = max(silent_since + allowed, excused_until)
+        until = max(silent_since + allowed, excused_until, self._congested_until(record))
         return until if self.hubs is None else max(until, self.hubs.kept_until(record))
+
+    def _congested_until(self, record: PeerRecord) -> float:
+        """Return until when a silent peer is kept because its topics arrive, and may crowd out all replies."""
+        silent_since = record.health.silent_since
+        interval = self.schedule.interval(record)
+        published_at = self.published_at(record.uuid)
+        if published_at <= silent_since + SUSPECT_AFTER * interval:
+            return -inf  # A machine that vanishes has usually published since its last datagram, too.
+        usual = (SUSPECT_AFTER + _PROBES * PROBE_TIMEOUT) * interval
+        until = published_at + max(usual, self._allowed_silence(record))
+        return min(until, silent_since + self._stall_time(record))
 
     def _verdict(self, record: PeerRecord, now: float) -> Verdict | None:
         """Return the rule by which enough probes and pings have failed; None if the peer stays for now."""
@@ -738,7 +751,8 @@ class FailureDetector:
             silence.report_stall_at = inf
             self._reporter.tell_everyone(record.uuid, Suspicion.STALLED)
         self.plan(record, min(self._ping(record, now), silence.report_stall_at))
-        if self._allowed_silence(record) and (due := self._kept_until(record)) > now:
+        is_excused = self._allowed_silence(record) > 0 or now < self._congested_until(record)
+        if is_excused and (due := self._kept_until(record)) > now:
             self._plan_by(record, due)
         if silence.failed_probes and silence.probe_at > now:
             self._plan_by(record, silence.probe_at)

@@ -462,6 +462,10 @@ class Topics:
         self.publisher.invitations.handle_exited(peer.uuid, has_died=has_died)
         self._reader.peer_exited(peer.uuid, has_died=has_died, last_seen=peer.last_seen or None)
 
+    def heard_at(self, uuid: UUID) -> float:
+        """Return the event loop's time at which a publisher's frames last showed that it is reachable."""
+        return self._reader.heard_at(uuid)
+
     def peer_expelled(self, uuid: UUID) -> None:
         """Stop reading from a peer that is no longer trusted, and discard its last words."""
         self._reader.peer_exited(uuid, at_once=True)

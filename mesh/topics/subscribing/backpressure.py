@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
+from math import inf
+from time import monotonic
 from typing import Any
 
 from ..subscription import Subscription
@@ -26,6 +28,8 @@ class Backpressure:
     """
 
     def __init__(self, requests: Requests) -> None:
+        self.resumed_at = -inf
+        """When a subscription last stopped blocking the connection."""
         self._requests = requests
         self._crowded: dict[Subscription[Any], asyncio.TimerHandle] = {}
         """The subscriptions above their high-water mark, each with the timer of its next idle check."""
@@ -71,7 +75,9 @@ class Backpressure:
         if (timer := self._crowded.pop(subscription, None)) is not None:
             timer.cancel()
             self._set_paused(subscription, paused=False)
-            self._blocking.discard(subscription)
+            if subscription in self._blocking:
+                self._blocking.remove(subscription)
+                self.resumed_at = monotonic()
             self._resume_reading()
 
     def _resume_reading(self) -> None:

@@ -496,8 +496,7 @@ async def test_each_subscription_gets_last_words_once_on_a_slow_link(world, monk
     for module in () if has_numbers else ("source", "requests"):
         monkeypatch.setattr(f"covey.mesh.topics.subscribing.{module}.NUMBERS_PROPERTY", "X-Unknown")
     lan = world.link()
-    # The port's queue holds 2 s. If that made the robot seem dead, its last words would rightly come twice.
-    robot = await world.host("robot", lan).start_node(expired=30)
+    robot = await world.host("robot", lan).start_node()
     dashboard = await world.host("dashboard", lan).start_node()
     dashboard.host.interface.bandwidth = 30_000
     dashboard.host.interface.queue_size = 64_000
