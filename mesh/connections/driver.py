@@ -251,9 +251,13 @@ class PeerDriver(MembershipHost, ABC):
         return is_local_address(host)
 
     def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
+        def timed(round_trip: float) -> None:
+            if (record := self.table.record_at(place.endpoint(place.port))) is not None:
+                record.path.timed_by_kernel(round_trip, self.clock())
+
         async def check() -> None:
             async with self._port_checks:
-                report(await port_failure(place, timeout, owner))
+                report(await port_failure(place, timeout, owner, timed))
             self.flush()
 
         self._spawn("the check of a port", key=object(), work=check)
@@ -276,15 +280,25 @@ class PeerDriver(MembershipHost, ABC):
         self.arrivals.resolve(uuid)
 
 
-async def port_failure(place: Place, timeout: float, owner: UUID | None) -> OSError | None:
-    """Return why a port accepts no connections, or None. Firewalls and NATs often pass only datagrams."""
+async def port_failure(
+    place: Place,
+    timeout: float,
+    owner: UUID | None,
+    on_timed: Callable[[float], None] = lambda _seconds: None,
+) -> OSError | None:
+    """Return why a port accepts no connections, or None. Firewalls and NATs often pass only datagrams.
+
+    Args:
+        on_timed: called with the result of `check_port`, unless the check fails.
+    """
     try:
-        await check_port(place.host, place.port, timeout, place.index)
+        round_trip = await check_port(place.host, place.port, timeout, place.index)
     except OSError as error:
         return error
-    if owner is None:
-        return None
-    from .port_owner import has_other_owner
+    if owner is not None:
+        from .port_owner import has_other_owner
 
-    is_taken = await has_other_owner(place.endpoint(place.port), owner, 2 * timeout)
-    return ConnectionRefusedError("another node has its port") if is_taken else None
+        if await has_other_owner(place.endpoint(place.port), owner, 2 * timeout):
+            return ConnectionRefusedError("another node has its port")
+    on_timed(round_trip)
+    return None

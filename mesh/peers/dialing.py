@@ -152,8 +152,7 @@ class Dialing:
         if (record := self._table.records.get(uuid)) is None:
             return
         record.path.accepted_after(seconds)
-        if round_trip > SLOW_RTT and not record.path.rtt:
-            record.path.confirm_round_trip(round_trip, self._host.clock())
+        record.path.timed_by_kernel(round_trip, self._host.clock())
 
     def unreached(self) -> list[PeerRecord]:
         """Return the nodes that were announced some time ago, and cannot be reached or do not connect back."""

@@ -85,7 +85,7 @@ class Membership(AnnouncementListener):
     def _is_slow(self, uuid: UUID) -> bool:
         if (record := self.table.records.get(uuid)) is None:
             return False
-        # If all paths are slow, that looks like an overload, and none is confirmed. Neighbours keep being timed.
+        # Without the kernel's round trips, a slow link looks like an overload. Neighbours keep being timed.
         seems_slow = record.health.is_neighbour and record.path.fastest > SLOW_RTT
         return seems_slow or record.path.is_slow
 

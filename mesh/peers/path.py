@@ -285,7 +285,11 @@ class Path:
             self.fastest = min(self.round_trips)
             self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0
 
-    def confirm_round_trip(self, seconds: float, now: float) -> None:
-        """Record a round trip that no busy process has prolonged, and that therefore needs no second sample."""
+    def timed_by_kernel(self, seconds: float, now: float) -> None:
+        """Confirm a slow path. No busy process prolongs the kernel's round trip, so it needs no second sample."""
+        if seconds <= SLOW_RTT or self.rtt:
+            return
+        if self.may_be_slow and self.datagrams is Datagrams.LINK:
+            self.round_trips = ()  # That sample is too short if it was the reply to an earlier broadcast.
         self.timed(seconds, now)
         self.rtt = self.fastest

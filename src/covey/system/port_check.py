@@ -8,14 +8,17 @@ from contextlib import suppress
 
 from .interfaces import zone_number
 from .readers import wait_ready
-from .sockets import CONNECTS_UNNOTICED, connect_unnoticed, open_socket
+from .sockets import CONNECTS_UNNOTICED, connect_unnoticed, kernel_round_trip, open_socket
 
 
-async def check_port(host: str, port: int, timeout: float, index: int = 0) -> None:
+async def check_port(host: str, port: int, timeout: float, index: int = 0) -> float:
     """Connect to a numeric address and close the connection at once. On Linux, the listener does not even wake up.
 
     Args:
         index: the interface of a link-local address, if `host` has no zone.
+
+    Returns:
+        The seconds of the round trip as the kernel has measured it; 0 if that is unknown or negligible.
 
     Raises:
         OSError: the reason for a failure; TimeoutError if nothing has answered within `timeout` seconds.
@@ -34,8 +37,9 @@ async def check_port(host: str, port: int, timeout: float, index: int = 0) -> No
                 # Between containers, the handshake is over by now. A busy event loop would return here too late to
                 # keep the connection from the listener.
                 sock.getpeername()
-                return
+                return 0.0
         if not await wait_ready(sock, timeout, to_write=True):
             raise TimeoutError
         if number := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             raise OSError(number, os.strerror(number))
+        return kernel_round_trip(sock)

@@ -531,3 +531,40 @@ async def test_members_do_not_look_for_a_node_that_left_before_it_had_queried_th
     packets = world.capture()
     await asyncio.sleep(12)
     assert not [packet for _, packet in packets if packet.destination[0] == visitor.host.address]
+
+
+# -- slow and full links
+
+
+@pytest.mark.parametrize("congestion", [0, 12])
+@simulated
+async def test_a_publisher_stays_while_only_its_topics_arrive_and_exits_in_time_afterwards(world, congestion):
+    mesh = await Mesh(world, "link").start(2)
+    robot, viewer = mesh.members
+    await viewer.enter(viewer.call(viewer.node.subscribe, "camera"))
+
+    async def film():
+        while True:
+            await robot.node.publish("camera", bytes(1000))
+            await asyncio.sleep(0.2)
+
+    robot.run(film())
+    await asyncio.sleep(2)
+    with world.drop(lambda packet, host: host is viewer.host and len(packet.data) < 1000):
+        await asyncio.sleep(congestion)
+        assert not mesh.exits
+        robot.host.crash()
+        assert await time_to_exit(mesh, robot) < 4
+
+
+@simulated
+async def test_nodes_that_start_together_on_a_slow_link_do_not_take_it_for_an_overload(world):
+    mesh = Mesh(world, "link")
+    link = world.link(latency=0.5, jitter=0.005)
+    for number in range(18):
+        await mesh.add(world.host(f"m{number}", link))
+    await asyncio.sleep(8)
+    for member in mesh.members:
+        peers = member.node._running.connections.table.peers.values()
+        assert [record.path.rtt for record in peers] == pytest.approx([1.0] * 17, abs=0.1)
+    assert not mesh.suspicions
