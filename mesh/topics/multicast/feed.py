@@ -196,6 +196,7 @@ class MulticastFeed:
             self.write_output()
         # Repairs and datagrams leave at once, because the program may block the event loop before its next iteration.
         if report.gaps:
+            self._sockets.handle_loss()
             slot.pipe.flush()
         if is_unblocked:
             self.send()

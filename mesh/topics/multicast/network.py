@@ -83,6 +83,9 @@ class SendingSockets:
         self._link = link
         self._on_drained = on_drained
         self._buffer_size = tuning.MIN_SEND_BUFFER
+        self._is_guess = False
+        """Whether the buffer has last grown because the event loop came late, which says nothing about the link."""
+        self._max_guess = tuning.MAX_SEND_BUFFER
         self.current = self._open(group)
         self.group = group
         self._former: list[GroupSender] = []
@@ -96,13 +99,23 @@ class SendingSockets:
 
     def _adapt_buffer(self, blocked_for: float) -> None:
         """Give the socket the smallest buffer that keeps the link busy."""
-        has_run_dry = not self.current.is_busy
-        if has_run_dry or blocked_for < tuning.SHORT_BLOCK:
-            size = min(2 * self._buffer_size, tuning.MAX_SEND_BUFFER)
+        if blocked_for < tuning.SHORT_BLOCK:
+            self._resize(min(2 * self._buffer_size, tuning.MAX_SEND_BUFFER))
+        elif not self.current.is_busy:
+            # The buffer has run dry, so it may be too small for a program that blocks its event loop.
+            if self._buffer_size < self._max_guess:
+                self._resize(2 * self._buffer_size, is_guess=True)
         elif blocked_for > tuning.LONG_BLOCK:
-            size = max(self._buffer_size // 2, tuning.MIN_SEND_BUFFER)
-        else:
-            return
+            self._resize(max(self._buffer_size // 2, tuning.MIN_SEND_BUFFER))
+
+    def handle_loss(self) -> None:
+        """Take back a guess. A buffer that exceeds the interface's queue never fills, so nothing else shrinks it."""
+        if self._is_guess:
+            self._max_guess = self._buffer_size // 2
+            self._resize(self._max_guess)
+
+    def _resize(self, size: int, *, is_guess: bool = False) -> None:
+        self._is_guess = is_guess
         if size != self._buffer_size:
             self._buffer_size = size
             self.current.set_buffer_size(size)
