@@ -85,6 +85,13 @@ class NodeTopicHost(TopicHost):
         evasive = (record for record in peers if record.is_evasive and not record.has_no_subscriptions)
         return [record.uuid for record in evasive if announces_match(record.announced_prefixes, topics)]
 
+    def may_want(self, uuid: UUID, topic: str) -> bool:
+        record = self._connections.table.records.get(uuid)
+        # Beyond the link, a peer's advertisement may be outdated.
+        if record is None or record.is_off_link or not record.announced_prefixes:
+            return True
+        return announces_match(record.announced_prefixes, [topic])
+
     def round_trip(self, uuid: UUID) -> float:
         return self._connections.table.round_trip(uuid)
 

@@ -111,6 +111,16 @@ class StreamLink(StreamSender):
         return f"{host.partition('%')[0]}%{rest[1]}" if rest and rest[1] else str(host)
 
     @property
+    def remote_host(self) -> str:
+        """The IP address of the other end, which may be a relay, without a zone; empty if it has none."""
+        if self._sock.family not in (socket.AF_INET, socket.AF_INET6):
+            return ""
+        try:
+            return str(self._sock.getpeername()[0]).partition("%")[0].removeprefix("::ffff:")
+        except OSError:
+            return ""
+
+    @property
     def is_receiving(self) -> bool:
         """Whether a partial message has arrived."""
         return isinstance(self._core, Connection) and self._core.buffered > 0

@@ -93,6 +93,10 @@ class TopicHost:
         """Return the evasive peers whose announced prefixes may match one of these topics."""
         return ()
 
+    def may_want(self, uuid: UUID, topic: str) -> bool:
+        """Return whether a node may subscribe to a topic, judged by the prefixes that it has announced."""
+        return True
+
     def round_trip(self, uuid: UUID) -> float:
         """Return the seconds of a round trip to a node, for `covey.timeouts`."""
         return 0.0

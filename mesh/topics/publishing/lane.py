@@ -192,6 +192,13 @@ class Lane:
         self.reserve = Reserve()
         self.lost: dict[Topic | None, int] = {}
 
-    def may_change_wills(self) -> bool:
-        """Return whether it holds a catch-up or a barrier. Only those can set or delete last words."""
-        return any(entry.is_addressed or entry.on_passed for entry in reversed(self.entries))
+    def may_change_will(self, topic: bytes) -> bool:
+        """Return whether it holds anything that may set or delete a topic's last words."""
+        return any(_may_change_will(entry, topic) for entry in reversed(self.entries))
+
+
+def _may_change_will(entry: Entry, topic: bytes) -> bool:
+    if entry.on_passed is None:
+        return entry.is_addressed  # It may be part of a catch-up.
+    # A barrier without a frame keeps the order with another lane.
+    return not entry.frame or scope_of(entry.frame).topic == topic

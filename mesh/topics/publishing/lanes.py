@@ -394,7 +394,7 @@ class Lanes:
 
     def add_notice(self, topic: bytes, frame: Message) -> None:
         """Queue a frame about a topic's last words. It overtakes messages, but nothing that may set or delete them."""
-        self._add_barrier(frame, [lane for lane in self.of_topic(topic) if lane.may_change_wills()])
+        self._add_barrier(frame, [lane for lane in self.of_topic(topic) if lane.may_change_will(topic)])
 
     def _add_barrier(self, frame: Message, lanes: Iterable[Lane]) -> None:
         self._after(lanes, frame, partial(self._write_barrier, frame, self.shared))

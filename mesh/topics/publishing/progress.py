@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from covey.messaging.pipe import Pipe
+from covey.transports.authentication import without_port
 from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
 
@@ -17,6 +18,14 @@ def delivered_by(pipe: Pipe) -> int:
 def has_unsent(pipe: Pipe) -> bool:
     """Return whether a connection has bytes that the subscriber's machine has not acknowledged."""
     return pipe.unsent > 0 or (isinstance(pipe.link, StreamLink) and pipe.link.unacknowledged > 0)
+
+
+def is_direct(pipe: Pipe) -> bool:
+    """Return whether a connection ends on the subscriber's machine, and not at a relay."""
+    if pipe.endpoint.startswith("ipc:"):
+        return True
+    host = without_port(pipe.address).partition("%")[0]
+    return isinstance(pipe.link, StreamLink) and pipe.link.remote_host == host
 
 
 def backlog_of(pipe: Pipe | None) -> int:

@@ -9,10 +9,11 @@ from contextlib import suppress
 from uuid import UUID
 
 from covey import timeouts, timers
+from covey.system.sockets import COUNTS_UNACKNOWLEDGED
 
 from ..host import TopicHost
 from .audience import Audience
-from .progress import has_unsent
+from .progress import has_unsent, is_direct
 from .publisher import TopicPublisher
 from .subscriber import TopicSubscriber
 
@@ -88,7 +89,16 @@ class WillWaiter:
         unconnected = self._audience.missing(includes_away=True) + self._audience.unheard([name])
         self._unreachable.intersection_update(unconnected)
         lacking = {uuid for uuid in unconnected if uuid not in pending or topic in pending[uuid].topics}
-        return set(filter(self._is_alive, lacking - self._unreachable))
+        away = self._away(lacking.difference(pending))
+        unconcerned = {uuid for uuid in away if not self._host.may_want(uuid, name)}
+        return set(filter(self._is_alive, lacking - unconcerned - self._unreachable))
+
+    def _away(self, nodes: set[UUID]) -> list[UUID]:
+        """Return those of these nodes whose connection has broken."""
+        if not nodes:
+            return []
+        away = {absence.node for absence in self._publisher.table.away.values()}
+        return [uuid for uuid in nodes if uuid.bytes in away]
 
     def _connected(self, name: str) -> dict[TopicSubscriber, UUID]:
         """Return the connections that can confirm, and that want a topic or have subscriptions still to come."""
@@ -103,9 +113,14 @@ class WillWaiter:
         return self._host.is_responsive(uuid) or self._host.may_be_distant(uuid)
 
     def _may_confirm(self, subscriber: TopicSubscriber, uuid: UUID) -> bool:
-        # A suspended program finds the last words in its kernel's buffer when it resumes.
-        is_suspended = not (self._is_alive(uuid) or _has_undelivered(subscriber))
-        return not (is_suspended or self._is_overdue(subscriber, uuid))
+        if self._is_overdue(subscriber, uuid):
+            return False
+        if _has_undelivered(subscriber):
+            return True
+        # A busy or suspended program finds the last words in its kernel's buffer when it resumes.
+        is_late = subscriber.unconfirmed_for() >= timeouts.CONFIRMATION.at(self._host.round_trip(uuid))
+        is_busy = is_late and _is_buffered_in_kernel(subscriber)
+        return self._is_alive(uuid) and not is_busy
 
     def _is_overdue(self, subscriber: TopicSubscriber, uuid: UUID) -> bool:
         return subscriber.unconfirmed_for() >= self._timeout_of(uuid)
@@ -127,8 +142,8 @@ class WillWaiter:
     def _out_of_reach(self, name: str) -> list[UUID]:
         """Return the unconnected subscribers of a topic that are not waited for."""
         topic = self._publisher.table.topic(name)
-        away = {absence.node for absence in self._publisher.table.away.values()}
-        lacking = self._audience.unheard([name]) + [uuid for uuid in self._unreachable if uuid.bytes in away]
+        away = [uuid for uuid in self._away(self._unreachable) if self._host.may_want(uuid, name)]
+        lacking = self._audience.unheard([name]) + away
         for uuid, invitation in self._publisher.invitations.pending.items():
             is_out_of_reach = uuid in self._unreachable or not self._host.is_responsive(uuid)
             if is_out_of_reach and topic in invitation.topics:
@@ -145,3 +160,10 @@ class WillWaiter:
 def _has_undelivered(subscriber: TopicSubscriber) -> bool:
     """Return whether anything that was written to a subscriber has yet to reach its machine."""
     return subscriber.is_behind or (subscriber.pipe is not None and has_unsent(subscriber.pipe))
+
+
+def _is_buffered_in_kernel(subscriber: TopicSubscriber) -> bool:
+    """Return whether delivered frames wait only for the subscriber's program, and not at a relay or for a feed."""
+    if subscriber.pipe is None or not COUNTS_UNACKNOWLEDGED:
+        return False
+    return is_direct(subscriber.pipe) and subscriber.feed_slot is None

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from tests.simulation import TCP, simulated
+from tests.simulation.meshes import meet, two_sites
 
 pytestmark = pytest.mark.integration
 
@@ -218,8 +219,20 @@ async def test_subscribers_have_last_words_when_the_call_returns(world, caplog, 
 
 
 @simulated
+async def test_a_withdrawal_of_last_words_overtakes_a_long_lane(world):
+    robot, _, values = await start_backlog(world, 30, has_lanes=True)
+    await robot.run(robot.node.last_words("alarms", None))
+    await asyncio.sleep(2)
+    robot.host.unplug()
+    await asyncio.sleep(20)
+    assert values == {"status": ["online", "offline"], "alarms": []}
+
+
+@simulated
 async def test_last_words_overtake_a_long_lane(world):
     robot, _, values = await start_backlog(world, 30, has_lanes=True)
+    await robot.run(robot.node.publish("upload", 1, wait=True))
+    await robot.run(robot.node.forget("other"))
     await asyncio.wait_for(robot.run(robot.node.last_words("alarms", "new")), 2)
     robot.host.unplug()
     await asyncio.sleep(20)
@@ -248,3 +261,41 @@ async def test_last_words_warn_once_of_a_subscriber_that_cannot_reconnect(world,
         for number in range(3):
             await robot.run(robot.node.last_words("alarms", number))
     assert caplog.text.count("misses them") == 1
+
+
+@simulated
+async def test_a_suspended_subscriber_gets_last_words_without_delaying_them(world):
+    robot, watcher, values = await start_backlog(world, 0, has_lanes=False)
+    watcher.stop()
+    await asyncio.wait_for(robot.run(robot.node.last_words("alarms", "new")), 0.3)
+    robot.kill()
+    await asyncio.sleep(1)
+    watcher.resume()
+    await asyncio.sleep(20)
+    assert values["alarms"] == ["new"]
+
+
+@simulated
+async def test_last_words_do_not_count_as_delivered_at_a_relay(world):
+    robot, watcher = (await meet(world, *two_sites(world))).members[-2:]
+    await watcher.enter(watcher.call(watcher.node.subscribe, "alarms"))
+    await robot.run(robot.node.wait_subscribed("alarms"))
+    await robot.run(robot.node.last_words("alarms", "old"))
+    watcher.host.unplug()
+    call = robot.run(robot.node.last_words("alarms", "new"))
+    await asyncio.sleep(0.6)
+    assert not call.done()
+
+
+@simulated
+async def test_last_words_ignore_a_disconnected_subscriber_of_other_topics(world, caplog):
+    lan = world.link()
+    robot = await start_robot(world.host("robot", lan), "online")
+    watcher = await world.host("watcher", lan).start_node()
+    await watcher.enter(watcher.call(watcher.node.subscribe, "status"))
+    await asyncio.sleep(3)
+    with world.cut(robot.host, watcher.host, protocol=TCP):
+        robot.host.reset_connections()
+        await asyncio.sleep(0.1)
+        await asyncio.wait_for(robot.run(robot.node.last_words("alarms", "new")), 0.3)
+    assert "last_words" not in caplog.text
