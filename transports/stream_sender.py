@@ -146,6 +146,11 @@ class StreamSender:
         """Close the connection after any other error."""
 
     @property
+    def reports_silence(self) -> bool:
+        """Whether the system can tell that the remote host has stopped acknowledging our data."""
+        return unanswered_for(self._sock) is not None
+
+    @property
     def is_unacknowledged(self) -> bool:
         """Whether the remote host has stopped acknowledging our data."""
         return is_unacknowledged(self._sock)

@@ -1,6 +1,7 @@
 """Only those attempts to find a lost peer that the manual states go on, and the leak check excuses no others."""
 
 import asyncio
+import socket
 from math import inf
 from unittest.mock import MagicMock, Mock
 from uuid import uuid4
@@ -72,3 +73,30 @@ async def test_a_lone_seed_keeps_looking_for_a_silent_client(world, is_routed, u
     await asyncio.sleep(120)
     senders = {packet.sender for _, packet in packets if packet.destination[0] == host.address} - {host}
     assert senders == ({seed.host} if uses_seed and not refuses else set())
+
+
+@simulated
+async def test_a_publisher_that_stalled_in_a_handshake_closes_the_connection_of_a_vanished_host(world):
+    link = world.link()
+    publisher = await world.host("publisher", link).start_node()
+    subscriber = world.host("subscriber", link)
+    port = publisher.node._runtime.ports.topics_port
+    greeting = b"\xff" + bytes(8) + b"\x7f\x03\x01" + b"NULL".ljust(52, b"\0")
+    ready = b"\x04\x19\x05READY\x0bSocket-Type\0\0\0\x03SUB"
+
+    async def greet():
+        with socket.socket() as sock:
+            sock.setblocking(False)
+            await asyncio.get_running_loop().sock_connect(sock, (publisher.host.address, port))
+            sock.send(greeting + ready)
+            await asyncio.sleep(1000)
+
+    publisher.stop()
+    subscriber.start(greet())
+    await asyncio.sleep(2)
+    subscriber.unplug()
+    publisher.resume()
+    await asyncio.sleep(1)
+    assert publisher.host.connections
+    await asyncio.sleep(90)
+    assert not publisher.host.connections
