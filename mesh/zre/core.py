@@ -182,7 +182,10 @@ class ZreCore:
                 return
         elif sighting.via == "beacon" and not self._unknown_nodes.take(sighting.source or "", now):
             return
-        self._departures.replace(self.table.record_at(endpoint), now, unless_up=True)
+        # A lost node's endpoint may have a new owner, whose handshake each retry would otherwise abort.
+        is_lost = uuid in self.table.retries.find
+        if not is_lost:
+            self._departures.replace(self.table.record_at(endpoint), now, unless_up=True)
         self.connector.greet(PeerRecord(uuid, endpoint, now, sighting.via, key), now)
 
     def evidence(self, uuid: UUID, found: Evidence, now: float) -> None:

@@ -498,6 +498,19 @@ def test_a_newcomer_at_a_dead_peers_endpoint_replaces_it() -> None:
     assert summarize(a.take()) == [("Exited", "b", "replaced"), ("Entered", "heir")]
 
 
+@pytest.mark.parametrize("is_peer", [False, True])
+def test_a_retry_for_a_lost_node_spares_a_successor_that_is_being_connected_to(is_peer) -> None:
+    a, b, net = met() if is_peer else two()
+    if is_peer:
+        a.core.connector.lost(b.uuid, net.now)
+    else:
+        a.sighted(b.sighting(), net.now)
+    lost = UUID(int=9)
+    a.core.table.retries.find.add(lost, net.now)
+    a.sighted(Sighting(lost, "gossip", b.endpoint), net.now)
+    assert set(a.core.table.records) == {b.uuid, lost}
+
+
 def test_other_meshes_are_ignored_and_plain_zre_is_not() -> None:
     a, other = SimNode(1, "a", mesh="lab"), SimNode(2, "other", mesh="kitchen")
     net = Network(a, other)
