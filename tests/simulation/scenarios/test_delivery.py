@@ -596,6 +596,23 @@ async def test_a_late_catch_up_ends_with_last_words_and_their_count_or_with_a_wa
     assert sum(1 + one.missed for one in late if one.topic == "status") == (0 if is_cut_off else 2)
 
 
+@simulated
+async def test_a_truncated_catch_up_is_not_counted_as_a_loss_of_another_subscription(world, caplog):
+    lan = world.link(latency=0.02)
+    subscriber, publisher = [await world.host(name, lan).start_node() for name in "sp"]
+    other, _ = await listen(subscriber, "other")
+    await publisher.run(publisher.node.publish("map", bytes(1_000_000), keep=True))
+    await asyncio.sleep(5)
+    subscriber.host.interface.bandwidth = 1e6
+    await listen(subscriber, "map")
+    await asyncio.sleep(0.1)
+    world.drop(lambda packet, to: to is subscriber.host and bytes(100) in packet.data)
+    await publisher.exit()
+    await asyncio.sleep(30)
+    assert "an unknown number" in caplog.text
+    assert other.missed == 0
+
+
 @pytest.mark.parametrize("late", [HELLO, b"XSUB"], ids=["hello", "handshake"])
 @pytest.mark.parametrize("delay", [0.6, 1, 1.2, 1.3, 1.4, 2, 3])
 @simulated
