@@ -112,8 +112,10 @@ class Dialing:
             # Only a running process dials back. Without this, it could exit during the handshake.
             self._detector.handle_indirect_ack(uuid, now)
             self._retries.check_port.add(uuid, now)
-            if target == MAILBOX and self._host.is_hub_of(uuid):
-                self._detector.monitor(record, now)
+            if target == MAILBOX:
+                record.connection.dialed_back_at = now
+                if self._host.is_hub_of(uuid):
+                    self._detector.monitor(record, now)
         if record.state is PeerState.SIGHTED and record.place is not None and record.speaks_covey:
             self._table.enter(record, now)  # It has proved its presence, and only its port check has failed.
         self._host.flush()

@@ -240,10 +240,16 @@ class Connector:
 
     def _redirect_at(self, record: PeerRecord) -> float:
         """Return when to try the next endpoint for a connection that is not established yet, or infinity."""
-        if record.connection.state is not ConnectionState.CONNECTING or len(record.endpoints.candidates) == 1:
+        connection = record.connection
+        if connection.state is not ConnectionState.CONNECTING or len(record.endpoints.candidates) == 1:
             return inf
-        timeout = self._timings.retry + timeouts.NEXT_ENDPOINT.at(self._table.round_trip(record.uuid))
-        return record.connection.since + timeout * (self._turns.delay(record.uuid) or 1)
+        round_trip = self._table.round_trip(record.uuid)
+        timeout = self._timings.retry + timeouts.NEXT_ENDPOINT.at(round_trip)
+        due = connection.since + timeout * (self._turns.delay(record.uuid) or 1)
+        if connection.dialed_back_at <= connection.since:
+            return due
+        # This attempt has reached the node, and its path to the hub may be much slower than ours.
+        return max(due, connection.dialed_back_at + timeouts.HANDSHAKE.at(round_trip))
 
     def handle_timeout(self, now: float) -> None:
         """Try further endpoints, check idle connections, and act on checks that have timed out."""

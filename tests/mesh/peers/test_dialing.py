@@ -14,7 +14,10 @@ from covey.discovery.sighting import Sighting
 from covey.mesh.peer import Timings
 from covey.mesh.peers.host import MembershipHost
 from covey.mesh.peers.membership import Membership
+from covey.mesh.peers.path import MAILBOX, TOPICS, Relay
 from covey.mesh.peers.record import PeerRecord
+from covey.mesh.zre.core import ZreCore
+from tests.mesh.simnet import SimNode
 
 OWN, NODE, ENDPOINT = UUID(int=1), UUID(int=2), "tcp://10.0.0.1:1"
 
@@ -71,3 +74,18 @@ def test_a_delayed_dial_back_starts_on_news_of_the_node(news):
     else:
         host.membership.sighted(Sighting(NODE, "gossip", ENDPOINT))
     assert host.dialing.may_dial_back(NODE)
+
+
+@pytest.mark.parametrize("relay", [None, Relay(UUID(int=3), "10.0.0.3")], ids=["dialed back", "relayed"])
+@pytest.mark.parametrize(("target", "due"), [(MAILBOX, 6.5), (TOPICS, 1.0)], ids=["mailbox", "topics"])
+def test_the_next_endpoint_waits_for_the_handshake_of_a_dial_back_to_the_mailbox(relay, target, due):
+    host = Host()
+    connector = ZreCore(SimNode(1, "a").core.outbound.own, Timings(), host.membership.table).connector
+    connector.connect(NODE, host.now)
+    connector.add_endpoint(host.record, "tcp://10.0.0.2:1")
+    host.now = 0.5
+    host.dialing.connected(NODE, target, relay, is_direct=False)
+    connector.handle_timeout(due - 0.1)
+    assert host.record.endpoint == ENDPOINT
+    connector.handle_timeout(due)
+    assert host.record.endpoint != ENDPOINT
