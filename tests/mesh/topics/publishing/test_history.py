@@ -9,6 +9,7 @@ from uuid import UUID
 
 import pytest
 
+from covey.errors import ResourceError
 from covey.mesh import Node
 from covey.mesh.peer import Peer
 from covey.mesh.topics.pattern import TopicPattern
@@ -99,3 +100,27 @@ async def test_a_slow_subscriber_gets_everything_and_the_keeper_reads_no_faster(
             assert found == [*range(1, PAGES * PAGE + 1)]
             assert heard.dropped == 0
         await reader.close()
+
+
+@pytest.mark.parametrize("is_local", [False, True], ids=["remote", "local"])
+async def test_an_unreadable_keeper_is_a_loss_only_for_topics_that_it_may_hold(
+    loopback, forged, monkeypatch, is_local
+):
+    async def fail(*_):
+        raise ResourceError(forged, "it is damaged")
+
+    secret = Secret.generate()
+    async with (
+        asyncio.timeout(60),
+        Node("keeper", secret=secret, interface=loopback) as node,
+        node.keeper("temp/**", forged) as keeper,
+        Node("remote", secret=secret, interface=loopback) as remote,
+    ):
+        monkeypatch.setattr(keeper, "_read", fail)
+        reader = node if is_local else remote
+        async with (
+            reader.subscribe("other/**", own=True) as other,
+            reader.subscribe("temp/**", own=True) as stored,
+        ):
+            await until(lambda: stored.missed)
+            assert other.missed == 0

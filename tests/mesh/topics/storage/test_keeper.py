@@ -442,6 +442,7 @@ async def test_a_keeper_that_ends_while_it_is_asked_marks_no_gap_in_live_message
 
     monkeypatch.setattr(Keeper, "find", find_slowly)
     monkeypatch.setattr(MessageStore, "newest", lambda *_: iter([["first"], ["second"]]))
+    monkeypatch.setattr(MessageStore, "has_only", lambda *_: False)
     async with AsyncExitStack() as stack, asyncio.timeout(60):
         async with keeping.keeper([], tmp_path / "a.db"):
             subscription = await stack.enter_async_context(reader.subscribe("t", own=True))
