@@ -113,7 +113,7 @@ class Dialing:
             self._detector.handle_indirect_ack(uuid, now)
             self._retries.check_port.add(uuid, now)
             if target == MAILBOX:
-                record.connection.dialed_back_at = now
+                record.path.dialed_back(now)
                 if self._host.is_hub_of(uuid):
                     self._detector.monitor(record, now)
         if record.state is PeerState.SIGHTED and record.place is not None and record.speaks_covey:

@@ -115,6 +115,8 @@ class Path:
     """When a backend or member last suggested that it is alive."""
     dialed_us_at = -inf
     """When it last said that it is connecting to this node."""
+    dialed_back_at = -inf
+    """When it last answered a dial-back, directly or through a hub. The handshake follows."""
 
     round_trips: tuple[float, ...] = ()
     connect_time = 0.0
@@ -272,6 +274,10 @@ class Path:
         """Record that it has exited without a goodbye."""
         self.on_link = on_link
         self.lost_at = now
+
+    def dialed_back(self, now: float) -> None:
+        """Record that it has answered a dial-back for its mailbox."""
+        self.dialed_back_at = now
 
     def accepted_after(self, seconds: float) -> None:
         """Record how long its port has taken to accept a connection."""

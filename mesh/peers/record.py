@@ -62,8 +62,6 @@ class Connection:
     state = ConnectionState.NONE
     since = -inf
     """When the state or the endpoint last changed."""
-    dialed_back_at = -inf
-    """When the node last answered a dial-back, directly or through a hub. The handshake follows."""
     concluded_at = -inf
     """When a check last went unanswered."""
     is_remote = False

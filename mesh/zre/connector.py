@@ -246,10 +246,10 @@ class Connector:
         round_trip = self._table.round_trip(record.uuid)
         timeout = self._timings.retry + timeouts.NEXT_ENDPOINT.at(round_trip)
         due = connection.since + timeout * (self._turns.delay(record.uuid) or 1)
-        if connection.dialed_back_at <= connection.since:
+        if record.path.dialed_back_at <= connection.since:
             return due
         # This attempt has reached the node, and its path to the hub may be much slower than ours.
-        return max(due, connection.dialed_back_at + timeouts.HANDSHAKE.at(round_trip))
+        return max(due, record.path.dialed_back_at + timeouts.HANDSHAKE.at(round_trip))
 
     def handle_timeout(self, now: float) -> None:
         """Try further endpoints, check idle connections, and act on checks that have timed out."""
