@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
 from datetime import datetime
 from types import NoneType, UnionType
-from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin
 
 from msgspec import Raw, inspect, msgpack
 
@@ -48,7 +47,7 @@ def pydantic_validator(kind: Any) -> Any:
         TypeError: it is a model that is not fully defined, or has a field that no message can fill.
     """
     pydantic = sys.modules.get("pydantic")
-    if pydantic is None or not (_names_pydantic(kind) or _has_union_with_model(kind)):
+    if pydantic is None or not _names_pydantic(kind):
         return None
     if kind is pydantic.BaseModel:
         raise TypeError("BaseModel has no fields; name one of its subclasses")
@@ -81,21 +80,6 @@ def _names_pydantic(kind: Any) -> bool:
     if is_pydantic(_origin(kind)) or package in _PYDANTIC_PACKAGES:
         return True
     return any(_names_pydantic(argument) for argument in get_args(kind))
-
-
-def _has_union_with_model(kind: Any) -> bool:
-    """Return whether a type has a field such as `Model | str`, which msgspec refuses."""
-    if not isinstance(describe(kind), inspect.AnyType):
-        return False
-    parts = [kind]
-    for part in parts:
-        inner = get_args(part)
-        with suppress(NameError, TypeError):  # It has no fields, or `check_decodable` reports them.
-            inner += tuple(get_type_hints(_origin(part)).values())
-        if any(map(is_pydantic, inner)):
-            return True
-        parts += [each for each in inner if each not in parts]
-    return False
 
 
 def _with_instance_checks(kind: Any) -> Any:

@@ -162,8 +162,6 @@ def test_the_models_of_a_union_are_told_apart():
 
     for kind in Go | Stop, Annotated[Go | Stop, pydantic.Field(discriminator="kind")]:
         assert round_trip(Stop(), kind) == Stop()
-    holder = dataclasses.make_dataclass("Holder", [("steps", list[Go | Stop | str])])
-    assert round_trip([holder([Stop(), "wait"])], list[holder]) == [holder([Stop(), "wait"])]
 
 
 @pytest.mark.parametrize("style", ["model", "pydantic dataclass", "dataclass", "extra"])
