@@ -10,7 +10,7 @@ from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin
 
 from msgspec import Raw, inspect, msgpack
 
-from .models import is_protobuf, is_pydantic
+from .models import is_protobuf, is_pydantic, origin_of
 from .schemas import message_validator
 
 _DECODED_TYPES = (NoneType, bool, int, float, str, bytes, list, dict, datetime)
@@ -55,14 +55,13 @@ def pydantic_validator(kind: Any) -> Any:
         adapter = pydantic.TypeAdapter(_with_instance_checks(kind) if is_pydantic(get_origin(kind)) else kind)
         # pydantic defers the error of an undefined annotation until the first use.
         _ = adapter.validator.title
-    except pydantic.PydanticSchemaGenerationError as error:
-        if is_pydantic(_origin(kind)):
-            raise TypeError(f"pydantic cannot validate {kind}: {error}") from error
-        return None  # It also contains a type that only msgspec knows.
     except (pydantic.PydanticUserError, NameError) as error:
+        has_unknown_part = isinstance(error, pydantic.PydanticSchemaGenerationError)
+        if has_unknown_part and not is_pydantic(origin_of(kind)):
+            return None  # msgspec may know that part.
         raise TypeError(f"pydantic cannot validate {kind}: {error}") from error
     # `MixedReader` builds these classes before pydantic sees them.
-    built = {_origin(msgspec_class(part)) for part in walk(describe(kind))}
+    built = {origin_of(msgspec_class(part)) for part in walk(describe(kind))}
     for required in _required_classes(adapter.core_schema):
         if required in built:
             check_decodable(required)
@@ -77,7 +76,7 @@ def pydantic_validator(kind: Any) -> Any:
 def _names_pydantic(kind: Any) -> bool:
     """Return whether a type is or contains a model, or a type or constraint that msgspec would ignore."""
     package = (kind if isinstance(kind, type) else type(kind)).__module__.partition(".")[0]
-    if is_pydantic(_origin(kind)) or package in _PYDANTIC_PACKAGES:
+    if is_pydantic(origin_of(kind)) or package in _PYDANTIC_PACKAGES:
         return True
     return any(_names_pydantic(argument) for argument in get_args(kind))
 
@@ -85,7 +84,7 @@ def _names_pydantic(kind: Any) -> bool:
 def _with_instance_checks(kind: Any) -> Any:
     """Return a generic type in which pydantic accepts instances of the arguments that it does not know."""
     pydantic = sys.modules["pydantic"]
-    origin = _origin(kind)
+    origin = origin_of(kind)
     if origin is UnionType:
         origin = Union
     try:
@@ -95,11 +94,6 @@ def _with_instance_checks(kind: Any) -> Any:
         return pydantic.InstanceOf[origin]
     arguments = tuple(map(_with_instance_checks, get_args(kind)))
     return origin[arguments] if arguments else kind
-
-
-def _origin(kind: Any) -> Any:
-    """Return a generic class without its arguments."""
-    return get_origin(kind) or kind
 
 
 def _required_classes(schema: Any) -> Iterator[type]:
@@ -140,13 +134,17 @@ def describe(kind: Any) -> inspect.Type:
 
 def is_pydantic_dataclass(info: inspect.Type) -> TypeGuard[inspect.DataclassType]:
     """Return whether a type is a pydantic dataclass, which msgspec would build without validating it."""
-    return isinstance(info, inspect.DataclassType) and is_pydantic(_origin(info.cls))
+    return isinstance(info, inspect.DataclassType) and is_pydantic(origin_of(info.cls))
 
 
 def msgspec_class(info: inspect.Type) -> Any:
     """Return the class of a type that msgspec and covey's conversions can build, but pydantic cannot; else None."""
     kind = getattr(info, "cls", None)
-    if isinstance(info, inspect.StructType) or hasattr(_origin(kind), "__attrs_attrs__") or is_protobuf(kind):
+    if (
+        isinstance(info, inspect.StructType)
+        or hasattr(origin_of(kind), "__attrs_attrs__")
+        or is_protobuf(kind)
+    ):
         return kind
     return _MSGSPEC_CLASSES.get(type(info))
 
@@ -187,6 +185,6 @@ def _can_be_decoded(kind: Any) -> bool:
     numpy = sys.modules.get("numpy")
     candidates = _DECODED_TYPES if numpy is None else (*_DECODED_TYPES, numpy.ndarray)
     try:
-        return any(issubclass(candidate, _origin(kind)) for candidate in candidates)
+        return any(issubclass(candidate, origin_of(kind)) for candidate in candidates)
     except TypeError:  # It is no class, or a protocol that only instances can be checked against.
         return getattr(kind, "_is_runtime_protocol", False)

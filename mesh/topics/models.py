@@ -29,6 +29,11 @@ _MAX_SEARCH_DEPTH = 32
 _CACHE_SIZE = 256
 
 
+def origin_of(kind: Any) -> Any:
+    """Return a generic class without its arguments."""
+    return get_origin(kind) or kind
+
+
 def is_pydantic(kind: Any) -> bool:
     """Return whether a type is a pydantic model or a pydantic dataclass."""
     return isinstance(kind, type) and hasattr(kind, "__pydantic_validator__")
@@ -171,7 +176,7 @@ def derived_fields(kind: Any) -> tuple[str, ...]:
 
 def has_own_format(kind: Any, name: str) -> bool:
     """Return whether a field of one of pydantic's classes says how its bytes are written as text."""
-    kind = get_origin(kind) or kind
+    kind = origin_of(kind)
     field = (pydantic_fields(kind) or {}).get(name)
     if field is None:
         return False
@@ -206,7 +211,7 @@ def field_aliases(kind: Any) -> dict[str, str]:
 
 def pydantic_fields(kind: type) -> dict[str, Any] | None:
     """Return pydantic's descriptions of the fields of a class, if it has any."""
-    kind = get_origin(kind) or kind
+    kind = origin_of(kind)
     return getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", None)
 
 
