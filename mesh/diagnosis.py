@@ -150,12 +150,9 @@ class Diagnosis:
             _log.warning("%s", text)
 
     def _own_certificate(self) -> str:
-        certificate_problem = self._trust.certificate_problem() if self._trust is not None else ""
-        return (
-            f"this node has {certificate_problem}; ask the mesh's authority for a new certificate"
-            if certificate_problem
-            else ""
-        )
+        if self._trust is not None and (problem := self._trust.certificate_problem()):
+            return f"this node has {problem}; ask the mesh's authority for a new certificate"
+        return ""
 
     def _network(self) -> str:
         try:

@@ -144,7 +144,8 @@ class Ports:
         if not found or not self.addresses:
             return False
         self.addresses[:] = found
-        return sum(self._add_address(one) for one in found if one not in self._bound_addresses) > 0
+        added = [self._add_address(one) for one in found if one not in self._bound_addresses]
+        return any(added)
 
     def _add_address(self, address: str) -> bool:
         try:
@@ -201,14 +202,17 @@ def _listen_together(addresses: Sequence[str], port: int, may_reuse: bool) -> li
     """Listen on one port of these addresses; without any, on all, including IPv6 if the machine has it."""
     bound: list[socket.socket] = []
     for address in addresses or ["", "::"]:
+        is_optional = address == "::"
         try:
-            bound.append(sock := _listen_at(address, port, may_reuse=may_reuse or address == "::"))
+            sock = _listen_at(address, port, may_reuse=may_reuse or is_optional)
+            bound.append(sock)
             port = sock.getsockname()[1]
         except OSError as error:
-            if address != "::" or error.errno == errno.EADDRINUSE:
-                for sock in bound:
-                    sock.close()
-                raise
+            if is_optional and error.errno != errno.EADDRINUSE:
+                continue  # This machine has no IPv6.
+            for sock in bound:
+                sock.close()
+            raise
     return bound
 
 

@@ -95,11 +95,11 @@ class Dialing:
                 continue
             if record.is_on_tipc or "%" in record.endpoint:
                 continue  # Other members could not use this address.
-            needs_hub = MAILBOX in record.path.relays or (
-                record.path.is_indirect and record.path.hub is not None
-            )
-            if not needs_hub:
-                hubs.append((record, int(port)))
+            if MAILBOX in record.path.relays:
+                continue  # Its connections need a hub themselves.
+            if record.path.is_indirect and record.path.hub is not None:
+                continue  # Its port is unreachable, and its datagrams need a hub.
+            hubs.append((record, int(port)))
         return hubs[:_MAX_HUBS]
 
     def connected(self, uuid: UUID, target: int, relay: Relay | None, *, is_direct: bool) -> None:
@@ -168,8 +168,10 @@ class Dialing:
             is_being_timed = record.place is not None and not record.path.is_timed
             if is_being_timed and now < record.met_at + MAX_RTT:
                 continue
-            is_late = now > record.met_at + usual.at(self._table.round_trip(record.uuid))
-            if is_late and (record.path.failure is not None or record.connection.state is ConnectionState.UP):
+            if now <= record.met_at + usual.at(self._table.round_trip(record.uuid)):
+                continue
+            has_not_connected_back = record.connection.state is ConnectionState.UP
+            if record.path.failure is not None or has_not_connected_back:
                 unreached.append(record)
         return unreached
 
@@ -199,7 +201,10 @@ class Dialing:
 
     def is_lookup_conclusive(self, due: float) -> bool:
         """Whether a failed lookup shows that a peer is dead. With stalled hubs it fails too, but only after `due`."""
-        return self._host.clock() < due or (self._detector.hubs is not None and self._detector.hubs.has_hub)
+        if self._host.clock() < due:
+            return True
+        hubs = self._detector.hubs
+        return hubs is not None and hubs.has_hub
 
     def found_at_hub(self, record: PeerRecord) -> None:
         """Handle a peer whose port is closed although a hub knows it. A firewall may have begun to reject this node."""

@@ -391,9 +391,8 @@ class FailureDetector:
         is_excess = suspicion is Suspicion.UNREACHABLE and self._mass_failure.count_report(now)
         if not record.is_evasive:
             record.health.silent_since = max(record.health.silent_since, now - SUSPECT_AFTER * interval)
-            silence.take(
-                Step.MASS_REPORT if is_excess and not record.is_watched else Step.REPORT, record.uuid
-            )
+            is_mass_report = is_excess and not record.is_watched
+            silence.take(Step.MASS_REPORT if is_mass_report else Step.REPORT, record.uuid)
             # A healthy peer answers the first ping before that.
             silence.probe_at = now + (_BRIEF_CHECK if silence.stage is Stage.BRIEF else RETRY) * interval
         elif record.is_left_to_neighbours:

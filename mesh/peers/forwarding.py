@@ -146,11 +146,15 @@ class Forwarding(DatagramListener):
 
     def try_detour(self, record: PeerRecord) -> None:
         """Query a suspect peer through every hub, because only its direct path may have failed."""
+        if record.path.hub is not None:
+            return  # Its datagrams take a detour already.
         uuid = record.uuid
         now = self._clock()
-        has_hub = self.datagrams.hubs or (self.datagrams.is_client(uuid) and not record.path.is_indirect)
-        has_relay = not record.path.is_indirect and self._host.has_relays(besides=self._table.own)
-        if not (has_hub or has_relay) or record.path.hub is not None:
+        is_direct = not record.path.is_indirect
+        is_own_client = is_direct and self.datagrams.is_client(uuid)
+        has_hub = self.datagrams.hubs or is_own_client
+        has_relay = is_direct and self._host.has_relays(besides=self._table.own)
+        if not (has_hub or has_relay):
             return
         if self._announcer.is_present(uuid) and self._announcer.retries.detour.take(uuid, now):
             _log.debug("%s: silent on its direct path, so it is queried through hubs", uuid)
@@ -318,10 +322,13 @@ class Forwarding(DatagramListener):
             record = self._table.records.get(hub)
             if record is None or not record.is_evasive:
                 self._stalled.remove(hub)
-            # The last hub may just be overloaded, so it is kept until its connection times out.
-            elif now >= record.health.suspected_at + _STALL_TIME and (self.has_hub or not self.is_hub(hub)):
-                self._stalled.remove(hub)
-                self._leave_hub(hub, now)
+                continue
+            if now < record.health.suspected_at + _STALL_TIME:
+                continue
+            if not self.has_hub and self.is_hub(hub):
+                continue  # The last hub may just be overloaded, so it is kept until its connection times out.
+            self._stalled.remove(hub)
+            self._leave_hub(hub, now)
 
     def _topics_through(self, hub: UUID) -> list[PeerRecord]:
         relays = ((record, record.path.relays.get(TOPICS)) for record in self._table.peers.values())

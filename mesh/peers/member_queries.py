@@ -100,9 +100,13 @@ class MemberQueries:
         uuid = UUID(bytes=fields.take(16))
         endpoint = fields.text()
         key = None if self._announcer.is_open else checked_key(fields.take(32))
+        if notice.uuid not in self._table:
+            return  # Hints from unknown nodes are not trusted.
         peer = self._table.peers.get(uuid)
-        is_news = notice.uuid in self._table and (_may_have_moved(peer) if peer else uuid != self._table.own)
-        if not (is_news and _is_routable(endpoint) and self._receive_limit.take(now)):
+        is_news = uuid != self._table.own if peer is None else _may_have_moved(peer)
+        if not is_news or not _is_routable(endpoint):
+            return
+        if not self._receive_limit.take(now):
             return
         _log.debug("%s: member hint from %s at %s", uuid, notice.uuid, endpoint)
         if peer is None:

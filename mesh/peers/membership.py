@@ -276,9 +276,14 @@ class Membership(AnnouncementListener):
         if (record := self.table.records.get(uuid)) is None:
             return
         former = record.path.hub
-        is_off_link = self.announcer.is_off_link(uuid)
+        if hub is not None:
+            datagrams = Datagrams.HUB
+        elif self.announcer.is_off_link(uuid):
+            datagrams = Datagrams.UDP
+        else:
+            datagrams = Datagrams.LINK
         now = self._clock()
-        record.path.heard_by(Datagrams.HUB if hub else Datagrams.UDP if is_off_link else Datagrams.LINK, hub)
+        record.path.heard_by(datagrams, hub)
         if hub != former and self.forwarding is not None:
             self._detector.rerouted(record, now)
             self.finder.rerouted(record, now, was_direct=former is None)
@@ -338,7 +343,9 @@ class Membership(AnnouncementListener):
     def _may_be_distant(self, record: PeerRecord, now: float) -> bool:
         """Whether one slow round trip is worth another. A busy start leaves one for most peers, and then passes."""
         has_passed = any(0 < one.path.fastest < SLOW_RTT for one in self._detector.ring.neighbours)
-        return (record.path.timed_at > self._overloaded_at or not has_passed) and self._timing_limit.take(now)
+        if has_passed and record.path.timed_at <= self._overloaded_at:
+            return False  # This node's own overload explains the sample.
+        return self._timing_limit.take(now)
 
     def timed(self, uuid: UUID, seconds: float) -> None:
         """Handle a measured round trip. During an overload, a slow one does not confirm that the node is distant."""

@@ -129,7 +129,8 @@ class PingSchedule:
 
     def was_pinged(self, record: PeerRecord, times: int) -> bool:
         """Whether a peer has ignored enough pings; one suffices over a connection, which is reliable."""
-        if record.path.hub is not None or (record.health.interval is None and record.silence.report is None):
+        uses_own_connection = record.health.interval is None and record.silence.report is None
+        if record.path.hub is not None or uses_own_connection:
             return record.silence.pings > 0
         share = 1.0
         if self.delay and record.health.is_on_ring:

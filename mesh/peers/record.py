@@ -233,8 +233,12 @@ class PeerRecord:
     @property
     def is_idle(self) -> bool:
         """Whether it has announced that it neither publishes nor subscribes, and offers nothing."""
-        has_offers = self.services or self.groups or self.details or HEADER_HOST in self.headers
-        return self.is_silent and self.has_no_subscriptions and not has_offers
+        if not (self.is_silent and self.has_no_subscriptions):
+            return False
+        if self.services or self.groups:
+            return False
+        is_in_catalog = self.details or HEADER_HOST in self.headers
+        return not is_in_catalog
 
     @property
     def is_off_link(self) -> bool:

@@ -138,9 +138,10 @@ class Topics:
         if wait:
             size = sum(sum(map(len, run)) for _, run in runs)
             await self.wait_for_room(topic, size, sum(len(run) for _, run in runs))
+        flags = WAITED if wait else 0
         count = 0
         for kind, run in runs:
-            count = table.publish_many(topic, run, kind | WAITED * wait)
+            count = table.publish_many(topic, run, kind | flags)
         if table.must_yield:
             await asyncio.sleep(0)
         return count
@@ -150,9 +151,9 @@ class Topics:
         if sent is not None and not 0 < sent < inf:
             raise OptionError("sent", f"must be a Unix time in seconds; got {sent}")
         kind, content = message
-        self.start_publishing().keep(
-            topic, content, kind, time.time_ns() if sent is None else int(sent * 1e9)
-        )
+        table = self.start_publishing()
+        timestamp = time.time_ns() if sent is None else int(sent * 1e9)
+        table.keep(topic, content, kind, timestamp)
 
     async def wait_for_room(self, topic: str, size: int, count: int = 1) -> None:
         """Wait until every subscriber of a topic has room, before `count` messages with `size` bytes in total."""
@@ -181,12 +182,10 @@ class Topics:
                 await self._host.wait_for_discovery()
                 await self.publisher.flush(lambda: self._count_unflushed() > 0)
         except TimeoutError:
-            unconnected = self._count_unflushed()
-            reason = (
-                f"{unconnected} of them are not connected"
-                if unconnected > 0
-                else "they or the network are too slow"
-            )
+            if unconnected := self._count_unflushed():
+                reason = f"{unconnected} of them are not connected"
+            else:
+                reason = "they or the network are too slow"
             raise TimeoutError(
                 f"not all subscribers have the messages after {timeout:g} s: {reason}"
             ) from None
@@ -199,20 +198,16 @@ class Topics:
 
     async def drain(self) -> None:
         """Before leaving, wait until subscribers have the `wait=True` messages, for as long as they make progress."""
+        await self.publisher.drain(self._count_reconnecting)
 
-        def count_reconnecting() -> int:
-            away = {absence.node for absence in self.publisher.table.away.values() if absence.got_reliable}
-            away -= {
-                subscriber.node
-                for subscriber in self.publisher.table.subscribers.values()
-                if subscriber.patterns
-            }
-            away |= {
-                uuid.bytes for uuid, one in self.publisher.invitations.pending.items() if one.has_reliable
-            }
-            return sum(self._host.may_subscribe(UUID(bytes=node)) for node in away if len(node) == 16)
-
-        await self.publisher.drain(count_reconnecting)
+    def _count_reconnecting(self) -> int:
+        """Return how many subscribers of `wait=True` messages have no connection, but may still open one."""
+        table = self.publisher.table
+        away = {absence.node for absence in table.away.values() if absence.got_reliable}
+        connected = {subscriber.node for subscriber in table.subscribers.values() if subscriber.patterns}
+        invited = {uuid.bytes for uuid, one in self.publisher.invitations.pending.items() if one.has_reliable}
+        expected = (away - connected) | invited
+        return sum(self._host.may_subscribe(UUID(bytes=node)) for node in expected if len(node) == 16)
 
     async def drain_callbacks(self) -> None:
         """Close the subscriptions that have callbacks, and wait for those that are running."""

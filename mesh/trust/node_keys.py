@@ -117,10 +117,13 @@ class KeyTrust(Trust):
 
     def record_announcement(self, public_key: bytes) -> None:
         """Record a broadcast announcement from a member."""
+        if public_key == self.keys.public_bytes:
+            return
         now = time.monotonic()
         first, last = self._heard.get(public_key, (now, now))
-        if public_key != self.keys.public_bytes:
-            self._heard[public_key] = (first if last > now - _HEARD_TTL else now), now
+        if last <= now - _HEARD_TTL:
+            first = now  # A member that returns gets time to respond again.
+        self._heard[public_key] = first, now
 
     # -- connections
 
@@ -138,14 +141,12 @@ class KeyTrust(Trust):
     def __call__(self, request: AuthenticationRequest, /) -> AuthenticationReply:
         """Decide whether to accept a connection whose key has been authenticated."""
         (key,) = request.credentials
-        reason = self.verdict(key, request.metadata)
-        if not reason and request.mechanism == GuestServer.mechanism and key not in self.guests:
-            reason = "a member that uses CURVE instead of NOISE"
-        claimed = [] if reason else claimed_ids(request)
-        if not all(belongs_to(uuid, key) and self.may_claim(uuid, key) for uuid in claimed):
-            reason = "this identity belongs to another member"
-        if reason:
+        if reason := self.verdict(key, request.metadata):
             return AuthenticationReply(400, reason)
+        if request.mechanism == GuestServer.mechanism and key not in self.guests:
+            return AuthenticationReply(400, "a member that uses CURVE instead of NOISE")
+        if not all(belongs_to(uuid, key) and self.may_claim(uuid, key) for uuid in claimed_ids(request)):
+            return AuthenticationReply(400, "this identity belongs to another member")
         return AuthenticationReply(200, "OK", user_id=encode_z85(key))
 
     # -- signatures for forwarded messages
@@ -161,9 +162,12 @@ class KeyTrust(Trust):
             return None
         self.introduce(proof[end:])
         known = self.sealing_keys.signer(short_id(key))
-        if known is None or known[0] != key or not self.is_member(key):
+        if known is None:
             return None
-        return key if is_signed(known[1], proof[_KEY_SIZE:end], purpose, message) else None
+        known_key, signing_key = known
+        if known_key != key or not self.is_member(key):
+            return None
+        return key if is_signed(signing_key, proof[_KEY_SIZE:end], purpose, message) else None
 
     # -- announcements, signed and sealed
 
@@ -237,8 +241,11 @@ class _SignedRequests:
             return None
         content_at = _LENGTH_SIZE + int.from_bytes(opened.body[:_LENGTH_SIZE])
         self._trust.introduce(opened.body[_LENGTH_SIZE:content_at])
-        if opened.sender is None and (opened := self._sealer.open_from(data, _REQUEST)) is None:
-            return None
+        if opened.sender is None:
+            # The certificate may have made the sender known, so that its signature can be verified now.
+            opened = self._sealer.open_from(data, _REQUEST)
+            if opened is None:
+                return None
         content = opened.body[content_at:]
         sender = opened.sender
         if sender is None or len(content) < _UUID_SIZE or not self._trust.is_member(sender):

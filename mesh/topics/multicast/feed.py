@@ -246,22 +246,22 @@ class MulticastFeed:
 
     def _check_room(self) -> None:
         queue = self.sender.queue
-        share = 2 if self.is_full else 1
-        frames = share * len(queue)
-        size = share * queue.size
-        # The frames beyond the limit would be in the kernel's buffers on a connection.
+        # A full queue counts double, so that it has room again only when half of it is free.
+        weight = 2 if self.is_full else 1
+        frames = weight * len(queue)
+        size = weight * queue.size
+        # The frames beyond the limit, at their average size, would be in the kernel's buffers on a connection.
         has_too_many = (frames - tuning.MAX_FRAMES) * size > tuning.KERNEL_BYTES * frames
         self.is_full = has_too_many or size >= tuning.MAX_BYTES + tuning.KERNEL_BYTES
         self._is_waited_for |= self.is_full
 
     def has_room_for_bundle(self, messages: int) -> bool:
         """Return whether to queue messages as one frame. A long queue of bundles would exceed the documented limit."""
+        if self.is_full:
+            return False
         queue = self.sender.queue
-        is_short = (
-            queue.published - queue.completed + messages <= tuning.MAX_FRAMES
-            or queue.size < tuning.KERNEL_BYTES
-        )
-        return is_short and not self.is_full
+        queued = queue.published - queue.completed
+        return queued + messages <= tuning.MAX_FRAMES or queue.size < tuning.KERNEL_BYTES
 
     def is_congested(self, size: int) -> bool:
         """Return whether a message of this size with `wait=True` must wait."""
@@ -291,9 +291,8 @@ class MulticastFeed:
         if self.state is State.YIELDING:
             drained = [slot.is_drained for slot in self.admitted]
             if any(drained):
-                self._state_ends_at = min(
-                    self._state_ends_at, now + (0 if all(drained) else tuning.DRAIN_GRACE)
-                )
+                grace = 0 if all(drained) else tuning.DRAIN_GRACE
+                self._state_ends_at = min(self._state_ends_at, now + grace)
         if now >= self._state_ends_at:
             self._enter(State.SENDING)
         # While the feed yields, it floods nobody, and MOVE would wait behind the members' backlogs.

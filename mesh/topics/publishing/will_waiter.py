@@ -103,11 +103,14 @@ class WillWaiter:
     def _connected(self, name: str) -> dict[TopicSubscriber, UUID]:
         """Return the connections that can confirm, and that want a topic or have subscriptions still to come."""
         topic = name.encode()
-        return {
-            one: UUID(bytes=one.node)
-            for one in self._publisher.table.subscribers.values()
-            if one.has_acks and len(one.node) == 16 and (one.awaited or one.wants(topic))
-        }
+        connected = {}
+        for subscriber in self._publisher.table.subscribers.values():
+            is_identified = len(subscriber.node) == 16
+            if not (is_identified and subscriber.has_acks):
+                continue
+            if subscriber.awaited or subscriber.wants(topic):
+                connected[subscriber] = UUID(bytes=subscriber.node)
+        return connected
 
     def _is_alive(self, uuid: UUID) -> bool:
         return self._host.is_responsive(uuid) or self._host.may_be_distant(uuid)

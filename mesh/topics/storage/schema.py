@@ -135,7 +135,8 @@ def _prepare(database: sqlite3.Connection, path: str) -> None:
     if version > _VERSION:
         raise ResourceError(path, f"was written by a newer covey (version {version} of the format)")
     if is_empty or version < _VERSION:
-        for statement in (() if is_empty else _FROM_VERSION_1) + _SCHEMA:
+        migration = () if is_empty else _FROM_VERSION_1
+        for statement in migration + _SCHEMA:
             execute(statement)
         execute(f"PRAGMA application_id = {_APPLICATION}")
         execute(f"PRAGMA user_version = {_VERSION}")

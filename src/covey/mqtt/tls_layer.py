@@ -54,8 +54,10 @@ class _HandshakeLimits:
             kind, size, message = _HELLO_HEADERS.unpack_from(data, at)
             if kind == HANDSHAKE_RECORD:
                 if self._message_left <= 0:
-                    self._fits.append(size >= _MESSAGE_HEADER_SIZE and message & 0xFFFFFF <= _RECORD_SIZE)
-                    self._message_left = _MESSAGE_HEADER_SIZE + (message & 0xFFFFFF)
+                    length = message & 0xFFFFFF  # The first byte is the message's type.
+                    has_whole_header = size >= _MESSAGE_HEADER_SIZE
+                    self._fits.append(has_whole_header and length <= _RECORD_SIZE)
+                    self._message_left = _MESSAGE_HEADER_SIZE + length
                 self._message_left -= size
             at += _RECORD_HEADER_SIZE + size
         self._head = data[at : at + _HELLO_HEADERS.size]

@@ -128,7 +128,8 @@ class OtherBrokers(dict[UUID, OtherBroker]):
         if source is not None and source.connected is None:  # It serves its members, and does not say so.
             return False
         connected = [uuid for uuid, other in rivals.items() if _has_reader(other.connected or {}, key, topic)]
-        connected += [own] * is_connected
+        if is_connected:
+            connected.append(own)
         candidates = sorted(connected if connected and not ignores_presence else [*rivals, own])
         if batch.origin is None:
             return own in candidates
