@@ -4,7 +4,8 @@
     python examples/broker_worker.py [WORKERS]       as many as you like, before or after the broker
     python examples/broker_client.py [CLIENTS] [REQUEST]
 
-docs/sockets/router.md explains it.
+A worker reports that it is idle by sending b"ready", and again with each reply. While all workers are busy, requests
+fill the queues and clients wait. This backpressure bounds memory.
 """
 
 import asyncio
@@ -14,6 +15,7 @@ import covey
 
 
 async def broker(client_endpoint: str, worker_endpoint: str) -> None:
+    # With router_mandatory, sending to a worker that has left raises NoRoute instead of dropping the request.
     async with covey.Router() as clients, covey.Router(router_mandatory=True) as workers:
         print("clients at", await clients.bind(client_endpoint), flush=True)
         print("workers at", await workers.bind(worker_endpoint), flush=True)
