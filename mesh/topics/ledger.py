@@ -118,6 +118,8 @@ class Ledger:
         self._timer: asyncio.TimerHandle | None = None
         self._out_of_order: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
         """By topic and publisher, the timestamp of the last message that arrived outside the publisher's order."""
+        self._wills: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
+        """By topic and publisher, the timestamp of a dead peer's last words, of which keepers have a copy too."""
         self._present: set[UUID] = set()
         """Publishers of kept values that are still in the mesh."""
 
@@ -156,12 +158,15 @@ class Ledger:
             message: from the keeper.
             position: the timestamp up to which its publisher has sent, or will send, its messages itself.
         """
-        if message.published <= position or message.published == self._out_of_order.get(_key(message)):
+        key = _key(message)
+        is_duplicate = message.published in (self._out_of_order.get(key), self._wills.get(key))
+        if message.published <= position or is_duplicate:
             return False
         state = self._states.get(hash(message.topic))
         if state is not None and not self._is_newer_than_held(message, state):
             return False
         state = self._note_substitute(message)
+        self._out_of_order[key] = message.published
         # Last words follow their author's values, although their timestamp is earlier.
         if not message.keep and state.has_current_of(message.publisher.uuid):
             self._drop_current(state)
@@ -191,9 +196,14 @@ class Ledger:
         return is_new
 
     def admit_will(self, message: TopicMessage[Any]) -> bool:
-        """Return whether to deliver the last words of a peer that died, and record them if so."""
+        """Return whether to deliver the last words of a peer that died, and record them."""
+        key = _key(message)
+        self._wills[key] = message.published
         if self.supersedes_will(message):
             return False
+        # If the peer returns, it repeats the kept values that they hide, and replays the messages that they overtook.
+        if self._out_of_order.get(key, 0) > message.published:
+            self._out_of_order[key] = message.published
         self._note_substitute(message)
         self.note_will(message)
         return True
@@ -283,7 +293,6 @@ class Ledger:
             state.add_predecessor(state.publisher)
             state.hand_over(message, is_kept=False)
         self._states[key] = state
-        self._out_of_order[_key(message)] = message.published
         self._apply_limits()
         return state
 

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import enum
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from ..message import TopicMessage
+from ..wire import MAX_WILLS
 
 _MAX_TOPICS = 300_000
 """A cursor with more topics stops counting until its next catch-up. A publisher evicts topics long before, unless they
@@ -58,7 +61,7 @@ class Cursor:
         is_counting: whether `numbers` is valid.
         takes_earlier: whether it still gets messages from before its first numbers, such as old kept values. Only
             their timestamps show whether it has them.
-        last_words: the hashes of the topics on which it has had the last words of a publisher that is leaving.
+        last_words: by the hash of each topic, that of the last words which no value of the publisher has followed.
         listed: the hashes in the parts of a list of all topics that have arrived so far.
     """
 
@@ -92,13 +95,26 @@ class Cursor:
         self.numbers: dict[int, int] = {}
         self.is_counting = False
         self.takes_earlier = False
-        self.last_words: set[int] = set()
+        self.last_words: dict[int, int] = {}
         self.listed: list[int] = []
 
     def repeats_kept(self, *, is_latest: bool) -> bool:
         """Return whether its catch-up includes the kept values from before its position."""
         # A conflated kept value may have been held back while newer messages of other topics were sent.
         return self.needs_kept or (is_latest and self.state is State.INTERRUPTED)
+
+    def note_will(self, will: TopicMessage[Any]) -> bool:
+        """Record last words, and return whether they are new. They can come both as a copy and as a message."""
+        key = hash(will.topic)
+        content = hash((will.encoding, bytes(will.data), *will.properties.items()))
+        is_new = self.last_words.pop(key, None) != content
+        if len(self.last_words) < MAX_WILLS:
+            self.last_words[key] = content
+        return is_new
+
+    def note_value(self, topic: str) -> None:
+        """Record an ordinary message, after which the last words of its topic are due again."""
+        self.last_words.pop(hash(topic), None)
 
     def advance(self, topic: bytes, number: int, count: int = 0) -> Step:
         """Account for a topic's messages up to a number, of which the last `count` have just arrived."""

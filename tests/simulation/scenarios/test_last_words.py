@@ -186,6 +186,52 @@ async def test_the_last_words_of_a_run_without_a_value_yield_only_to_a_successor
     assert values["status"] == (["second"] if is_successor else ["second", "offline"])
 
 
+async def start_slow_leaver(world, **options):
+    """Return a robot that will take 10 s to leave, its watcher, and what that receives."""
+    lan = world.link()
+    robot = await start_robot(world.host("robot", lan), "online")
+    archive = await world.host("archive", lan).start_node()
+    await archive.enter(archive.call(archive.node.subscribe, "upload"))
+    watcher, values = await watch(world.host("watcher", lan), **options)
+    archive.stop()
+    await robot.run(robot.node.publish("upload", 1, wait=True))
+    return robot, watcher, values
+
+
+@pytest.mark.parametrize("latest", [False, True])
+@pytest.mark.parametrize("leaves", ["before the outage", "during it", "after changes"])
+@simulated
+async def test_a_leaving_node_that_was_taken_for_dead_does_not_repeat_itself(world, leaves, latest):
+    robot, watcher, values = await start_slow_leaver(world, latest=latest)
+    expected = {"status": ["online", "offline"], "alarms": ["online has ended"]}
+    if leaves == "before the outage":
+        leaving = asyncio.create_task(robot.exit())
+        await asyncio.sleep(0.1)
+    with world.drop(lambda packet, to: watcher.host in (packet.sender, to)):
+        await asyncio.sleep(5)
+        assert values == expected
+        if leaves == "after changes":
+            await robot.run(robot.node.publish("status", "busy", keep=True))
+            await robot.run(robot.node.last_words("alarms", "new", always=True))
+            expected["status"] += [] if latest else ["busy", "offline"]
+            expected["alarms"] += ["new"]
+        if leaves != "before the outage":
+            leaving = asyncio.create_task(robot.exit())
+        await asyncio.sleep(0.1)
+    await leaving
+    await asyncio.sleep(1)
+    assert values == expected
+
+
+@simulated
+async def test_last_words_replace_the_kept_value_of_a_node_that_is_still_leaving(world):
+    robot, watcher, _ = await start_slow_leaver(world)
+    leaving = asyncio.create_task(robot.exit())
+    await asyncio.sleep(1)
+    assert [message.value for message in await watcher.run(watcher.node.get("status"))] == ["offline"]
+    await leaving
+
+
 async def start_backlog(world, seconds, *, has_lanes):
     """Return a robot with pictures for that many seconds in its queue, its watcher, and what that receives."""
     lan = world.link(bandwidth=100_000)
@@ -237,6 +283,18 @@ async def test_last_words_overtake_a_long_lane(world):
     robot.host.unplug()
     await asyncio.sleep(20)
     assert values["alarms"] == ["new"]
+
+
+@simulated
+async def test_messages_that_last_words_have_overtaken_are_replayed_after_a_false_death(world):
+    robot, watcher, values = await start_backlog(world, 8, has_lanes=True)
+    await robot.run(robot.node.publish("alarms", "overtaken"))
+    await robot.run(robot.node.last_words("alarms", "new"))
+    for expected in (["new"], ["new", "overtaken", "new"]):
+        with world.cut(robot.host, watcher.host):
+            await asyncio.sleep(10)
+            assert values["alarms"] == expected
+        await asyncio.sleep(20)
 
 
 @pytest.mark.parametrize("is_suspended", [False, True], ids=["behind", "suspended"])
