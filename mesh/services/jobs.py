@@ -113,7 +113,7 @@ class _Attempt(OpenCall):
     """One call for a job.
 
     Attributes:
-        is_replaced: whether its job was requeued, so that only a successful answer still counts.
+        is_replaced: whether its job was requeued, so that only an answer or its timeout still counts.
         is_recalled: whether its worker was asked to return it.
         timer: ends it; None until its handler has started, and without a timeout.
     """
@@ -513,17 +513,10 @@ class Jobs(Generic[J, R]):
             _log.warning(text, self._service)
 
     def _handle_silence(self, worker: _Worker, seconds: float) -> None:
-        """Requeue or fail the jobs that a silent worker has not started; their timeouts would never expire there."""
+        """Fail the jobs that a silent worker has not started and that cannot move; they would never time out."""
         name = worker.peer.name
-        for attempt in [other for other in worker.running if other.is_tracked and other.timer is None]:
-            if attempt not in worker.running:
-                continue
-            if self._max_attempts > 1:
-                attempt.is_replaced = True
-                worker.running.remove(attempt)
-                self._requeue(attempt.job)
-                self._caller.cancel(attempt)
-            elif seconds > max(_LONG_SILENCE, self._timeout or 0):
+        if self._max_attempts == 1 and seconds > max(_LONG_SILENCE, self._timeout or 0):
+            for attempt in [other for other in worker.running if other.is_tracked and other.timer is None]:
                 reason = f"its provider was silent for {seconds:.0f} s and did not start the job"
                 self._finish(attempt.job, worker.name, error=CallTimeout(reason, self._service, name))
         if seconds > _LONG_SILENCE and worker.running and not worker.has_warned:
@@ -546,8 +539,20 @@ class Jobs(Generic[J, R]):
             knows_recalls = self._caller.sender.accepts_bundles(worker.peer.uuid)
             for attempt in sorted(worker.running, key=lambda attempt: -attempt.number):
                 may_wait = attempt.timer is None and (knows_recalls or attempt.is_tracked)
-                if may_wait and not attempt.is_recalled and attempt.sent_at + attempt.job.patience <= room_at:
-                    attempt.is_recalled = self._caller.recall(attempt)
+                if may_wait and attempt.sent_at + attempt.job.patience <= room_at:
+                    self._recall(attempt)
+
+    def _recall(self, attempt: _Attempt) -> None:
+        """Ask for a job back. A silent worker cannot answer, so a job with a timeout and retries moves at once."""
+        if not attempt.is_recalled:
+            attempt.is_recalled = self._caller.recall(attempt)
+        is_silent = attempt.worker.peer.liveness is not Liveness.ALIVE
+        may_move = attempt.is_tracked and self._max_attempts > 1
+        if is_silent and may_move and not attempt.is_replaced:
+            # The attempt keeps its slot, because its handler may have started unnoticed.
+            attempt.is_replaced = True
+            self._requeue(attempt.job)
+            self._schedule()
 
     def _measure_stall(self) -> None:
         is_running = any(
@@ -623,7 +628,7 @@ class Jobs(Generic[J, R]):
     # -- attempts
 
     def _start_timer(self, attempt: _Attempt) -> None:
-        if self._timeout is not None and attempt.timer is None and not attempt.is_replaced:
+        if self._timeout is not None and attempt.timer is None and attempt in attempt.worker.running:
             self._stalled_for = 0.0
             attempt.timer = self._loop.call_later(self._timeout, self._handle_timeout, attempt)
 
@@ -634,6 +639,8 @@ class Jobs(Generic[J, R]):
             # The slot stays occupied until the worker confirms, as a handler may be unable to stop.
             job.attempts.remove(attempt)
             worker.stuck.add(attempt)
+        if attempt.is_replaced:
+            self._dequeue(job)
         error = CallTimeout(f"no answer within {self._timeout:g} s", self._service, worker.peer.name)
         self._fail_at(worker, job, error)
         if attempt.is_tracked:

@@ -222,6 +222,28 @@ async def test_jobs_move_away_from_an_occupied_worker(world, timeout):
     assert (sorted(result.value for result in results), set(runs.values())) == (list(range(10)), {1})
 
 
+@pytest.mark.parametrize("has_spare", [False, True])
+@pytest.mark.parametrize("seconds", [8, 10_000])
+@simulated
+async def test_a_job_goes_on_at_a_worker_that_fell_silent_as_it_started(world, seconds, has_spare):
+    lan, runs = world.link(), Counter()
+    worker = await start_worker(world.host("worker", lan), runs, limit=1)
+    boss = await world.host("boss", lan).start_node(evasive=1, expired=30)
+    await boss.run(collect(boss.node, [[0, 0]]))
+    with world.drop(lambda packet, _: packet.sender is worker.host):
+        working = boss.run(collect(boss.node, [[1, seconds]], timeout=10, retry=True))
+        await until(lambda: runs[1])
+        if has_spare:
+            await start_worker(world.host("spare", lan), runs)
+        await asyncio.sleep(4)
+    [result] = await asyncio.wait_for(working, 20)
+    assert runs[1] == 1 + has_spare
+    if seconds < 10:
+        assert (result.value, result.worker) == (1, worker.node.name)
+    else:
+        assert isinstance(result.error, covey.CallTimeout)
+
+
 @simulated
 async def test_jobs_with_a_timeout_fail_if_no_worker_ever_starts_them(world):
     lan, runs = world.link(), Counter()
