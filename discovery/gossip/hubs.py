@@ -11,6 +11,7 @@ import asyncio
 import logging
 import random
 import socket
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -26,7 +27,7 @@ from covey.errors import CoveyError
 from covey.messaging.dealer_router import Dealer, extend_maxrt
 from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
 from covey.system.descriptors import closing_on_error
-from covey.timers import wait_event
+from covey.timers import EarliestTimer, wait_event
 from covey.transports.connector import Backoff
 from covey.transports.lookup import SocketAddress, lookup, zoned_host
 from covey.transports.tcp import WATCHED_PATH, TcpTransport, with_slack
@@ -83,6 +84,10 @@ _FULL_QUEUE = 2.0
 """The round trip in seconds that a long connection attempt assumes. Its timeout outlasts a queue of several seconds."""
 _LONG_ATTEMPT_EVERY = 4
 """The others are short, because the kernel repeats a SYN ever more rarely, which delays the return after an outage."""
+_SLOW_ROUND_TRIP = 0.4
+_TIMING_DELAYS = (5.0, 60.0)
+"""Seconds of a round trip above which it is measured again, and the first and longest delay in seconds before that."""
+_MAX_PINGS = 256
 _ADDRESS_TTL = 300.0
 """Seconds that an address stays valid after DNS omits it, because some servers return only part of the list."""
 _TARGET_HUBS = 2
@@ -198,14 +203,33 @@ class _Client:
         self.dealer: Dealer
         self.subtasks: asyncio.TaskGroup
         self.task: asyncio.Task[None]
-        self.syncing_since: float | None = None
-        """Since when the hub has been sending the tuples that it had when this node connected."""
+        self.is_syncing = False
+        """Whether the hub is sending the tuples that it had when this node connected."""
+        self.pings: deque[tuple[float, bool]] = deque(maxlen=_MAX_PINGS)
+        """When each unanswered PING was sent, and whether the core sent it."""
+        self.ping_timer = EarliestTimer(self.ping)
+        self._timing = Backoff(*_TIMING_DELAYS)
         self.relay: tuple[Hub, asyncio.Task[None]] | None = None
         """The hub's relay, and the task that registers this node there."""
 
     def try_send(self, frame: bytes) -> None:
         with suppress(CoveyError):  # The connection has just ended, and the next one starts over.
             self.dealer.send_nowait(frame)
+
+    def ping(self) -> None:
+        self.pings.append((asyncio.get_running_loop().time(), False))
+        self.try_send(_PING)
+
+    def take_pong(self) -> bool:
+        """Correct the round trip, which a loss or a full queue may have prolonged; return False for the core's PONG."""
+        if not self.pings:
+            return False
+        now = asyncio.get_running_loop().time()
+        sent_at, is_from_core = self.pings.popleft()
+        self.transport.round_trip = min(self.transport.round_trip, now - sent_at)
+        if not is_from_core and self.transport.round_trip > _SLOW_ROUND_TRIP:
+            self.ping_timer.set(now + self._timing.next_delay())
+        return not is_from_core
 
 
 class HubConnections:
@@ -282,6 +306,8 @@ class HubConnections:
         """Send a frame to a hub. Raises CoveyError if it cannot be sent now."""
         if (client := self._clients.get(number)) is not None:
             client.dealer.send_nowait(frame)
+            if frame == _PING:
+                client.pings.append((asyncio.get_running_loop().time(), True))
 
     def network_changed(self) -> None:
         """Close connections from addresses that we no longer have, and connect again at once."""
@@ -369,6 +395,7 @@ class HubConnections:
                     listener.cancel()
                     self._forget_relay(client)
         finally:
+            client.ping_timer.cancel()
             self._clients.pop(client.number, None)
             self._forget_relay(client)
             self._core.remote_removed(client.number)
@@ -382,14 +409,11 @@ class HubConnections:
                 if client.relay is not None:
                     with self._contained:
                         self._relays.handle_message(client.relay[0], frames[0])
-            elif client.syncing_since is not None and frames == [_PONG]:
-                # A lost SYN has made the round trip seem longer.
-                seconds = asyncio.get_running_loop().time() - client.syncing_since
-                client.transport.round_trip = min(client.transport.round_trip, seconds)
-                client.syncing_since = None
+            elif frames == [_PONG] and client.take_pong():
                 self.has_answer = True
-                if not client.is_visit:
+                if client.is_syncing and not client.is_visit:
                     self._synced()
+                client.is_syncing = False
             elif len(frames) == 1:
                 with self._contained:
                     self._core.remote_message(client.number, frames[0], asyncio.get_running_loop().time())
@@ -426,6 +450,7 @@ class HubConnections:
 
     def _start_session(self, client: _Client, metadata: Mapping[str, bytes]) -> None:
         client.process = metadata.get(PROCESS, b"")
+        client.pings.clear()
         if self._relays is not None and RELAY in metadata:
             # This comes first, so that the node can be called as soon as others learn of it.
             self._use_relay(client, self._relays, metadata)
@@ -433,8 +458,8 @@ class HubConnections:
         now = asyncio.get_running_loop().time()
         self._core.remote_connected(client.number, now, client.process, accepts_interest=UPSTREAM in metadata)
         self._flush()
-        client.syncing_since = now
-        client.try_send(_PING)  # Its answer follows the hub's tuples.
+        client.is_syncing = True
+        client.ping()  # Its answer follows the hub's tuples.
 
     def _use_relay(self, client: _Client, relays: RelayClient, metadata: Mapping[str, bytes]) -> None:
         """Register this node at a hub's relay, and again for as long as the hub does not know it as a member."""
