@@ -189,9 +189,13 @@ class Finder:
         if place is None:
             return
         path = self._table.path_to(sighting.uuid)
-        if not path.meeting.is_checking:
-            then = partial(self._unproven_checked, sighting, has_asked=asks_owner)
-            self._check_port(path, place, then, asks_owner=asks_owner)
+        if path.meeting.is_checking:
+            return
+        # Without a relay, no other attempt waits for this one to fail, and only its success shows that a path is slow.
+        is_only_way = not (self._host.has_relays() or self._announcer.has_met(sighting.uuid))
+        min_timeout = timeouts.UNTIMED_PORT_CHECK if is_only_way else 0.0
+        then = partial(self._unproven_checked, sighting, has_asked=asks_owner)
+        self._check_port(path, place, then, asks_owner=asks_owner, min_timeout=min_timeout)
 
     def _unproven_checked(self, sighting: Sighting, failure: OSError | None, *, has_asked: bool) -> None:
         """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""

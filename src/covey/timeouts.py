@@ -49,8 +49,8 @@ NEXT_ENDPOINT = Timeout(0.0, 6)
 """The addition to `Timings.retry`, after which a node's next endpoint is tried."""
 PORT_CHECK = Timeout(0.4, 2)
 """The check whether a node's port is open."""
-UNTIMED_PORT_CHECK = 2.2
-"""The minimum seconds for a second check, on a path that is not timed yet and may have a round trip of 2 s."""
+UNTIMED_PORT_CHECK = 2.5
+"""The minimum seconds for a final check, on a path that is not timed yet and may have a round trip of 2 s."""
 OWNER_QUERY = Timeout(1.0, 3)
 """A port's answer to the question whose it is."""
 DEAD_PATH = Timeout(0.0, 3)
