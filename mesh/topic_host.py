@@ -146,6 +146,9 @@ class NodeTopicHost(TopicHost):
         if uuid in connections.table and (may_connect or connections.is_connected(uuid)):
             connections.send(uuid, (TOPICS_PREFIX, frame))
 
+    def mark_leaving(self, uuid: UUID) -> None:
+        self._connections.table.departures.topics_ended(uuid)
+
     def mark_publishing(self, uuid: UUID) -> None:
         self._connections.publishers.mark_publishing(uuid)
 

@@ -13,6 +13,7 @@ from math import inf
 from typing import Protocol, get_args
 from uuid import UUID
 
+from covey import timeouts
 from covey.bounded import BoundedTable
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.sighting import Sighting
@@ -45,6 +46,7 @@ class Detector(Protocol):
     """The part of the failure detector that verifies departures."""
 
     schedule: PingSchedule
+    has_incoming: Callable[[UUID], bool]
 
     def plan(self, record: PeerRecord, at: float) -> None:
         """Schedule the next check of a peer."""
@@ -130,6 +132,11 @@ class Departures:
                 self._probe(record)
             self._detector.plan(record, leaving.confirm_at if record.is_connected else now)
 
+    def topics_ended(self, uuid: UUID) -> None:
+        """Handle a publisher's final frame. Its exit then counts as a goodbye, even if those datagrams are lost."""
+        if (record := self._records.get(uuid)) is not None:
+            record.leaving.has_ended_topics = True
+
     def entered(self, record: PeerRecord, now: float) -> None:
         """Verify the goodbye of a new peer if that has arrived already."""
         if self._early.pop(record.uuid, False) is None:
@@ -167,24 +174,34 @@ class Departures:
     def advance(self, record: PeerRecord, now: float) -> None:
         """Take the next step in verifying a goodbye."""
         leaving = record.leaving
-        if now >= leaving.confirm_at and not leaving.has_open_port:
+        if now >= leaving.confirm_at and self._may_retransmit(record, now):
+            leaving.confirm_at = now + self._timings.last_messages
+        elif now >= leaving.confirm_at and not leaving.has_open_port:
             self.left(record.uuid, now)
         elif now >= leaving.confirm_at + _OPEN_PORT_GRACE * self._interval(record):
             self.answered(record)
         elif now >= leaving.reprobe_at and not leaving.refuting_ping:
             self._probe(record)
 
+    def _may_retransmit(self, record: PeerRecord, now: float) -> bool:
+        """Whether the last messages of a peer that has said goodbye may still arrive on its open connection."""
+        is_recent = now < record.leaving.said_at + timeouts.LATE_GOODBYE.at(record.path.rtt)
+        is_expected = record.is_connected and record.speaks_covey
+        return is_recent and is_expected and self._detector.has_incoming(record.uuid)
+
     def paused(self, record: PeerRecord, seconds: float, now: float) -> None:
         """Give a peer more time to refute its goodbye, unless that was read only after this process's pause."""
         record.leaving.confirm_at += min(seconds, now - record.leaving.said_at)
 
     def is_leaving(self, record: PeerRecord, now: float) -> bool:
-        """Whether a peer's goodbye is being verified, or seemed to be refuted only a moment ago.
+        """Whether a peer has ended its topics, or its goodbye is being verified or seemed refuted only a moment ago.
 
         Its last pings arrive on another socket and may be read after the goodbye, and a busy peer closes its port late.
         """
         leaving = record.leaving
-        return leaving.confirm_at < inf or now < leaving.said_at + _MEMORY * self._interval(record)
+        if leaving.has_ended_topics or leaving.confirm_at < inf:
+            return True
+        return now < leaving.said_at + _MEMORY * self._interval(record)
 
     def _probe(self, record: PeerRecord) -> None:
         record.leaving.reprobe_at = inf

@@ -120,6 +120,8 @@ class Leaving:
     """The number of the PING whose reply refutes it; 0 without a connection, when any packet does."""
     has_open_port = False
     reprobe_at = inf
+    has_ended_topics = False
+    """Whether it has said on its topics connection that it is leaving."""
 
 
 class Endpoints:

@@ -147,6 +147,9 @@ class TopicHost:
     def whisper(self, uuid: UUID, frame: bytes, *, may_connect: bool) -> None:
         """Send such a frame to a peer's mailbox, if that is connected or `may_connect` is set."""
 
+    def mark_leaving(self, uuid: UUID) -> None:
+        """Note that a publisher has sent its final frame."""
+
     def mark_publishing(self, uuid: UUID) -> None:
         """Note that a peer publishes, although that announcement may not have arrived."""
 

@@ -146,6 +146,7 @@ class FrameHandler:
                 self._catch_up.handle_expired(subscription, topic, count, 0)
 
     def _handle_end(self, _head: bytes, _body: bytes | None) -> None:
+        self._reader.host.mark_leaving(self._peer.uuid)
         # A report that has crossed the request to resume says nothing about the messages of the outage.
         self.has_seen_end = not self._session.in_state(State.INTERRUPTED, State.REJOINING)
 
