@@ -58,6 +58,7 @@ class _Disturbance:
     hosts: tuple
     sides: tuple
     harm: Harm
+    drops_datagrams: bool
     began: float
     ended: float = inf
 
@@ -81,8 +82,6 @@ class Faults:
         self._scenario, self._world, self._random = scenario, scenario.world, random
         self._note = scenario.timeline.note
         self._disturbances = []
-        self._gaps = []
-        """The host, the start and the end of each time in which a host loses all packets."""
         self.last_datagram_at = {}
         """By process, when it last sent a datagram. If it has left, that was its goodbye."""
         self._by_hosts = {}
@@ -133,9 +132,10 @@ class Faults:
         runs = [member.run for member in self._scenario.members if member.host is host and member.runs]
         return _SAFE_SHARE * min((run.announced_silence for run in runs), default=0.0)
 
-    def was_silent(self, host, at):
-        """Return whether a host has lost all packets at some time."""
-        return any(silent is host and began <= at <= ended for silent, began, ended in self._gaps)
+    def has_dropped_datagrams(self, first, second, at):
+        """Return whether a fault was dropping datagrams on the direct path between two runs at some time."""
+        active = (one for one in self._disturbances if one.drops_datagrams and one.began <= at <= one.ended)
+        return any(one.is_between(first.host, second.host) for one in active)
 
     def troubled_since(self, first, second):
         """Return when the series of faults began that may have separated two runs just now."""
@@ -244,8 +244,8 @@ class Faults:
             self._scenario.signal("handshake", self._scenario.runs[process.name])
 
     @contextmanager
-    def disturbing(self, *hosts, sides=((), ()), harm=Harm.SEVERE):
-        self._disturbances.append(fault := _Disturbance(hosts, sides, harm, self._world.now))
+    def disturbing(self, *hosts, sides=((), ()), harm=Harm.SEVERE, drops_datagrams=False):
+        self._disturbances.append(fault := _Disturbance(hosts, sides, harm, drops_datagrams, self._world.now))
         yield
         fault.ended = self._world.now
 
@@ -260,9 +260,9 @@ class Faults:
             yield
             interface.bandwidth, interface.queue_size = usual
 
-    async def _during(self, rule, seconds, *hosts, sides=((), ()), harm=Harm.SEVERE):
+    async def _during(self, rule, seconds, *hosts, harm=Harm.SEVERE, **effects):
         # "A cable is unplugged for two seconds: nothing, or `Evasive` briefly."
-        with self.disturbing(*hosts, sides=sides, harm=harm if seconds > _BRIEF else Harm.MILD), rule:
+        with self.disturbing(*hosts, harm=harm if seconds > _BRIEF else Harm.MILD, **effects), rule:
             await asyncio.sleep(seconds)
 
     def _other_host(self, member):
@@ -276,18 +276,15 @@ class Faults:
     async def _unplug(self, member, seconds):
         unplugged = self._random.choice([member.host, member.host.interface])
         unplugged.unplug()
-        if not any(interface.is_plugged for interface in member.host.interfaces):
-            self._gaps.append((member.host, self._scenario.now, self._scenario.now + seconds))
-        await self._during(nullcontext(), seconds, member.host)
+        is_offline = not any(interface.is_plugged for interface in member.host.interfaces)
+        await self._during(nullcontext(), seconds, member.host, drops_datagrams=is_offline)
         unplugged.plug()
 
     async def _silence(self, member, seconds):
         host = member.host
         rule = self._world.drop(lambda packet, to: host in (packet.sender, to))
-        self._gaps.append((host, self._scenario.now, self._scenario.now + seconds))
-        await self._during(
-            rule, seconds, host, harm=Harm.severe_if(seconds > self.longest_gap(host), Harm.MILD)
-        )
+        harm = Harm.severe_if(seconds > self.longest_gap(host), Harm.MILD)
+        await self._during(rule, seconds, host, harm=harm, drops_datagrams=True)
 
     async def _roam(self, member, seconds):
         """Lose all packets for a few seconds, again and again, as between access points."""
@@ -297,7 +294,7 @@ class Faults:
             await asyncio.sleep(self._random.uniform(1, 7))
 
     async def _lose(self, member, seconds):
-        with self.disturbing(member.host, harm=Harm.MILD):
+        with self.disturbing(member.host, harm=Harm.MILD, drops_datagrams=True):
             member.host.interface.loss = self._random.choice((0.03, 0.1, 0.3))
             await asyncio.sleep(seconds)
             member.host.interface.loss = 0.0
@@ -307,7 +304,8 @@ class Faults:
         seeds = set(self._scenario.layout.seeds)
         harm = Harm.MILD if self._scenario.has_relays and seeds - set(hosts) else Harm.SEVERE
         sides = hosts[:1], hosts[1:]
-        await self._during(self._world.cut(*sides, **options), seconds, sides=sides, harm=harm)
+        rule = self._world.cut(*sides, **options)
+        await self._during(rule, seconds, sides=sides, harm=harm, drops_datagrams=True)
 
     async def _cut_one_way(self, member, seconds):
         await self._cut(member, seconds, one_way=True)
@@ -316,14 +314,15 @@ class Faults:
         protocol, others = self._random.choice((TCP, UDP)), list(self._world.hosts.values())
         self._note(f"    the protocol is {protocol}")
         rule = self._world.cut(member.host, others, protocol=protocol)
-        await self._during(rule, seconds, member.host, harm=Harm.severe_if(protocol is TCP, Harm.MILD))
+        harm = Harm.severe_if(protocol is TCP, Harm.MILD)
+        await self._during(rule, seconds, member.host, harm=harm, drops_datagrams=protocol is UDP)
 
     async def _partition(self, member, seconds):
         hosts = list(self._world.hosts.values())
         side = [host for host in hosts if host is member.host or self._random.random() < 0.3]
         self._note(f"    one side has {[host.name for host in side]}")
         sides = side, [host for host in hosts if host not in side]
-        await self._during(self._world.cut(*sides), seconds, sides=sides)
+        await self._during(self._world.cut(*sides), seconds, sides=sides, drops_datagrams=True)
 
     async def _reset(self, member, _seconds):
         with self.disturbing(member.host, harm=Harm.MILD):

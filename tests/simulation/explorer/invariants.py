@@ -137,7 +137,7 @@ class Invariants:
             self._fail("exits", f"{run.name} drops {peer.name} after {seconds:.1f} s, not {expired:g}")
 
     def _has_dropped_goodbye(self, run, peer):
-        """Return whether a gap or a full receive buffer has dropped the goodbye beacon, as the manual allows."""
+        """Return whether a fault or a full receive buffer has dropped the goodbye beacon, as the manual allows."""
         if run.uuid in peer.connected_at_end:
             return False
         if self._exit_reasons[run, peer.name] not in ("link lost", "expired", "replaced"):
@@ -145,7 +145,7 @@ class Invariants:
         faults = self._scenario.faults
         # A host whose cable is out sends nothing, so its last datagram may precede its departure.
         sent_at = max(peer.left_at, faults.last_datagram_at.get(peer.process, -inf))
-        if any(faults.was_silent(one.host, at) for one in (run, peer) for at in (sent_at, peer.ended_at)):
+        if any(faults.has_dropped_datagrams(run, peer, at) for at in (sent_at, peer.ended_at)):
             return True
         dropped_at = run.process.overflowed_at.get((peer.process, 5670), -inf)
         return self._scenario.world.loop.now - dropped_at <= self._scenario.now - peer.left_at

@@ -15,7 +15,7 @@ class Timeline(logging.Handler):
 
     Attributes:
         violations: the first description of each violated invariant.
-        warned: the names of the processes that have logged a warning.
+        warned: the names of the processes that have logged a warning, other than that their mesh is open.
     """
 
     def __init__(self, world, folder, *, prints, prints_packets=False):
@@ -45,7 +45,7 @@ class Timeline(logging.Handler):
         name = process.name if (process := PROCESS.get()) else "-"
         if self._prints:
             self.show(f"    {name} {record.levelname} {record.name}: {self.format(record)}")
-        if record.levelno >= logging.WARNING:
+        if record.levelno >= logging.WARNING and "is open and unprotected" not in record.getMessage():
             self.warned.add(name)
         if record.levelno >= logging.ERROR and record.exc_info:
             self.error(name, record.exc_info[1])
