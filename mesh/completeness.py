@@ -46,6 +46,8 @@ ESTABLISHED_AFTER = 2.0
 """Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
 _ESTABLISHED_WITH_SERVER = 1.0
 """Replaces `ESTABLISHED_AFTER` once a server has sent its list."""
+_UNHEARD_ON_WIRE = 0.5
+"""Seconds after which a node has heard a neighbour, even on a slow link. This is the default of `settle`."""
 _UNHEARD_ON_WIFI = 2.1
 """Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there."""
 _MAX_WAIT = timeouts.CENSUS.seconds
@@ -110,6 +112,7 @@ class Completeness:
         self._changed = asyncio.Event()
         census = connections.announcer.census
         self._census = census
+        census.is_established = self._is_established
         census.members = self._members_for
         census.may_subscribe = self._may_subscribe
         census.on_census = self._wake
@@ -442,12 +445,32 @@ class Completeness:
         record = self._connections.table.records.get(uuid)
         return record is None or not record.has_no_subscriptions
 
+    def _is_established(self, asker: UUID, is_publisher: bool) -> bool:  # noqa: FBT001 - a callback
+        """Return whether to send a census. A short publisher gets one if it would learn no more by listening."""
+        age = self._loop.time() - self._started_at
+        if age >= timeouts.FIRST_PEER.seconds:
+            return True
+        if self._is_confirmed and (is_publisher or not self._census.wants_only_subscribers):
+            return True
+        needed = ESTABLISHED_AFTER
+        if is_publisher and self._listening_time:
+            listening_time = max(self._listening_time, _UNHEARD_ON_WIRE)
+            needed = min(needed, listening_time + timeouts.ENTERING.at(self._link_round_trip))
+        return age >= needed and not self._is_meeting_others(asker)
+
+    def _is_meeting_others(self, asker: UUID) -> bool:
+        """Return whether a census would omit a neighbour that has been heard. On a slow link, meeting takes seconds."""
+        if self._connections.announcer.has_overdue(besides=asker):
+            return True
+        table = self._connections.table
+        pending = table.records.keys() - table.peers.keys() - {asker}
+        return any(table.records[uuid].via == "beacon" for uuid in pending)
+
     def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
         """Return the nodes that a new node at a place should find; None if this node cannot tell."""
         connections = self._connections
         now = self._loop.time()
-        is_established = self._is_confirmed or now >= self._started_at + ESTABLISHED_AFTER
-        if not is_established or self._is_shut_out():
+        if self._is_shut_out():
             return None
         peers = connections.table.peers
         nodes = [uuid for uuid, record in peers.items() if not _is_needless(record, now)]

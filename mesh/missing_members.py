@@ -99,10 +99,12 @@ class MissingMembers:
         return spared.issuperset([*missing, *map(fingerprint, connections.arrivals.expected())])
 
     def refresh(self, now: float) -> None:
-        """Request a new census, because a missing member may have left."""
+        """Request a new census, because a missing member may have left, or a new peer may have one by now."""
         if self._census.wants_only_subscribers or self._queries.has_pins:
             self.ask_about(self.fingerprints(), now)
-        if self._refreshed_at + self._interval <= now < self._census.wanted_until:
+        is_first = self._refreshed_at == self._started_at and not self._census.has_arrived
+        due = self._refreshed_at + (_FIRST_QUERY if is_first else self._interval)
+        if due <= now < self._census.wanted_until:
             self._refreshed_at = now
             announcer = self._connections.announcer
             for uuid in self._informants():
@@ -126,8 +128,9 @@ class MissingMembers:
         return max(_INTERVAL, self._connections.table.seed_round_trip())
 
     def _informants(self) -> list[UUID]:
-        """Return a few members that have sent a census, and are still present."""
-        present = filter(self._connections.announcer.is_present, self._census.senders)
+        """Return a few members that have sent a census and are still present; any peers if none has."""
+        members = self._census.senders or self._connections.table.peers
+        present = filter(self._connections.announcer.is_present, members)
         return list(islice(present, _FANOUT))
 
     def _handle_answer(self, uuid: UUID, header: str, state: MemberState, round_trip: float) -> None:

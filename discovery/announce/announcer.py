@@ -235,6 +235,13 @@ class Announcer:
         """Whether a node has announced itself and is still being queried, even if its answer is overdue."""
         return any(challenge.echo != NO_TOKEN for challenge in self._challenges.values())
 
+    def has_overdue(self, besides: UUID) -> bool:
+        """Whether another node has announced itself and is still being queried, although its answer is overdue."""
+        return any(
+            challenge.echo != NO_TOKEN and not challenge.is_promising and uuid != besides
+            for uuid, challenge in self._challenges.items()
+        )
+
     def is_outdated(self, uuid: UUID) -> bool:
         """Whether a known node has not yet replied to a datagram that was sent after the last `repeat`."""
         known = self._known.get(uuid)

@@ -37,8 +37,9 @@ class CensusExchange:
         wanted_until: until when this node asks for a census.
         uses_several_links: whether this node looks for others on more than one interface.
         wants_only_subscribers: whether this node no longer needs the members that subscribe to no topic.
+        is_established: returns whether this node knows enough to answer a node, given whether that only publishes.
         members: returns the peers that a node at a place should find, given whether it uses several links; None
-            while this node is too new to know.
+            if this node cannot tell.
         may_subscribe: returns whether one of those may subscribe to a topic.
         on_census: called after a census has arrived.
         has_arrived: whether any census has arrived, even if it has been released since.
@@ -51,6 +52,7 @@ class CensusExchange:
         self.wants_only_subscribers = False
         self.may_subscribe: Callable[[UUID], bool] = lambda _uuid: True
         self.members: Callable[[Place, bool], Sequence[UUID] | None] = lambda _place, _several: None
+        self.is_established: Callable[[UUID, bool], bool] = lambda _uuid, _only_subscribers: True
         self.on_census: Callable[[], None] = lambda: None
         self.has_arrived = False
         self.links: set[str] = set()
@@ -92,6 +94,8 @@ class CensusExchange:
         only_subscribers = bool(flags & WANTS_SUBSCRIBERS)
         audience = place.interface, place.relay, place.host * several, only_subscribers
         if audience != self._audience or now >= self._reuse_until:
+            if not self.is_established(uuid, only_subscribers):
+                return None
             if (members := self.members(place, several)) is None:
                 return None
             if only_subscribers:

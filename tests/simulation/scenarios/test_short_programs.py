@@ -1,0 +1,116 @@
+"""A short program meets its subscribers in time, stays no longer than that takes, and is not taken for dead."""
+
+import asyncio
+
+import pytest
+
+from covey.mesh.events import Whisper
+from tests.simulation import TCP, UDP, simulated
+from tests.simulation.meshes import SEED, Mesh
+
+
+async def subscribe(member):
+    """Return the list that gets the values of a member's readings."""
+    values = []
+    subscription = member.call(member.node.subscribe, "reading")
+    await member.enter(member.call(subscription.on_message, lambda message: values.append(message.value)))
+    return values
+
+
+async def report(host, **options):
+    sensor = await host.start_node(**options)
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    await sensor.exit()
+
+
+@simulated
+async def test_a_subscriber_that_reached_its_seed_through_a_full_queue_is_prompt_afterwards(world):
+    await world.host("seed", world.backbone).start_node(gossip_bind=SEED)
+    host = world.host("base", world.link(nat="cone"))
+    with world.delay(3.5, lambda packet, _: packet.sender is host and packet.protocol is TCP):
+        values = await subscribe(await host.start_node(seeds="seed"))
+        await asyncio.sleep(22)
+    await asyncio.sleep(20)
+    started_at = world.now
+    await report(world.host("sensor", world.link(nat="cone")), seeds="seed")
+    assert world.now - started_at < 3
+    assert values == [21.5]
+
+
+@pytest.mark.parametrize("relay", [False, True])
+@simulated
+async def test_a_distant_subscriber_is_waited_for_without_datagrams(world, relay):
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    await world.host("seed", world.backbone).start_node(gossip_bind=SEED)
+    far = world.link(routed=True, latency=1, jitter=0.005)
+    base = await world.host("base", far).start_node(seeds="seed", relay=relay)
+    values = await subscribe(base)
+    await asyncio.sleep(40)
+    await report(world.host("sensor", world.backbone), seeds="seed", relay=relay)
+    assert values == [21.5]
+
+
+@simulated
+async def test_a_subscriber_needs_no_datagram_to_know_that_its_publisher_has_left(world):
+    mesh = await Mesh(world, "link").start(2)
+    base, sensor = mesh.members
+    values = await subscribe(base)
+    await sensor.run(sensor.node.last_words("reading", "dead"))
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    await asyncio.sleep(1)
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    await sensor.exit()
+    await asyncio.sleep(5)
+    assert [one.reason for one in mesh.exits] == ["goodbye"]
+    assert values == [21.5]
+
+
+@simulated
+async def test_a_last_whisper_arrives_although_it_is_retransmitted_after_the_goodbye_beacon(world):
+    lan = world.link()
+    base, sensor = [await world.host(name, lan).start_node() for name in ("base", "sensor")]
+    await asyncio.sleep(3)
+    await sensor.run(sensor.node.whisper(base.node.uuid, b"first"))
+    await asyncio.sleep(1)
+
+    whispers = []
+
+    async def read():
+        async for event in base.node.events():
+            if isinstance(event, Whisper):
+                whispers.append(event.data)  # noqa: PERF401 - the loop never ends
+
+    base.run(read())
+    with world.drop(lambda packet, _: b"last whisper" in packet.data):
+        await sensor.run(sensor.node.whisper(base.node.uuid, b"last whisper"))
+        leaving = asyncio.create_task(sensor.exit())
+        await asyncio.sleep(1)
+    await leaving
+    await asyncio.sleep(5)
+    assert b"last whisper" in whispers
+
+
+@pytest.mark.parametrize(("age", "limit"), [(0.3, 0.4), (0.6, 0.11), (1.5, 0.11)])
+@simulated
+async def test_a_new_member_that_has_listened_spares_a_short_program_that_time(world, age, limit):
+    lan = world.link()
+    values = await subscribe(await world.host("base", lan).start_node())
+    await asyncio.sleep(age)
+    started_at = world.now
+    await report(world.host("sensor", lan))
+    assert world.now - started_at < limit
+    assert values == [21.5]
+
+
+@pytest.mark.parametrize("age", [0.6, 1.8, 2.2, 4])
+@pytest.mark.parametrize("latency", [0.3, 1])
+@simulated
+async def test_a_new_member_does_not_hide_a_neighbour_that_it_is_still_meeting(world, latency, age):
+    link = world.link(latency=latency)
+    values = await subscribe(await world.host("base", link).start_node())
+    await asyncio.sleep(8)
+    host = world.host("sensor", link)
+    await host.start_node("new")
+    await asyncio.sleep(age)
+    await report(host)
+    assert values == [21.5]
