@@ -462,7 +462,9 @@ class Topics:
         return self._reader.heard_at(uuid)
 
     def peer_expelled(self, uuid: UUID) -> None:
-        """Stop reading from a peer that is no longer trusted, and discard its last words."""
+        """Stop reading from a peer that is no longer trusted, and discard its last words. It is owed no messages."""
+        self.publisher.table.forget_sessions(uuid.bytes)
+        self.publisher.invitations.handle_exited(uuid, has_died=False)
         self._reader.peer_exited(uuid, at_once=True)
 
     def reconnect_peer(self, uuid: UUID) -> None:

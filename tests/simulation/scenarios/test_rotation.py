@@ -58,7 +58,7 @@ async def test_a_member_that_missed_a_revocation_reads_the_records_that_came_bef
 @pytest.mark.parametrize("revoked_host", [None, "base", "sensor"])
 @simulated
 async def test_a_short_program_that_missed_a_revocation_delivers(
-    world, tmp_path, round_trip, phase, revoked_host
+    world, tmp_path, caplog, round_trip, phase, revoked_host
 ):
     """A revoked member that is still running answers first, and knows none of the others."""
     link, security = world.link(latency=round_trip / 2), Certificates(tmp_path)
@@ -70,12 +70,15 @@ async def test_a_short_program_that_missed_a_revocation_delivers(
     await asyncio.sleep(10)
     host = world.host("sensor", link)
     if revoked_host:
-        await world.hosts[revoked_host].start_node("revoked", mesh=MESH, **security.credentials("revoked"))
+        credentials = security.credentials("revoked")
+        revoked = await world.hosts[revoked_host].start_node("revoked", mesh=MESH, **credentials)
+        await revoked.enter(revoked.call(revoked.node.subscribe, "reading"))
     await asyncio.sleep(5 + phase)
     sensor = await host.start_node(mesh=MESH, **security.credentials("sensor"))
     await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
     await sensor.exit()
     assert (await base.run(asyncio.wait_for(anext(readings), 5))).value == 21.5
+    assert "have not confirmed" not in caplog.text
 
 
 @pytest.mark.parametrize(("seconds", "evasive"), [(5, None), (11, None), (19, None), (45, None), (12, 60)])
