@@ -176,7 +176,7 @@ class Invariants:
             usual += 2 * layout.round_trip
         expired = max(run.announced_silence, peer.announced_silence)
         is_kept = expired and (peer.has_vanished or layout.needs_relays)
-        return max(usual, expired + 2) if is_kept else usual
+        return max(usual, expired + 2 * self.slowness) if is_kept else usual
 
     def listening_time(self, run):
         """Return the seconds that `wait_for_listeners` may take. A dead subscriber is waited for until it exits."""
@@ -261,7 +261,10 @@ class Invariants:
         if is_stored:  # Its sender is a keeper, which may have expelled the publisher later than this node.
             return sent_at <= self._checked_at
         expelled_at = min(self._expulsions.get(pair, inf) for pair in ((run, publisher), (publisher, run)))
-        return sent_at <= min(expelled_at, self._checked_at)
+        informed_by = self._checked_at
+        if publisher.has_missed_revocation:  # "Offline ones learn of it when they return."
+            informed_by = max(informed_by, publisher.started_at + self.connecting_time)
+        return sent_at <= min(expelled_at, informed_by)
 
     async def check_departure(self, run):
         if run.process.is_dead:

@@ -59,6 +59,7 @@ class Run:
         always_has_last_words: whether it sets `always`.
         has_vanished: whether its machine has failed with it.
         has_lost_output: whether its machine failed with data that it had sent, even after it had left.
+        has_missed_revocation: whether it has started with an outdated revocation list.
         waits_at_end: whether it has published its last burst with `wait=True`.
         published: by topic, the time and size of each message; the index is the message's number.
         unnumbered_topics: the other topics that it has used.
@@ -86,6 +87,7 @@ class Run:
         self.started_at, self.left_at = self.scenario.now, inf
         self.killed_at, self.has_vanished, self.has_lost_output = inf, False, False
         self.died_at, self.is_keeper, self.waits_at_end = inf, False, False
+        self.has_missed_revocation = self.scenario.security.is_outdated(member.name)
         self.published = defaultdict(list)
         self.unnumbered_topics = set()
         self.small_mesh = self.random.choice(self.scenario.small_meshes)

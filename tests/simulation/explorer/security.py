@@ -34,6 +34,10 @@ class Open:
         """Return the arguments of `Node` for a new process of a member."""
         return {"trust": "open"}
 
+    def is_outdated(self, name):
+        """Return whether a member's folder lacks a revocation."""
+        return False
+
 
 class SharedSecret(Open):
     can_rotate = True
@@ -93,6 +97,9 @@ class Certificates(Open):
 
     def credentials(self, name):
         return {"trust": Authority(self._folder / name)}
+
+    def is_outdated(self, name):
+        return self.informed is not None and not (self._folder / name / "revocations").exists()
 
     def revoke(self, name, informed):
         """Revoke a member, and copy the list to one other."""
