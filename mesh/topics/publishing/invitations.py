@@ -100,7 +100,7 @@ class Invitations:
 
     def invitation_of(self, subscriber: TopicSubscriber) -> Invitation | None:
         """Return the invitation that a new connection follows, if any."""
-        return self.pending.get(_uuid_of(subscriber)) if self.pending else None
+        return self.pending.get(subscriber.uuid) if self.pending else None
 
     # -- interests
 
@@ -140,7 +140,7 @@ class Invitations:
         Raises:
             ProtocolError: a pattern is invalid.
         """
-        uuid = _uuid_of(subscriber)
+        uuid = subscriber.uuid
         if interest.version < self._versions.get(uuid, 0) or not self._host.knows(uuid):
             return None
         if self._table.has_evicted and subscriber.had_topics:  # Its queue may hold the messages of any.
@@ -315,11 +315,11 @@ class Invitations:
         if (invitation := self.invitation_of(subscriber)) is not None:
             for tombstone in invitation.tombstones:
                 subscriber.send_control(tombstone)
-        self._forget(_uuid_of(subscriber))
+        self._forget(subscriber.uuid)
 
     def handle_disconnected(self, subscriber: TopicSubscriber) -> None:
         """Handle the end of a connection, which may have been a late one that its node had long given up."""
-        self.handle_entered(_uuid_of(subscriber))
+        self.handle_entered(subscriber.uuid)
 
     def handle_entered(self, uuid: UUID) -> None:
         """Ask a node for its patterns if they were forgotten, because it may still be waiting for an invitation."""
@@ -348,8 +348,3 @@ def _pattern(text: str, use: int) -> TopicPattern:
         return TopicPattern(text, exact=bool(use & Use.EXACT))
     except OptionError as cause:
         raise ProtocolError(f"an invalid interest: {cause}") from cause
-
-
-def _uuid_of(subscriber: TopicSubscriber) -> UUID:
-    """Return the UUID that a subscriber claims; the nil UUID if it is anonymous."""
-    return UUID(bytes=subscriber.node) if len(subscriber.node) == 16 else UUID(int=0)

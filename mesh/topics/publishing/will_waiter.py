@@ -15,7 +15,7 @@ from ..host import TopicHost
 from .audience import Audience
 from .progress import has_unsent, is_direct
 from .publisher import TopicPublisher
-from .subscriber import TopicSubscriber
+from .subscriber import ANONYMOUS, TopicSubscriber
 
 _log = logging.getLogger(__name__)
 _NEIGHBOURS_TIMEOUT = 0.25
@@ -38,7 +38,8 @@ class WillWaiter:
     async def wait_for_all(self, topic: str) -> None:
         """Wait until all subscribers that can be reached hold a topic's last words, and warn of the others."""
         await self._wait_for_neighbours()
-        nodes = self._connecting(topic).union(self._connected(topic).values())
+        subscribers = self._publisher.table.subscribers.values()
+        nodes = self._connecting(topic) | {one.uuid for one in subscribers if _must_confirm(one, topic)}
         unconfirmed = await self.wait_for(nodes, topic)
         self._warn(topic, unconfirmed)
 
@@ -50,17 +51,19 @@ class WillWaiter:
     async def wait_for(self, nodes: set[UUID], topic: str) -> list[UUID]:
         """Wait until these nodes hold a topic's last words, and return the connected ones that may lack them."""
         tokens: dict[TopicSubscriber, int] = {}
+        subscribers = self._publisher.table.subscribers.values()  # This view includes later connections.
 
-        def unconfirmed() -> dict[TopicSubscriber, UUID]:
-            connected = {one: uuid for one, uuid in self._connected(topic).items() if uuid in nodes}
-            for one, uuid in connected.items():
-                if not (one in tokens or one.awaited or self._is_overdue(one, uuid)):
-                    tokens[one] = one.request_confirmation(topic.encode())
-            confirmed = {one for one, token in tokens.items() if token not in one.unconfirmed}
-            return {one: uuid for one, uuid in connected.items() if one not in confirmed}
+        def is_unconfirmed(subscriber: TopicSubscriber) -> bool:
+            if subscriber in tokens:
+                return tokens[subscriber] in subscriber.unconfirmed
+            return subscriber.uuid in nodes and _must_confirm(subscriber, topic)
 
         def is_pending() -> bool:
-            expects_answer = any(self._may_confirm(one, uuid) for one, uuid in unconfirmed().items())
+            unconfirmed = [*filter(is_unconfirmed, subscribers)]
+            for one in unconfirmed:
+                if not (one in tokens or one.awaited or self._is_overdue(one)):
+                    tokens[one] = one.request_confirmation(topic.encode())
+            expects_answer = any(map(self._may_confirm, unconfirmed))
             return expects_answer or not nodes.isdisjoint(self._connecting(topic))
 
         if not nodes:
@@ -70,7 +73,7 @@ class WillWaiter:
                 await self._publisher.wait_while(is_pending)
         except TimeoutError:
             self._unreachable |= self._connecting(topic)
-        return [uuid for one, uuid in unconfirmed().items() if _has_undelivered(one)]
+        return [one.uuid for one in subscribers if is_unconfirmed(one) and _has_undelivered(one)]
 
     async def _wait_for_neighbours(self) -> None:
         """Let a node that has just started meet its peers, without delaying a lone one for long."""
@@ -100,23 +103,12 @@ class WillWaiter:
         away = {absence.node for absence in self._publisher.table.away.values()}
         return [uuid for uuid in nodes if uuid.bytes in away]
 
-    def _connected(self, name: str) -> dict[TopicSubscriber, UUID]:
-        """Return the connections that can confirm, and that want a topic or have subscriptions still to come."""
-        topic = name.encode()
-        connected = {}
-        for subscriber in self._publisher.table.subscribers.values():
-            is_identified = len(subscriber.node) == 16
-            if not (is_identified and subscriber.has_acks):
-                continue
-            if subscriber.awaited or subscriber.wants(topic):
-                connected[subscriber] = UUID(bytes=subscriber.node)
-        return connected
-
     def _is_alive(self, uuid: UUID) -> bool:
         return self._host.is_responsive(uuid) or self._host.may_be_distant(uuid)
 
-    def _may_confirm(self, subscriber: TopicSubscriber, uuid: UUID) -> bool:
-        if self._is_overdue(subscriber, uuid):
+    def _may_confirm(self, subscriber: TopicSubscriber) -> bool:
+        uuid = subscriber.uuid
+        if self._is_overdue(subscriber):
             return False
         if _has_undelivered(subscriber):
             return True
@@ -125,8 +117,8 @@ class WillWaiter:
         is_busy = is_late and _is_buffered_in_kernel(subscriber)
         return self._is_alive(uuid) and not is_busy
 
-    def _is_overdue(self, subscriber: TopicSubscriber, uuid: UUID) -> bool:
-        return subscriber.unconfirmed_for() >= self._timeout_of(uuid)
+    def _is_overdue(self, subscriber: TopicSubscriber) -> bool:
+        return subscriber.unconfirmed_for() >= self._timeout_of(subscriber.uuid)
 
     def _timeout_of(self, uuid: UUID) -> float:
         return timeouts.SUBSCRIBE.at(self._host.round_trip(uuid))
@@ -155,9 +147,16 @@ class WillWaiter:
 
     def _is_still_lacking(self, uuid: UUID) -> bool:
         subscribers = self._publisher.table.subscribers.values()
-        is_behind = any(one.unconfirmed for one in subscribers if one.node == uuid.bytes)
+        is_behind = any(one.unconfirmed for one in subscribers if one.uuid == uuid)
         is_unconnected = bool(self._audience.unconnected([uuid], includes_away=True))
         return self._host.knows(uuid) and (is_behind or is_unconnected)
+
+
+def _must_confirm(subscriber: TopicSubscriber, topic: str) -> bool:
+    """Return whether a subscriber can confirm last words, and wants their topic or has subscriptions still to come."""
+    if not subscriber.has_acks or subscriber.uuid == ANONYMOUS:
+        return False
+    return subscriber.awaited > 0 or subscriber.wants(topic.encode())
 
 
 def _has_undelivered(subscriber: TopicSubscriber) -> bool:
