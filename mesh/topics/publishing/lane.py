@@ -157,6 +157,7 @@ class Lane:
         overdraft: admits messages with `wait=True` while it is long.
         reserve: the room for kept values while it is full.
         lost: by topic, the dropped messages that it has not reported yet; the key None is an unknown topic.
+        notices: by topic, how many entries may set or delete its last words; the key None is any topic.
     """
 
     __slots__ = (
@@ -168,6 +169,7 @@ class Lane:
         "is_overtaken",
         "lost",
         "max_age",
+        "notices",
         "number",
         "overdraft",
         "passed",
@@ -191,14 +193,19 @@ class Lane:
         self.overdraft = Overdraft()
         self.reserve = Reserve()
         self.lost: dict[Topic | None, int] = {}
+        self.notices: dict[bytes | None, int] = {}
+
+    def count_control(self, entry: Entry, change: int) -> None:
+        """Record that an entry without live messages has joined (1) or left (-1) this lane."""
+        is_barrier = entry.on_passed is not None
+        # An addressed frame may be part of a catch-up, and a barrier without a frame keeps the order with another lane.
+        concerns_any_topic = entry.is_addressed or (is_barrier and not entry.frame)
+        topic = scope_of(entry.frame).topic if is_barrier and entry.frame else None
+        if topic is None and not concerns_any_topic:
+            return
+        if count := self.notices.pop(topic, 0) + change:
+            self.notices[topic] = count
 
     def may_change_will(self, topic: bytes) -> bool:
         """Return whether it holds anything that may set or delete a topic's last words."""
-        return any(_may_change_will(entry, topic) for entry in reversed(self.entries))
-
-
-def _may_change_will(entry: Entry, topic: bytes) -> bool:
-    if entry.on_passed is None:
-        return entry.is_addressed  # It may be part of a catch-up.
-    # A barrier without a frame keeps the order with another lane.
-    return not entry.frame or scope_of(entry.frame).topic == topic
+        return topic in self.notices or None in self.notices

@@ -447,6 +447,8 @@ class Lanes:
         self._entries += 1
         for lane in lanes:
             lane.entries.append(entry)
+            if not entry.messages:
+                lane.count_control(entry, 1)
             lane.size += entry.size
             self._busy[lane] = None
             self._wake(lane)
@@ -564,6 +566,7 @@ class Lanes:
                     frames.append(entry.frame)
             lane.blockers = 0
             lane.entries.clear()
+            lane.notices.clear()
             lane.size = 0
             lane.is_full = False
             lane.lost.clear()
@@ -629,6 +632,7 @@ class Lanes:
         entry = Entry(frame, is_addressed=True)
         entry.lanes = [lane]
         lane.entries.appendleft(entry)
+        lane.count_control(entry, 1)
         lane.size += entry.size
         self.size += entry.size
         self._entries += 1
@@ -716,6 +720,8 @@ class Lanes:
 
     def _remove_first(self, lane: Lane) -> None:
         entry = lane.entries.popleft()
+        if not entry.messages:
+            lane.count_control(entry, -1)
         entry.lanes.remove(lane)
         entry.generation = -1
         lane.size -= entry.size
