@@ -335,8 +335,12 @@ async def test_large_messages_between_small_ones_can_still_be_replaced_by_the_lo
     assert publisher.statistics().dropped > 20
 
 
-async def test_a_message_that_a_leaving_publisher_cut_short_counts_as_missed(subscribe, reader, publisher):
-    heard, other, link = await subscribe("t"), await subscribe("other"), link_of(reader)
+@pytest.mark.parametrize("has_lanes", [False, True])
+async def test_a_message_that_a_leaving_publisher_cut_short_counts_as_missed(
+    subscribe, reader, publisher, has_lanes
+):
+    heard, link = await subscribe("t"), link_of(reader)
+    others = [await subscribe("other")] if has_lanes else []
     publisher.publish("t", b"")
     await anext(heard)
     link.pause_reading()
@@ -345,7 +349,8 @@ async def test_a_message_that_a_leaving_publisher_cut_short_counts_as_missed(sub
     reader.peer_exited(PEER.uuid)
     link.resume_reading()
     await until(lambda: heard.missed)
-    assert (heard.missed, other.missed, publisher.statistics().dropped) == (1, 0, 1)
+    assert (heard.missed, publisher.statistics().dropped) == (1, 1)
+    assert not any(other.missed for other in others)
 
 
 @pytest.mark.parametrize("has_died", [False, True], ids=["goodbye", "lost"])

@@ -421,9 +421,9 @@ async def test_a_message_that_arrives_while_a_keeper_closes_is_stored(enter, tmp
 
 
 @pytest.mark.parametrize("is_local", [False, True])
-@pytest.mark.parametrize("pages_read", [0, 1])
+@pytest.mark.parametrize(("pages_read", "topics"), [(0, 0), (0, 1), (1, 1)])
 async def test_a_keeper_that_ends_while_it_is_asked_marks_no_gap_in_live_messages(
-    enter, tmp_path, monkeypatch, is_local, pages_read
+    enter, tmp_path, monkeypatch, is_local, pages_read, topics
 ):
     keeping = await enter("keeping")
     reader = keeping if is_local else await enter("reader")
@@ -443,6 +443,7 @@ async def test_a_keeper_that_ends_while_it_is_asked_marks_no_gap_in_live_message
     monkeypatch.setattr(Keeper, "find", find_slowly)
     monkeypatch.setattr(MessageStore, "newest", lambda *_: iter([["first"], ["second"]]))
     monkeypatch.setattr(MessageStore, "has_only", lambda *_: False)
+    monkeypatch.setattr(Keeper, "topics", topics)
     async with AsyncExitStack() as stack, asyncio.timeout(60):
         async with keeping.keeper([], tmp_path / "a.db"):
             subscription = await stack.enter_async_context(reader.subscribe("t", own=True))
@@ -451,4 +452,4 @@ async def test_a_keeper_that_ends_while_it_is_asked_marks_no_gap_in_live_message
         await answered.wait()
         await keeping.publish("t", "live")
         message = await anext(subscription)
-        assert (message.value, message.missed, subscription.missed) == ("live", 0, 1)
+        assert (message.value, message.missed, subscription.missed) == ("live", 0, topics)
