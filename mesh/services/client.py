@@ -71,13 +71,12 @@ class Providers:
     """The providers of each service.
 
     Attributes:
-        turns: counts the calls of each service, for round-robin.
         snapshots: the providers of each service as long as all of them are alive, which saves looking them up.
     """
 
     def __init__(self) -> None:
         self._by_service: dict[str, dict[UUID, None]] = {}
-        self.turns: dict[str, int] = {}
+        self._turns: dict[str, int] = {}
         self.snapshots: dict[str, list[Peer]] = {}
         self.capacities: dict[int, dict[str, int]] = {}
         """By `UUID.int`, each peer's capacities by service, once it has sent its offers; empty for older nodes."""
@@ -93,7 +92,7 @@ class Providers:
         offering.pop(uuid, None)
         self.snapshots.pop(service, None)
         if not offering:
-            self.turns.pop(service, None)
+            self._turns.pop(service, None)
             self._by_service.pop(service, None)
 
     def withdrew_all(self, uuid: UUID) -> None:
@@ -104,6 +103,12 @@ class Providers:
     def of(self, service: str) -> tuple[UUID, ...]:
         """Return the providers of a service."""
         return tuple(self._by_service.get(service, ()))
+
+    def next_turn(self, service: str) -> int:
+        """Count a call of a service for round-robin, and return its number."""
+        turn = self._turns.get(service, -1) + 1
+        self._turns[service] = turn
+        return turn
 
     def __contains__(self, service: str) -> bool:
         return service in self._by_service
@@ -295,22 +300,24 @@ class Caller:
             await discover(is_found, None if deadline == inf else deadline - self._loop.time())
 
     def _choose(self, service: str, tried: Collection[UUID]) -> Peer | None:
-        """Return the next provider in round-robin order; an evasive one only if there is no other."""
-        providers = self.providers
-        peers = None if tried else providers.snapshots.get(service)
-        if peers is None:
-            untried = [peer for peer in self.candidates(service) if peer.uuid not in tried]
-            alive = [peer for peer in untried if peer.liveness is Liveness.ALIVE]
-            if not (peers := alive or untried):
-                return None
-            if len(alive) == len(providers.of(service)):
-                providers.snapshots[service] = alive
-        turn = providers.turns.get(service, -1) + 1
-        providers.turns[service] = turn
-        if self._may_offer(chosen := peers[turn % len(peers)], service):
+        """Return the next provider in round-robin order."""
+        snapshot = None if tried else self.providers.snapshots.get(service)
+        peers = snapshot or self._untried(service, tried)
+        if not peers:
+            return None
+        chosen = peers[0] if len(peers) == 1 else peers[self.providers.next_turn(service) % len(peers)]
+        if self._may_offer(chosen, service):
             return chosen
-        providers.snapshots.clear()
+        self.providers.snapshots.clear()
         return self._choose(service, tried)
+
+    def _untried(self, service: str, tried: Collection[UUID]) -> list[Peer]:
+        """Return the providers that a call may still try; evasive ones only if there are no others."""
+        untried = [peer for peer in self.candidates(service) if peer.uuid not in tried]
+        alive = [peer for peer in untried if peer.liveness is Liveness.ALIVE]
+        if alive and len(alive) == len(self.providers.of(service)):
+            self.providers.snapshots[service] = alive
+        return alive or untried
 
     def candidates(self, service: str) -> Iterator[Peer]:
         """Yield the peers that offer a service and are permitted to."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
@@ -67,7 +68,7 @@ class Services:
             raise OptionError("drain", f"must be 0 seconds or more; got {drain}")
         return self._dispatcher.serve(name, handler, limit, thread=thread, drain=drain)
 
-    async def call(
+    def call(
         self,
         service: str,
         data: object,
@@ -76,21 +77,18 @@ class Services:
         encoding: EncodingName | None,
         kind: Any,
         properties: Mapping[str, str] | None = None,
-    ) -> Any:
-        """Implement `Node.call`."""
+    ) -> Awaitable[Answer]:
+        """Implement `Node.call` up to the encoded answer. It is no coroutine, which would slow down every call."""
         checked_timeout(timeout)
         if kind is not Any:
             check_type(kind)
         code, request = encode_content(data, encoding)
         encoded_properties = encode_properties(properties) if properties else b""
-        provider = None
-        waited = 0.0
-        if peer is not None or service not in self._caller.providers.snapshots:
-            provider, waited = await self._find(service, peer, timeout)
-        answer = await self._caller.call(
-            service, request, provider, timeout, code, encoded_properties, self._wait_for, None, waited
-        )
-        return read_value(answer.encoding, answer.data, kind)
+        if peer is None and service in self._caller.providers.snapshots:
+            return self._caller.call(
+                service, request, None, timeout, code, encoded_properties, self._wait_for
+            )
+        return self._find_and_call(service, request, peer, timeout, code, encoded_properties)
 
     def stream(
         self,
@@ -109,22 +107,23 @@ class Services:
         check_type(kind)
         code, request = encode_content(data, encoding)
         encoded_properties = encode_properties(properties)
-
-        async def make_call(on_items: ItemHandler) -> Answer:
-            provider, waited = await self._find(service, peer, timeout)
-            return await self._caller.call(
-                service,
-                request,
-                provider,
-                timeout,
-                code,
-                encoded_properties,
-                self._wait_for,
-                on_items,
-                waited,
-            )
-
+        make_call = partial(self._find_and_call, service, request, peer, timeout, code, encoded_properties)
         return AnswerStream(self._caller, make_call, timeout, kind)
+
+    async def _find_and_call(
+        self,
+        service: str,
+        request: bytes,
+        peer: Peer | UUID | str | None,
+        timeout: float | None,
+        encoding: int,
+        properties: bytes,
+        on_items: ItemHandler | None = None,
+    ) -> Answer:
+        provider, waited = await self._find(service, peer, timeout)
+        return await self._caller.call(
+            service, request, provider, timeout, encoding, properties, self._wait_for, on_items, waited
+        )
 
     async def _find(
         self, service: str, peer: Peer | UUID | str | None, timeout: float | None
