@@ -133,8 +133,11 @@ class Faults:
         return _SAFE_SHARE * min((run.announced_silence for run in runs), default=0.0)
 
     def has_dropped_datagrams(self, first, second, at):
-        """Return whether a fault was dropping datagrams on the direct path between two runs at some time."""
-        active = (one for one in self._disturbances if one.drops_datagrams and one.began <= at <= one.ended)
+        """Return whether a fault was dropping datagrams between two runs at some time."""
+        # A path through a seed stays down until the connection to that has recovered.
+        recovery = _RECOVERY if self._scenario.layout.needs_seed(first.host, second.host) else 0.0
+        dropping = (one for one in self._disturbances if one.drops_datagrams)
+        active = (one for one in dropping if one.began <= at <= one.ended + recovery)
         return any(one.is_between(first.host, second.host) for one in active)
 
     def troubled_since(self, first, second):
