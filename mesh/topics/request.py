@@ -33,6 +33,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
         flags: see `wire.py`.
         since: the timestamp at which it starts or resumes.
         age: the milliseconds since then, in case the clocks differ too much for `since`.
+        full_age: the same without the limit for a first connection; 0 if `age` is not limited.
         lookback: it also wants what was published this long before it began.
         is_synchronized: `since` is on the publisher's clock, and so holds however long the request took.
         position: it has the publisher's messages up to this timestamp.
@@ -52,6 +53,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
     flags: Count = 0
     since: Count = 0
     age: Count = 0
+    full_age: Count = 0
     lookback: Count = 0
     is_synchronized: bool = False
     position: Count = 0

@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable
 from itertools import chain, takewhile
+from math import inf
 from operator import attrgetter, itemgetter
 from typing import NamedTuple, cast
 
@@ -60,7 +61,7 @@ class ReplayBuffer:
         """The number of messages in bundles, minus the number of bundles."""
         self._now = now
         self.on_evict: Callable[[ReplayEntry], None] | None = None
-        self._is_held = False
+        self._held_at = inf
         self._loop = asyncio.get_running_loop()
         self._release: asyncio.TimerHandle | None = None
         self._bytes = 0
@@ -142,11 +143,16 @@ class ReplayBuffer:
 
     def hold(self) -> None:
         """Let no more frames expire, because the node is leaving and waits for distant subscribers."""
-        self._is_held = True
+        self._held_at = self._loop.time()
+
+    @property
+    def held_for(self) -> float:
+        """The seconds since `hold`; 0 before that."""
+        return max(0.0, self._loop.time() - self._held_at)
 
     def _release_old(self) -> None:
         """Evict expired frames, and return to the usual size limit."""
-        if self._is_held:
+        if self._held_at < inf:
             return
         self._max_bytes = _MAX_BYTES
         held = self.frames

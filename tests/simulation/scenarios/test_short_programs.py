@@ -114,3 +114,38 @@ async def test_a_new_member_does_not_hide_a_neighbour_that_it_is_still_meeting(w
     await asyncio.sleep(age)
     await report(host)
     assert values == [21.5]
+
+
+@pytest.mark.parametrize("flushes", [False, True])
+@simulated
+async def test_a_subscriber_that_cannot_time_the_path_gets_the_first_message(world, flushes):
+    """A neighbour reports the sensor before its hub knows it, so the two meet by a relayed connection."""
+    await world.host("seed", world.backbone).start_node(gossip_bind=SEED)
+    values = await subscribe(await world.host("base", world.link(nat="cone")).start_node(seeds="seed"))
+    site = world.link(nat="cone")
+    await world.host("neighbour", site).start_node(seeds="seed")
+    await asyncio.sleep(10)
+    host = world.host("sensor", site)
+    world.delay(0.8, lambda packet, to: host in (packet.sender, to))
+    sensor = await host.start_node(seeds="seed")
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    if flushes:
+        await sensor.run(sensor.node.flush())
+    await sensor.exit()
+    assert values == [21.5]
+
+
+@simulated
+async def test_a_subscriber_that_connects_late_during_a_long_departure_gets_the_message(world):
+    lan = world.link()
+    base, distant = [await world.host(name, lan).start_node() for name in ("base", "distant")]
+    world.delay(1, lambda packet, to: distant.host in (packet.sender, to))
+    values = await subscribe(base)
+    await subscribe(distant)
+    host = world.host("sensor", lan)
+    await asyncio.sleep(20)
+    base.stop()
+    for seconds, step in (4, distant.stop), (13, base.resume), (16, distant.resume):
+        asyncio.get_running_loop().call_later(seconds, step)
+    await report(host)
+    assert values == [21.5]
