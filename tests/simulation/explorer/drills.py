@@ -260,7 +260,9 @@ class Drills:
         self._expect("the alarms", alarms.received[publisher, alarm], 20)
         # The port's own queue holds 0.13 s, and TCP takes some round trips to repair what overflows it.
         # The first alarm also waits for its invitation.
-        limit = 0.75 + 2 * self._invariants.slack + self._scenario.layout.round_trip
+        # "Until the path has shown a queue, live messages may exceed the window, as far as the kernel takes them."
+        first_burst = min(size, publisher.host.tcp_buffer_size / 2) / bandwidth
+        limit = 0.75 + max(2 * self._invariants.slack, first_burst) + self._scenario.layout.round_trip
         self._expect_at_most("the alarms' delay", alarms.longest_delay, limit)
 
     @_drill
