@@ -207,6 +207,9 @@ class Connector:
             self._table.departures.connection_dead(record)
 
     def _reconnect(self, record: PeerRecord, now: float) -> None:
+        # No move is reported if the peer's datagrams have always come from another address than the failed one.
+        if record.place is not None and record.place.endpoint and not record.path.is_indirect:
+            record.endpoints.add(record.place.endpoint)
         self._change(record, ConnectionState.CONNECTING, now)
         self._table.actions.append(Redial(record.uuid, record.endpoint))
 
