@@ -2,13 +2,10 @@
 
 import asyncio
 import inspect
-import subprocess
-import sys
 
 import pytest
 
 import covey
-from tests.lan.host import environment
 
 
 @pytest.fixture
@@ -119,34 +116,6 @@ async def test_another_loop_cannot_use_mdns_objects():
         await assert_all_waits_are_refused(browser)
     async with covey.advertise("printer", "_covey-loops._tcp", 9, interfaces="lo") as service:
         await assert_all_waits_are_refused(service)
-
-
-CHECK_IN_CHILD = """
-import asyncio, os
-from covey.system.loops import check_loop
-
-async def check(owner):
-    check_loop(owner)
-
-async def main():
-    owner = asyncio.get_running_loop()
-    if os.fork() == 0:
-        try:
-            asyncio.run(check(owner))
-        except Exception as error:
-            print(error, flush=True)
-        os._exit(0)
-    os.wait()
-
-asyncio.run(main())
-"""
-
-
-@pytest.mark.integration
-def test_the_loop_of_a_forked_child_counts_as_another_loop():
-    command = [sys.executable, "-c", CHECK_IN_CHILD]
-    done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=60)
-    assert "belongs to another event loop" in done.stdout, done.stderr
 
 
 async def test_another_loop_may_read_the_state_of_a_node(node):

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import sys
-import threading
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
@@ -14,9 +11,6 @@ from typing import Any, Protocol, TypeVar
 from covey.errors import StateError
 
 T = TypeVar("T")
-
-_compares_threads = sys.version_info < (3, 12)
-"""Whether `check_loop` tries thread ids first, because asyncio makes a system call to find the running loop."""
 
 
 class OtherLoop(Protocol):
@@ -44,8 +38,6 @@ def check_loop(owner: asyncio.AbstractEventLoop | None) -> None:
 
     The call would wait forever, because nothing wakes a loop when another thread completes its future.
     """
-    if _compares_threads and getattr(owner, "_thread_id", None) == threading.get_ident():
-        return
     running = asyncio._get_running_loop()
     if running is owner or running is None or owner is None:
         return
@@ -68,13 +60,3 @@ def warn_from_finalizer(text: str, category: type[Warning], source: Any = None) 
         warnings.warn(text, category, stacklevel=3, source=source)
     else:
         call_unlocked(partial(warnings.warn, text, category, source=source))
-
-
-def _after_fork_in_child() -> None:
-    """Stop comparing thread ids, because the child inherits its id from a thread that may have been running a loop."""
-    global _compares_threads
-    _compares_threads = False
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork_in_child)
