@@ -74,12 +74,15 @@ class Referrals:
         return [one.sighting for one in due if not self._announcer.knows(one.sighting.uuid, now)]
 
     def port_open(self, sighting: Sighting, now: float) -> None:
-        """Record that the TCP port of a node which is being queried is open."""
+        """Record that the TCP port of a node which was queried is open."""
         if (referral := self._queried.subject(sighting.uuid)) is not None:
             if not self.doubts_owner(sighting):
                 self._plan_check(referral, now + _OWNER_DELAY)
             referral.sighting = sighting
             referral.open_at = sighting.endpoint
+        elif (place := udp_place(sighting.endpoint)) is not None:
+            # On a slow path, the check outlasts the query, and would do so at every attempt.
+            self._queried.add(sighting.uuid, now, subject=_Referral(sighting, place, sighting.endpoint))
 
     def is_open(self, sighting: Sighting) -> bool:
         """Whether the TCP port at this endpoint has been found open since the node was queried."""

@@ -497,6 +497,20 @@ async def test_members_meet_without_datagrams_at_a_round_trip_of_two_seconds(wor
     assert [peer.name for one in (base, robot) for peer in one.node.peers()] == ["robot", "base"]
 
 
+@pytest.mark.parametrize("round_trip", [0.6, 1.3])
+@simulated
+async def test_distant_members_meet_again_if_only_connections_return_after_an_outage(world, round_trip):
+    seed = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    far = world.link(routed=True, latency=round_trip / 2, jitter=0.005)
+    robot = await world.host("robot", far).start_node(seeds="seed", relay=False)
+    await asyncio.sleep(20)
+    with world.cut(seed.host, robot.host):
+        await asyncio.sleep(40)
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    await asyncio.sleep(10 + 15 * round_trip)
+    assert [peer.name for one in (seed, robot) for peer in one.node.peers()] == ["robot", "seed"]
+
+
 @simulated
 async def test_a_connection_shows_that_a_path_is_slow_when_datagrams_cannot(world):
     far = world.link(routed=True, latency=1)
