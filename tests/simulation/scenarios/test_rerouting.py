@@ -64,3 +64,37 @@ async def test_the_old_connection_serves_while_the_new_route_is_blocked(world, b
     await asyncio.sleep(10)
     assert values == [1, 2]
     assert len(subscriber.node._running.topics._reader._running) == breaks
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@simulated
+async def test_an_uncounted_loss_is_logged_although_the_new_route_never_came_up(world, caplog, is_killed):
+    publisher, subscriber, values = await start_pair(world, "link")
+    await publisher.run(publisher.node.publish("t", 1))
+    await asyncio.sleep(1)
+    world.drop(lambda packet, _: is_syn(packet, but_to=0))
+    reroute(subscriber, publisher)
+    subscriber.host.reset_connections()
+    await publisher.run(publisher.node.publish("t", 2))
+    if is_killed:
+        publisher.kill()
+    else:
+        await publisher.exit()
+    await asyncio.sleep(40)
+    assert values == [1]
+    assert caplog.text.count("an unknown number") == 1
+
+
+@pytest.mark.parametrize("seconds", [0.003, 0.033, 0.043, 0.063])
+@simulated
+async def test_a_publisher_may_leave_during_the_new_handshake(world, caplog, seconds):
+    publisher, subscriber, values = await start_pair(world, "link")
+    world.delay(0.01, lambda *_: True)
+    await asyncio.sleep(12)
+    reroute(subscriber, publisher)
+    await asyncio.sleep(seconds)
+    await publisher.run(publisher.node.publish("t", 1))
+    await publisher.exit()
+    await asyncio.sleep(15)
+    assert values == [1]
+    assert "an unknown number" not in caplog.text
