@@ -266,6 +266,13 @@ class Topics:
         await self.publisher.wait_for_newcomers(self.lacks_subscribers, may_join)
         invited = self.publisher.invitations.pending
         await self.publisher.wait_while(lambda: any(map(self._host.is_responsive, invited)))
+        if self.publisher.notices.published_wills:  # The goodbye makes subscribers discard their copy.
+            await self.publisher.wait_while(self._is_any_reconnecting)
+
+    def _is_any_reconnecting(self) -> bool:
+        """Return whether a peer has lost its connection, and may still need one."""
+        away = {UUID(bytes=one.node) for one in self.publisher.table.away.values() if len(one.node) == 16}
+        return bool(self.unconnected(filter(self._host.may_subscribe, away), includes_away=True))
 
     def lacks_subscribers(self) -> bool:
         """Return whether a peer announces subscriptions but has not connected yet."""

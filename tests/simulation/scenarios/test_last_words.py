@@ -65,6 +65,22 @@ async def test_a_program_may_leave_after_its_successor_has_started(world, has_su
     assert values["alarms"][-1] == "first has ended"
 
 
+@pytest.mark.parametrize("is_reachable", [True, False])
+@simulated
+async def test_a_node_with_last_words_waits_briefly_for_a_subscriber_that_reconnects(world, is_reachable):
+    lan = world.link()
+    robot = await start_robot(world.host("robot", lan), "online")
+    watcher, values = await watch(world.host("watcher", lan))
+    await asyncio.sleep(10)
+    watcher.host.reset_connections()
+    await asyncio.sleep(0.01)
+    if not is_reachable:
+        watcher.host.unplug()
+    await asyncio.wait_for(robot.exit(), 1)
+    await asyncio.sleep(40)
+    assert values["status"] == ["online", "offline"]
+
+
 @simulated
 async def test_only_last_words_are_discarded_and_only_for_a_kept_value(world):
     lan = world.link()
