@@ -68,7 +68,8 @@ def check_order(run, topic):
 
 async def leave_will(run, member):
     """Set last words on a new topic. The subscriber must get them, even if the run is killed right afterwards."""
-    await run.node.last_words(topic := f"{inbox_of(member)}will", run.name, always=True)
+    topic = f"{inbox_of(member)}{run.name}/will"  # With `latest`, those of two runs would replace each other.
+    await run.node.last_words(topic, run.name, always=True)
     run.will_readers = _settled_subscriptions(run, topic, run.scenario.now)
 
 
