@@ -59,6 +59,7 @@ class _Disturbance:
     sides: tuple
     harm: Harm
     drops_datagrams: bool
+    is_lossy: bool
     began: float
     ended: float = inf
 
@@ -84,6 +85,7 @@ class Faults:
         self._disturbances = []
         self.last_datagram_at = {}
         """By process, when it last sent a datagram. If it has left, that was its goodbye."""
+        self._last_datagrams = {}
         self._by_hosts = {}
         """By pair of hosts, the faults that affect it, and how many of all faults have been examined for that."""
         self._taken = set()
@@ -133,10 +135,13 @@ class Faults:
         return _SAFE_SHARE * min((run.announced_silence for run in runs), default=0.0)
 
     def has_dropped_datagrams(self, first, second, at):
-        """Return whether a fault was dropping datagrams between two runs at some time."""
+        """Return whether a fault was dropping the second run's last datagrams to the first at some time."""
         # A path through a seed stays down until the connection to that has recovered.
         recovery = _RECOVERY if self._scenario.layout.needs_seed(first.host, second.host) else 0.0
-        dropping = (one for one in self._disturbances if one.drops_datagrams)
+        # A lossy link delivers most goodbyes, and is no excuse then.
+        received = first.process.last_received.get(second.process)
+        is_lost = received is None or received != self._last_datagrams[second.process]
+        dropping = (one for one in self._disturbances if one.drops_datagrams or (one.is_lossy and is_lost))
         active = (one for one in dropping if one.began <= at <= one.ended + recovery)
         return any(one.is_between(first.host, second.host) for one in active)
 
@@ -230,6 +235,7 @@ class Faults:
     def _watch_datagrams(self, packet):
         if packet.protocol is UDP:
             self.last_datagram_at[packet.process] = self._world.now
+            self._last_datagrams[packet.process] = packet.data
 
     def _watch_handshakes(self, packet):
         """Signal a handshake after a certain number of segments on the next connection."""
@@ -247,8 +253,9 @@ class Faults:
             self._scenario.signal("handshake", self._scenario.runs[process.name])
 
     @contextmanager
-    def disturbing(self, *hosts, sides=((), ()), harm=Harm.SEVERE, drops_datagrams=False):
-        self._disturbances.append(fault := _Disturbance(hosts, sides, harm, drops_datagrams, self._world.now))
+    def disturbing(self, *hosts, sides=((), ()), harm=Harm.SEVERE, drops_datagrams=False, is_lossy=False):
+        fault = _Disturbance(hosts, sides, harm, drops_datagrams, is_lossy, self._world.now)
+        self._disturbances.append(fault)
         yield
         fault.ended = self._world.now
 
@@ -297,7 +304,7 @@ class Faults:
             await asyncio.sleep(self._random.uniform(1, 7))
 
     async def _lose(self, member, seconds):
-        with self.disturbing(member.host, harm=Harm.MILD, drops_datagrams=True):
+        with self.disturbing(member.host, harm=Harm.MILD, is_lossy=True):
             member.host.interface.loss = self._random.choice((0.03, 0.1, 0.3))
             await asyncio.sleep(seconds)
             member.host.interface.loss = 0.0

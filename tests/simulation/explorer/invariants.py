@@ -262,7 +262,8 @@ class Invariants:
             return sent_at <= self._checked_at
         expelled_at = min(self._expulsions.get(pair, inf) for pair in ((run, publisher), (publisher, run)))
         informed_by = self._checked_at
-        if publisher.has_missed_revocation:  # "Offline ones learn of it when they return."
+        # "Offline ones learn of it when they return." That is no excuse for accepting a revoked publisher.
+        if publisher.has_missed_revocation and publisher.member.revoked_at == inf:
             informed_by = max(informed_by, publisher.started_at + self.connecting_time)
         return sent_at <= min(expelled_at, informed_by)
 

@@ -92,8 +92,8 @@ class Run:
         self.unnumbered_topics = set()
         self.small_mesh = self.random.choice(self.scenario.small_meshes)
         self.connected_at_end = set()
-        self.ended_at = inf
         """The nodes to which it could say goodbye over a connection."""
+        self.ended_at = inf
         self.present, self.entries, self.exits, self.exit_counts = set(), {}, {}, Counter()
         self.losses, self.services, self.shouts = Counter(), set(), defaultdict(list)
         self.always_has_last_words = self.random.random() < 0.3

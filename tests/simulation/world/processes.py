@@ -32,6 +32,8 @@ class Process:
         self.sockets = {}
         self.held = []
         """Callbacks that became due while the process did not run."""
+        self.last_received = {}
+        """By sending process, the last datagram that has reached one of its sockets."""
         self.overflowed_at = {}
         """By sender of datagrams and local port, the loop's time when a full receive buffer dropped its last one."""
         self._loop = host.loop

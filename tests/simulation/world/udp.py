@@ -265,6 +265,7 @@ class DatagramSocket(Socket):
             return
         if self.process.overflowed_at:
             self.process.overflowed_at.pop((packet.process, self.local[1]), None)
+        self.process.last_received[packet.process] = packet.data
         self._received.append((packet, interface, self.loop.now))
         self._received_size += len(packet.data) + _OVERHEAD
         self.wake()
