@@ -453,10 +453,15 @@ class Completeness:
         if self._is_confirmed and (is_publisher or not self._census.wants_only_subscribers):
             return True
         needed = ESTABLISHED_AFTER
-        if is_publisher and self._listening_time:
+        if is_publisher and self._listening_time and self._is_wired(asker):
             listening_time = max(self._listening_time, _UNHEARD_ON_WIRE)
             needed = min(needed, listening_time + timeouts.ENTERING.at(self._link_round_trip))
         return age >= needed and not self._is_meeting_others(asker)
+
+    def _is_wired(self, uuid: UUID) -> bool:
+        """Return whether a node is known not to be on Wi-Fi, where it would listen for longer than this one has."""
+        record = self._connections.table.records.get(uuid)
+        return record is not None and not record.announced_wifi
 
     def _is_meeting_others(self, asker: UUID) -> bool:
         """Return whether a census would omit a neighbour that has been heard. On a slow link, meeting takes seconds."""

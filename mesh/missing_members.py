@@ -102,7 +102,8 @@ class MissingMembers:
         """Request a new census, because a missing member may have left, or a new peer may have one by now."""
         if self._census.wants_only_subscribers or self._queries.has_pins:
             self.ask_about(self.fingerprints(), now)
-        is_first = self._refreshed_at == self._started_at and not self._census.has_arrived
+        # A publisher's first census may be absent, or may still list the members that subscribe to nothing.
+        is_first = self._refreshed_at == self._started_at and self._census.wants_only_subscribers
         due = self._refreshed_at + (_FIRST_QUERY if is_first else self._interval)
         if due <= now < self._census.wanted_until:
             self._refreshed_at = now

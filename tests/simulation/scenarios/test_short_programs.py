@@ -149,3 +149,32 @@ async def test_a_subscriber_that_connects_late_during_a_long_departure_gets_the_
         asyncio.get_running_loop().call_later(seconds, step)
     await report(host)
     assert values == [21.5]
+
+
+@simulated
+async def test_a_new_wired_member_does_not_cut_short_the_listening_of_a_program_on_wifi(world):
+    lan = world.link()
+    base = await world.host("base", lan, wifi=True).start_node()
+    values = await subscribe(base)
+    await asyncio.sleep(8)
+    with world.drop(lambda packet, to: base.host in (packet.sender, to)):
+        await world.host("new", lan).start_node()
+        await asyncio.sleep(0.6)
+        reporting = asyncio.create_task(report(world.host("sensor", lan, wifi=True)))
+        await asyncio.sleep(0.2)
+    await reporting
+    assert values == [21.5]
+
+
+@pytest.mark.parametrize("fault", ["kill", "stop"])
+@simulated
+async def test_a_silent_member_without_subscriptions_hardly_delays_a_short_program(world, fault):
+    lan = world.link()
+    base, idle = [await world.host(name, lan).start_node() for name in ("base", "idle")]
+    values = await subscribe(base)
+    await asyncio.sleep(10)
+    getattr(idle, fault)()
+    started_at = world.now
+    await report(world.host("sensor", lan))
+    assert world.now - started_at < 0.11
+    assert values == [21.5]
