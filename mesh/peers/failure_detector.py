@@ -485,6 +485,9 @@ class FailureDetector:
         silence.failed_probes = 0
         if silence.reporters:
             self._mass_failure.refuted(now)
+        if record.is_left_to_hub:
+            # The hub's word needs no failed probe, and would overrule this newer evidence.
+            silence.reporters = ()
         if silence.stage is Stage.GREETING:
             silence.greetings += 1
             silence.report = None

@@ -763,6 +763,18 @@ def test_a_hub_that_hears_a_reported_peer_again_keeps_it() -> None:
     assert ONE in watch.table
 
 
+def test_an_open_port_refutes_only_the_earlier_reports_of_a_hub() -> None:
+    watch = relayed_peer()
+    watch.detector.reported(ONE, HUB, Suspicion.UNREACHABLE, watch.now)
+    watch.pass_time(0.5)
+    watch.detector.evidence(ONE, Evidence.ACCEPTS, watch.now)
+    watch.pass_time(10.0)
+    assert ONE in watch.table
+    watch.detector.reported(ONE, HUB, Suspicion.UNREACHABLE, watch.now)
+    watch.pass_time(1.3)
+    assert ONE not in watch.table
+
+
 def test_neither_a_stalled_hub_nor_other_members_remove_a_relayed_peer_early() -> None:
     watch = relayed_peer()
     for reporter in (UUID(int=7), UUID(int=8)):
