@@ -121,6 +121,8 @@ class Path:
     round_trips: tuple[float, ...] = ()
     connect_time = 0.0
     """The seconds that its last direct connection took, which is the only measurement where no datagram passes."""
+    _kernel_rtt = 0.0
+    """The kernel's round trip of the last connection that was not slow."""
     timed_at = -inf
     """When a round trip was last measured, or asked for."""
 
@@ -171,7 +173,10 @@ class Path:
     @property
     def distance(self) -> float:
         """The seconds of a reply that the path explains. A single slow sample explains none, as it may be overload."""
-        return self.rtt if self.fastest > SLOW_RTT else self.fastest
+        if self.fastest > SLOW_RTT:
+            return self.rtt
+        # A sample is too short if the node has answered a query for the previous owner of its port.
+        return max(self.fastest, self._kernel_rtt)
 
     @property
     def has_all_samples(self) -> bool:
@@ -292,8 +297,11 @@ class Path:
             self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0
 
     def timed_by_kernel(self, seconds: float, now: float) -> None:
-        """Confirm a slow path. No busy process prolongs the kernel's round trip, so it needs no second sample."""
-        if seconds <= SLOW_RTT or self.rtt:
+        """Record the kernel's round trip. No busy process prolongs that, so one sample confirms a slow path."""
+        if seconds <= SLOW_RTT:
+            self._kernel_rtt = seconds
+            return
+        if self.rtt:
             return
         if self.may_be_slow and self.datagrams is Datagrams.LINK:
             self.round_trips = ()  # That sample is too short if it was the reply to an earlier broadcast.

@@ -17,3 +17,10 @@ def test_timeouts_allow_for_a_queue_but_not_for_a_single_delay(samples, expected
     for now, seconds in enumerate(samples):
         path.timed(seconds, now)
     assert path.recent == expected
+
+
+def test_the_kernel_corrects_a_sample_that_is_too_short():
+    path = Path(UUID(int=1))
+    path.timed(0.04, 0)
+    path.timed_by_kernel(0.3, 1)
+    assert path.distance == 0.3
