@@ -462,8 +462,8 @@ class Announcer:
             self._handle_topics_frame(known, notice)
             return
         # The same broadcast arrives on each shared link, so the later copy looks stale.
-        if known is not None and place.interface != known.place.interface and notice.is_for_all:
-            known.other_links[place.interface] = now
+        if known is not None and notice.is_for_all:
+            known.note_broadcast(place, now)
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
             self._handle_stale(known, notice, place, now)
             return
@@ -614,6 +614,9 @@ class Announcer:
             return
         challenge = self._challenges.pop(uuid, None)
         known = ProvenNode(uuid, place, notice.sequence, notice.content, now)
+        if challenge is None and self._is_queried_off_link(place):
+            # It has answered the query for its port's previous owner, not a broadcast.
+            self._off_link[uuid] = None
         known.is_off_link = uuid in self._off_link or place.relay is not None
         known.acked_version = self._tokens.version_of(notice.echo)
         known.answers_interests = advertisement.answers_interests
@@ -636,6 +639,10 @@ class Announcer:
             self.returned(uuid, now)
         if notice.flags & WANTS_REPLY and (challenge is None or challenge.echo == NO_TOKEN):
             self._send_advertisement(uuid, place, 0, notice.token, now)
+
+    def _is_queried_off_link(self, place: Place) -> bool:
+        queried = (challenge.place for challenge in self._challenges.values() if challenge.is_off_link)
+        return any((other.host, other.port) == (place.host, place.port) for other in queried)
 
     def _follow(
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool

@@ -45,6 +45,8 @@ class OpenAnnouncer(Announcer):
 
     def _handle_unverified(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Handle an unverified datagram from a different address, and query the known address about any change."""
+        if notice.is_for_all:
+            known.note_broadcast(place, now)
         self._follow(known, notice, place, now, is_proven=False)
         if notice.kind == KIND_ADVERTISEMENT and notice.content != known.content:
             if self._reply_limit.take(now):

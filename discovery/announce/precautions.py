@@ -120,6 +120,11 @@ class ProvenNode:
         self._recent = -1
         self._marked_at = now
 
+    def note_broadcast(self, place: Place, now: float) -> None:
+        """Record the link on which a broadcast has arrived, so that a census for that link includes the node."""
+        if place.interface != self.place.interface:
+            self.other_links[place.interface] = now
+
     def is_at(self, place: Place) -> bool:
         """Whether a datagram arrived over an expected path. For a node beyond the link, that includes any hub."""
         if place.relay is None:

@@ -352,6 +352,16 @@ def test_a_reply_for_the_previous_owner_of_a_port_does_not_make_its_sender_a_nei
     assert heir.announcer.is_off_link(remote.uuid)
 
 
+def test_a_node_that_answers_for_a_distant_predecessor_is_no_neighbour():
+    air = Air()
+    asker, former = Speaker(air, 1), Speaker(air, 2)
+    air.speakers.remove(former)
+    heir = Speaker(air, 2)
+    asker.announcer.beacon_heard(former.uuid, Place(former.place.host, former.place.port, "", 0), air.now)
+    air.settle()
+    assert asker.announcer.is_off_link(heir.uuid)
+
+
 def test_a_request_from_an_address_that_never_answers_gets_few_censuses() -> None:
     air = Air()
     new, member = Speaker(air, 1), Speaker(air, 2)

@@ -309,18 +309,19 @@ async def test_get_and_its_command_do_not_wait_for_an_unrelated_suspended_member
 
 
 @pytest.mark.parametrize("seed", range(6))
+@SECRETS
 @simulated
-async def test_a_census_names_a_member_that_its_sender_knows_from_another_shared_link(world, seed):
+async def test_a_census_names_a_member_that_its_sender_knows_from_another_shared_link(world, secret, seed):
     links = [world.link(), world.link(), world.link()]
     hosts = [world.host(name, links[seed % 2]) for name in ("quick", "late")]
     for host in hosts:
         host.add_interface(links[1 - seed % 2])
         host.add_interface(links[2])
-    _, late = [await host.start_node() for host in hosts]
-    await asyncio.sleep(5)
+    _, late = [await host.start_node(secret=secret) for host in hosts]
+    await asyncio.sleep(15)
     late.stop()
     asyncio.get_running_loop().call_later(0.3, late.resume)
-    new = await world.host("new", links[seed // 2]).start_node()
+    new = await world.host("new", links[seed // 2]).start_node(secret=secret)
     await settle(world, new)
     assert names(new) == ["late", "quick"]
 
