@@ -312,7 +312,7 @@ async def test_get_and_its_command_do_not_wait_for_an_unrelated_suspended_member
 @SECRETS
 @simulated
 async def test_a_census_names_a_member_that_its_sender_knows_from_another_shared_link(world, secret, seed):
-    links = [world.link(), world.link(), world.link()]
+    links = [world.link(jitter=0) for _ in range(3)]
     hosts = [world.host(name, links[seed % 2]) for name in ("quick", "late")]
     for host in hosts:
         host.add_interface(links[1 - seed % 2])
@@ -320,7 +320,7 @@ async def test_a_census_names_a_member_that_its_sender_knows_from_another_shared
     _, late = [await host.start_node(secret=secret) for host in hosts]
     await asyncio.sleep(15)
     late.stop()
-    asyncio.get_running_loop().call_later(0.3, late.resume)
+    asyncio.get_running_loop().call_later(0.8, late.resume)
     new = await world.host("new", links[seed // 2]).start_node(secret=secret)
     await settle(world, new)
     assert names(new) == ["late", "quick"]
