@@ -141,7 +141,7 @@ class Dialer:
         if (record := self.driver.table.records.get(uuid)) is None:
             return Evidence.SILENT
         if (plan := self._dialing.plan_probe(record)).at_port:
-            return await self._probe_port(record, at_port, interim, is_slow=plan.is_slow)
+            return await self._probe_port(record, at_port, interim, is_distant=plan.is_distant)
         relays = self.driver.relays
         if plan.is_silent and relays and (hub := relays.own_hub_of(uuid)):
             # A dial-back would also time out if this process is starved of CPU.
@@ -151,11 +151,11 @@ class Dialer:
         return await self._probe_by_dial_back(record, timeout, interim, asks_peers=plan.asks_peers)
 
     async def _probe_port(
-        self, record: PeerRecord, at_port: _PortProbe, interim: _Interim, *, is_slow: bool
+        self, record: PeerRecord, at_port: _PortProbe, interim: _Interim, *, is_distant: bool
     ) -> Evidence:
         """Probe a peer's port. If a hub knows the peer, a refusal may come from a firewall."""
-        # The lookup takes two round trips, so on a slow path it does not wait for the refusal.
-        early_lookup = asyncio.create_task(self._look_up(record), name="lookup") if is_slow else None
+        # The lookup takes two round trips, so for a distant peer it does not wait for the refusal.
+        early_lookup = asyncio.create_task(self._look_up(record), name="lookup") if is_distant else None
         try:
             found = await at_port()
             is_registered = found is Evidence.REFUSED and await (early_lookup or self._look_up(record))

@@ -18,7 +18,7 @@ from covey.values import Value
 from ..headers import HEADER_HUB
 from .host import MembershipHost
 from .meeting import Meeting
-from .path import MAILBOX, MAX_RTT, SLOW_RTT, Relay, Route
+from .path import DISTANT_RTT, MAILBOX, MAX_RTT, SLOW_RTT, Relay, Route
 from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
 
@@ -37,8 +37,8 @@ class ProbePlan(Value):
     """Whether a closed port counts only if no hub knows the peer."""
     asks_peers: bool = False
     """Whether some peers that run a hub are used, besides this node's own hubs."""
-    is_slow: bool = False
-    """Whether its path is so slow that the hubs are asked while its port is being probed."""
+    is_distant: bool = False
+    """Whether it is so far away that the hubs are asked while its port is being probed."""
     is_silent: bool = False
     """Whether datagrams show that it is silent. Only then does a timeout count, as TCP backs off too far under loss."""
 
@@ -186,8 +186,10 @@ class Dialing:
         if not record.path.is_indirect:
             # Every node probes a killed process. Its neighbours ask the hubs before they report it, so others need not.
             is_first = record.is_watched or not record.silence.reporters
-            is_slow = record.path.is_slow
-            return ProbePlan(asks_hubs=is_first, asks_peers=not self._host.has_relays(), is_slow=is_slow)
+            is_distant = record.path.distance > DISTANT_RTT
+            return ProbePlan(
+                asks_hubs=is_first, asks_peers=not self._host.has_relays(), is_distant=is_distant
+            )
         # Behind NAT, only the mapping to a hub is sure to be alive.
         is_pinged_directly = record.path.hub is None and (is_client or not record.is_off_link)
         is_silent = (record.health.is_on_ring and is_pinged_directly) or bool(record.silence.reporters)

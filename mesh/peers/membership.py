@@ -25,7 +25,7 @@ from .departures import FINAL_REASONS
 from .dialing import Dialing
 from .finder import Finder
 from .host import MembershipHost
-from .path import SLOW_RTT, Cause, Datagrams, Relay
+from .path import DISTANT_RTT, SLOW_RTT, Cause, Datagrams, Relay
 from .ping_schedule import OwnIntervals
 from .record import ConnectionState, OwnGroups, PeerRecord, PeerState
 from .suspicion import Stage
@@ -42,8 +42,6 @@ _TIMING_LIMIT = (0.1, 4.0)
 _TIMING_PAUSE = 4.0
 """The pause between those pings doubles from 2 s, up to these seconds for a neighbour, and else for each peer."""
 _MAX_TIMING_PAUSE = 32.0
-_DISTANT_RTT = 0.1
-"""Seconds of a round trip above which it postpones the first retry of a ping."""
 
 
 class Membership(AnnouncementListener):
@@ -316,7 +314,7 @@ class Membership(AnnouncementListener):
         self.table.heard(uuid, advertisement, now, partial=partial)
         self._send_changes(record, now)
         # A busy start can make a neighbour seem distant, which would delay the verdict on it for good.
-        seems_distant = path.fastest > _DISTANT_RTT and not path.has_all_samples
+        seems_distant = path.fastest > DISTANT_RTT and not path.has_all_samples
         if path.fastest > SLOW_RTT or (seems_distant and record.health.is_neighbour):
             self._time_again(record, now)
         self._host.flush()

@@ -23,6 +23,8 @@ MAILBOX = 0
 TOPICS = 1
 """The relay protocol's numbers for the two connections to a node."""
 _MAX_SIGHTINGS = 4
+DISTANT_RTT = 0.1
+"""Seconds of a round trip above which it noticeably delays the verdict on a peer."""
 SLOW_RTT = 0.4
 """Seconds of a round trip above which a path is slow: a queue may be the cause, and a LAN's times are too short."""
 _RTT_SAMPLES = 8

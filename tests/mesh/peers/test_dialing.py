@@ -89,3 +89,10 @@ def test_the_next_endpoint_waits_for_the_handshake_of_a_dial_back_to_the_mailbox
     assert host.record.endpoint == ENDPOINT
     connector.handle_timeout(due)
     assert host.record.endpoint != ENDPOINT
+
+
+@pytest.mark.parametrize(("round_trip", "is_distant"), [(0.01, False), (0.3, True), (2.0, True)])
+def test_the_hubs_are_asked_early_about_a_distant_peer(round_trip, is_distant):
+    host = Host()
+    host.dialing.accepted(NODE, round_trip, round_trip)
+    assert host.dialing.plan_probe(host.record).is_distant == is_distant
