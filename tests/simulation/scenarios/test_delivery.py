@@ -701,3 +701,18 @@ async def test_a_keepers_value_narrows_the_gap_of_an_interrupted_first_catch_up(
             await asyncio.sleep(60)
     await asyncio.sleep(30)
     assert [(one.value, one.missed) for one in received if one.topic == "state"] == [(0, 0), (3, 0), (6, 2)]
+
+
+@simulated
+async def test_an_outage_that_delays_the_first_connection_is_replayed(world):
+    lan, received = world.link(), []
+    reader, publisher = [await world.host(name, lan).start_node() for name in ("reader", "publisher")]
+    subscription = reader.call(reader.node.subscribe, "drive")
+    await reader.enter(reader.call(subscription.on_message, lambda message: received.append(message.value)))
+    await asyncio.sleep(5)
+    with world.cut(reader.host, publisher.host, protocol=TCP):
+        for number in range(18):
+            await publisher.run(publisher.node.publish("drive", number))
+            await asyncio.sleep(1)
+    await asyncio.sleep(15)
+    assert received == list(range(18))
