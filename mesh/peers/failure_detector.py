@@ -34,6 +34,7 @@ from ..peer import EVASIVE_AFTER, Timings
 from .actions import Action, Evidence, Probe, SendPing
 from .departures import Departures
 from .mass_failure import MassFailure
+from .path import Route
 from .ping_schedule import (
     PING_AFTER,
     RETRY,
@@ -781,8 +782,10 @@ class FailureDetector:
         # While the hub is asked instead, the probe stays due. The peer may get a connection or a direct path.
         record.silence.probe_at = -inf if record.is_left_to_hub else inf
         # The hub's report does not overrule `expired=`, but a closed port does.
-        needs_port = self._allowed_silence(record) > 0 and not record.path.is_indirect
-        self._pinger.probe(record, needs_port=needs_port)
+        may_be_closed = self._allowed_silence(record) > 0 and not record.path.is_indirect
+        # A reported peer may have lost only its path to the hub.
+        may_be_open = bool(record.silence.reporters) and record.path.connections is Route.DIRECT
+        self._pinger.probe(record, needs_port=may_be_closed or may_be_open)
 
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)

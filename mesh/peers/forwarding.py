@@ -352,6 +352,9 @@ class Forwarding(DatagramListener):
             self._finder.not_met(uuid)
         if record is None or not record.is_left_to_hub or not record.is_suspect:
             return
+        if record.silence.is_open and not record.path.is_indirect:
+            self._host.reach(uuid)  # It is running, and a direct connection needs no hub.
+            return
         self._detector.not_at_hub(record)
         since = max(record.health.suspected_at, self._reconnected_at)
         due = max(since + _RECONNECT_TIME, self.kept_until(record))

@@ -251,3 +251,19 @@ async def test_the_caller_of_a_stopped_member_sends_little_into_its_connection_t
     assert 0 < sum(sizes) < 10_000
     worker.resume()
     assert await call == 7
+
+
+@pytest.mark.parametrize("latency", [0.005, 0.65])
+@simulated
+async def test_members_without_udp_stay_peers_if_one_is_cut_off_from_the_seed(world, latency):
+    seed = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    far = world.host("far", world.link(routed=True, latency=latency))
+    world.drop(lambda packet, to: packet.protocol is UDP and far in (packet.sender, to))
+    near = await world.host("near", world.backbone).start_node(seeds="seed")
+    watcher = await far.start_node(seeds="seed")
+    await asyncio.sleep(30)
+    world.cut(seed.host, near.host)
+    for _ in range(400):
+        await asyncio.sleep(0.1)
+        assert "near" in [peer.name for peer in watcher.node.peers()]
+        assert "far" in [peer.name for peer in near.node.peers()]
