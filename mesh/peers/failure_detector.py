@@ -604,7 +604,7 @@ class FailureDetector:
         is_verified = bool(silence.reporters) and now >= self._verified_at(record)
 
         if record.is_left_to_hub:
-            # This node cannot probe it, so the hub's word counts once the peer has had time to object.
+            # This node can seldom probe it, so the hub's word counts once the peer has had time to object.
             return Verdict.HUB_REPORT if is_verified and silence.pings else None
         if silence.stage is Stage.BRIEF:
             is_settled = self._is_corroborated(record, now) and self.schedule.was_pinged(record, _BRIEF_PINGS)
