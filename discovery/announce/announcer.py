@@ -291,9 +291,8 @@ class Announcer:
             self._send_advertisement(uuid, known.place, WANTS_REPLY, NO_TOKEN, now)
 
     def time_round_trip(self, uuid: UUID, now: float) -> None:
-        """Ping a known node with a token that is new to it, so that the reply can be timed."""
-        if self._tokens.current(now) in self._timed.get(uuid.int, {}):
-            self._tokens.rotate()
+        """Ping a known node with a new token. An echo of the current one may already be on its way."""
+        self._tokens.rotate()
         self.ping(uuid, now)
 
     def query(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> None:

@@ -13,6 +13,7 @@ from covey.discovery.announce.wire import (
     Advertisement,
     AnnouncementSealing,
     OpenSealing,
+    decode_notice,
 )
 from covey.discovery.sighting import Place, announces, new_uuid
 from covey.security.mesh_seals import AnnouncementSealer
@@ -360,6 +361,19 @@ def test_a_node_that_answers_for_a_distant_predecessor_is_no_neighbour():
     asker.announcer.beacon_heard(former.uuid, Place(former.place.host, former.place.port, "", 0), air.now)
     air.settle()
     assert asker.announcer.is_off_link(heir.uuid)
+
+
+def test_a_timed_ping_does_not_repeat_the_token_of_a_broadcast():
+    air = Air()
+    asker, other = Speaker(air, 1), Speaker(air, 2)
+    air.announce(asker)
+    air.settle()
+    air.pass_time(6)
+    broadcast = asker.announcer.announcement(air.now)
+    asker.announcer.time_round_trip(other.uuid, air.now)
+    [(_, ping)] = asker.announcer.datagrams_to_send()
+    first, second = (decode_notice(OpenSealing().open(one)) for one in (broadcast, ping))
+    assert first.token != second.token
 
 
 def test_a_request_from_an_address_that_never_answers_gets_few_censuses() -> None:
