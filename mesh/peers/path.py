@@ -124,7 +124,8 @@ class Path:
     connect_time = 0.0
     """The seconds that its last direct connection took, which is the only measurement where no datagram passes."""
     _kernel_rtt = 0.0
-    """The kernel's round trip of the last connection that was not slow."""
+    """The kernel's round trip of the last connection that was not slow. Queries that cross give no sample, and the
+    reply to an earlier datagram gives one that is too short."""
     timed_at = -inf
     """When a round trip was last measured, or asked for."""
 
@@ -141,7 +142,7 @@ class Path:
         """Its current round trip, for timeouts. The slowest sample never counts, as a lost query prolongs one."""
         latest = min(self.round_trips[:2], default=self.connect_time)
         if latest < SLOW_RTT or len(self.round_trips) < 2:
-            return latest
+            return max(latest, self._kernel_rtt)
         # A full queue drains whenever TCP backs off, and fills again within one handshake.
         return sorted(self.round_trips)[-2]
 
@@ -177,7 +178,6 @@ class Path:
         """The seconds of a reply that the path explains. A single slow sample explains none, as it may be overload."""
         if self.fastest > SLOW_RTT:
             return self.rtt
-        # A sample is too short if the node has answered a query for the previous owner of its port.
         return max(self.fastest, self._kernel_rtt)
 
     @property

@@ -19,8 +19,9 @@ def test_timeouts_allow_for_a_queue_but_not_for_a_single_delay(samples, expected
     assert path.recent == expected
 
 
-def test_the_kernel_corrects_a_sample_that_is_too_short():
+@pytest.mark.parametrize("sample", [None, 0.04])
+def test_the_kernel_corrects_a_sample_that_is_missing_or_too_short(sample):
     path = Path(UUID(int=1))
-    path.timed(0.04, 0)
+    path.timed(sample, 0)
     path.timed_by_kernel(0.3, 1)
-    assert path.distance == 0.3
+    assert (path.distance, path.recent) == (0.3, 0.3)
