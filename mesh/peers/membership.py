@@ -313,8 +313,8 @@ class Membership(AnnouncementListener):
             self.announcer.returned(uuid, now)
         self.table.heard(uuid, advertisement, now, partial=partial)
         self._send_changes(record, now)
-        # A busy start can make a neighbour seem distant, which would delay the verdict on it for good.
-        seems_distant = path.fastest > DISTANT_RTT and not path.has_all_samples
+        # A busy start or a queue can make a neighbour seem distant, which would delay the verdict on it for good.
+        seems_distant = path.distance > DISTANT_RTT and not path.has_all_samples
         if path.fastest > SLOW_RTT or (seems_distant and record.health.is_neighbour):
             self._time_again(record, now)
         self._host.flush()

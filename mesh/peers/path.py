@@ -294,6 +294,8 @@ class Path:
         """Record a round trip, or with None that one is being measured."""
         self.timed_at = now
         if seconds is not None:
+            if self.is_timed:  # The kernel may have measured a queue, but a first sample may be too short.
+                self._kernel_rtt = min(self._kernel_rtt, seconds)
             self.round_trips = (min(seconds, MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
             self.fastest = min(self.round_trips)
             self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0

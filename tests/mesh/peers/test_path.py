@@ -25,3 +25,12 @@ def test_the_kernel_corrects_a_sample_that_is_missing_or_too_short(sample):
     path.timed(sample, 0)
     path.timed_by_kernel(0.3, 1)
     assert (path.distance, path.recent) == (0.3, 0.3)
+
+
+def test_only_a_second_sample_corrects_the_kernel():
+    path = Path(UUID(int=1))
+    path.timed_by_kernel(0.3, 0)
+    path.timed(0.04, 1)
+    assert (path.distance, path.recent) == (0.3, 0.3)
+    path.timed(0.04, 2)
+    assert (path.distance, path.recent) == (0.04, 0.04)

@@ -568,3 +568,19 @@ async def test_nodes_that_start_together_on_a_slow_link_do_not_take_it_for_an_ov
         peers = member.node._running.connections.table.peers.values()
         assert [record.path.rtt for record in peers] == pytest.approx([1.0] * 17, abs=0.1)
     assert not mesh.suspicions
+
+
+@simulated
+async def test_a_queue_during_a_handshake_does_not_delay_a_later_exit(world):
+    lan = world.link()
+    watcher, victim = [await world.host(name, lan).start_node() for name in ("watcher", "victim")]
+    await asyncio.sleep(10)
+    with world.delay(0.19, lambda *_: True):
+        subscription = watcher.call(watcher.node.subscribe, "t")
+        await watcher.enter(watcher.call(subscription.on_message, lambda _: None))
+        await victim.run(victim.node.publish("t", 1))
+        await asyncio.sleep(4)
+    await asyncio.sleep(20.4)
+    victim.host.unplug()
+    await asyncio.sleep(3.6)
+    assert not watcher.node.peers()
