@@ -181,7 +181,10 @@ class Invariants:
     def listening_time(self, run):
         """Return the seconds that `wait_for_listeners` may take. A dead subscriber is waited for until it exits."""
         scenario = self._scenario
-        dead = [peer for peer in scenario.runs.values() if peer.name in run.present and peer.killed_at < inf]
+        killed = [peer for peer in scenario.runs.values() if peer.killed_at < inf]
+        # One that has just been killed can still enter, because its last datagrams are on their way.
+        just_now = scenario.now - scenario.layout.round_trip
+        dead = [peer for peer in killed if peer.name in run.present or peer.killed_at > just_now]
         remaining = [peer.killed_at + self._exit_time(run, peer) - scenario.now for peer in dead]
         return max([self.meeting_time, *remaining])
 
