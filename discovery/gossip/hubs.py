@@ -27,6 +27,7 @@ from covey.errors import CoveyError
 from covey.messaging.dealer_router import Dealer, extend_maxrt
 from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
 from covey.system.descriptors import closing_on_error
+from covey.system.sockets import kernel_round_trip
 from covey.timers import EarliestTimer, wait_event
 from covey.transports.connector import Backoff
 from covey.transports.lookup import SocketAddress, lookup, zoned_host
@@ -170,7 +171,9 @@ class _TimedTransport(TcpTransport):
             raise
         self.is_unanswered = False
         self._timeouts = 0
-        self.round_trip = clock() - started_at
+        # The duration includes the wait for a repeated SYN, which the kernel's measurement leaves out.
+        duration = clock() - started_at
+        self.round_trip = kernel_round_trip(sock) or duration
         with closing_on_error(sock):
             self.prepare(sock, with_slack(options, timeouts.DEAD_PATH.at(self.round_trip)))
         return sock

@@ -267,3 +267,17 @@ async def test_members_without_udp_stay_peers_if_one_is_cut_off_from_the_seed(wo
         await asyncio.sleep(0.1)
         assert "near" in [peer.name for peer in watcher.node.peers()]
         assert "far" in [peer.name for peer in near.node.peers()]
+
+
+@simulated
+async def test_a_lost_syn_never_makes_the_seed_seem_distant(world):
+    seed = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+    host = world.host("member", world.link(routed=True))
+    with world.cut(seed.host, host):
+        member = await host.start_node(seeds="seed")
+        await asyncio.sleep(0.5)
+    table, round_trips = member.node._running.connections.table, []
+    for _ in range(1000):
+        await asyncio.sleep(0.002)
+        round_trips.append(table.seed_round_trip())
+    assert 0 < max(round_trips) < 0.1
