@@ -228,7 +228,7 @@ class FailureDetector:
 
     # -- packets from a peer
 
-    def heard(self, record: PeerRecord, now: float) -> None:
+    def heard(self, record: PeerRecord, now: float, *, by_connection: bool = False) -> None:
         """Handle a packet that provably came from a peer just now."""
         health = record.health
         # A hub monitors the peers that it forwards for, and one that is being moved there will stop pinging.
@@ -246,6 +246,8 @@ class FailureDetector:
         self._peers.departures.answered(record)
         if now < record.silence.broken_at + _OVERTAKING:
             return
+        if by_connection and record.is_broken and record.silence.is_closed:
+            return  # The kernel of a killed process keeps retransmitting what that had sent.
         if record.silence.pings and not record.is_evasive and not record.is_connected:
             # Distance is not overload, and must not slow down the pings that a verdict on any peer needs.
             self._rtt.answered(health.pinged_at + record.path.distance, now)
@@ -445,7 +447,10 @@ class FailureDetector:
     def _remove_closed(self, record: PeerRecord, now: float) -> None:
         """Remove a peer whose port is closed, unless its kernel may be retransmitting its last messages and GOODBYE."""
         silence = record.silence
-        is_recent = now < silence.broken_at + timeouts.LATE_GOODBYE.at(record.path.rtt)
+        last_sign_at = silence.broken_at
+        if record.is_broken:
+            last_sign_at = max(last_sign_at, record.health.heard_at)
+        is_recent = now < last_sign_at + timeouts.LATE_GOODBYE.at(record.path.rtt)
         if is_recent and self.has_incoming(record.uuid):
             silence.deadline = now + _CLOSING_POLL
             self._plan_by(record, silence.deadline)

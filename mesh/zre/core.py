@@ -342,7 +342,7 @@ class ZreCore:
         """Handle a message from a peer that sent HELLO. Raises ProtocolError if messages are missing before it."""
         is_new = record.session.accept(sequence, now)
         table = self.table
-        table.detector.heard(record, now)
+        table.detector.heard(record, now, by_connection=True)
         if not (is_new or _is_missing_change(record, message)):
             return
         if self._own.permits and not self._permits(record, type(message), getattr(message, "group", "")):

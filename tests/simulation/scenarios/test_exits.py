@@ -584,3 +584,18 @@ async def test_a_queue_during_a_handshake_does_not_delay_a_later_exit(world):
     victim.host.unplug()
     await asyncio.sleep(3.6)
     assert not watcher.node.peers()
+
+
+@simulated
+async def test_a_retransmission_does_not_revive_a_peer_whose_port_is_closed(world):
+    mesh = await Mesh(world, "link").start(2)
+    observer, victim = mesh.members
+    await mesh.call_each_other()
+    await asyncio.sleep(3)
+
+    with world.drop(lambda packet, _: b"last whisper" in packet.data):
+        await victim.run(victim.node.whisper(observer.node.uuid, b"last whisper"))
+        await asyncio.sleep(0.01)
+        victim.kill()
+        await asyncio.sleep(1)
+    await mesh.loses(victim, 1)
