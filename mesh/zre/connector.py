@@ -38,6 +38,8 @@ _HEAD_START = 0.05
 """Seconds by which one node of a pair checks earlier, so that their PINGs do not cross."""
 _SCAN_INTERVAL = 0.25
 """Minimum seconds between scans of all connections while none is due. The detector's timers are far more frequent."""
+_STALE_INTRODUCTION = 0.5
+"""Seconds of connecting after which offers are repeated. An old reading of the clock would shorten the first calls."""
 MAX_CANDIDATES = 256
 """Maximum nodes that are sighted but not yet peers; beyond that, the oldest is evicted."""
 
@@ -92,12 +94,18 @@ class Connector:
 
     def established(self, uuid: UUID, now: float) -> None:
         """Handle an established connection. A node becomes a peer once it has also sent HELLO."""
-        if (record := self._table.records.get(uuid)) is not None:
-            record.connection.is_remote = record.is_remote
-            record.endpoints.use(record.endpoint)
-            if record.hello_size and not record.is_ready:
+        record = self._table.records.get(uuid)
+        if record is None:
+            return
+        connection = record.connection
+        connection.is_remote = record.is_remote
+        record.endpoints.use(record.endpoint)
+        if not record.is_ready:
+            if record.hello_size:
                 self._table.enter(record, now)
-            self._change(record, ConnectionState.UP, now)
+        elif connection.state is ConnectionState.CONNECTING and now > connection.since + _STALE_INTRODUCTION:
+            self._table.actions.append(Introduce(uuid))
+        self._change(record, ConnectionState.UP, now)
 
     def add_endpoint(self, record: PeerRecord, endpoint: str) -> None:
         """Add an endpoint to try if the others fail. A new one resets the backoff."""

@@ -623,3 +623,15 @@ async def test_a_suspended_subscriber_fails_the_command_on_a_slow_path(world, la
     receipt = await site.run_pub()
     assert len(site.received) == 1
     assert receipt.is_success == (topic == "unrelated")
+
+
+@pytest.mark.parametrize("layout", ["public", "same link"])
+@simulated
+async def test_the_time_to_connect_does_not_shorten_the_first_call(world, layout):
+    site = await Site.build(world, layout, 1.0)
+    await site.running.enter(site.running.node.serve("deadline", lambda call: world.now + call.remaining))
+    caller = await site.host.start_node(**site.options)
+    await asyncio.sleep(20)
+
+    expected = world.now + 30
+    assert expected - 1.1 < await caller.run(caller.node.call("deadline", timeout=30)) <= expected
