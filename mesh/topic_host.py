@@ -99,6 +99,9 @@ class NodeTopicHost(TopicHost):
         record = self._connections.table.records.get(uuid)
         return record is not None and record.is_ready and not record.has_no_subscriptions
 
+    def is_peer(self, uuid: UUID) -> bool:
+        return uuid in self._connections.table.peers
+
     def knows(self, uuid: UUID) -> bool:
         return uuid in self._connections.table.records
 

@@ -105,6 +105,10 @@ class TopicHost:
         """Whether a node is a peer, even an evasive one, that has not ended its subscriptions."""
         return False
 
+    def is_peer(self, uuid: UUID) -> bool:
+        """Return whether a node has entered."""
+        return False
+
     def knows(self, uuid: UUID) -> bool:
         """Return whether a node is a peer, or is about to become one."""
         return False

@@ -191,7 +191,8 @@ class Topics:
             ) from None
 
     def _count_unflushed(self) -> int:
-        return self._count_unconnected() + len(self._audience.unheard(self.publisher.table.topics))
+        unconnected = self._audience.missing(includes_away=True)
+        return len(unconnected) + len(self._audience.unheard(self.publisher.table.topics))
 
     def _round_trip(self, node: bytes) -> float:
         return self._host.round_trip(UUID(bytes=node)) if len(node) == 16 else 0.0
@@ -253,7 +254,7 @@ class Topics:
         self.start_publishing()
         try:
             async with timers.timeout(timeout):
-                await self.publisher.wait_while(lambda: self._count_unconnected() > 0)
+                await self.publisher.wait_while(self._audience.expects_listeners)
         except TimeoutError:
             raise TimeoutError("not all peers that subscribe to topics have connected") from None
 
@@ -277,9 +278,6 @@ class Topics:
     def lacks_subscribers(self) -> bool:
         """Return whether a peer announces subscriptions but has not connected yet."""
         return bool(self._audience.missing())
-
-    def _count_unconnected(self) -> int:
-        return len(self._audience.missing(includes_away=True))
 
     def unconnected(self, peers: Iterable[UUID], *, includes_away: bool = False) -> list[UUID]:
         """See `Audience.unconnected`."""

@@ -26,6 +26,13 @@ class Audience:
         """Return those of `peers` that are `unconnected`."""
         return self.unconnected(self.peers(), includes_away=includes_away)
 
+    def expects_listeners(self) -> bool:
+        """Return whether a peer, or a node that is about to enter, has yet to connect."""
+        # A node that vanishes before it enters has no exit, and stays invited for half a minute.
+        invited = filter(self._host.is_peer, self._publisher.invitations.pending)
+        expected = dict.fromkeys([*self._host.subscribing_peers(), *invited])
+        return bool(self.unconnected(expected, includes_away=True))
+
     def unheard(self, topics: Collection[str]) -> list[UUID]:
         """Return the likely subscribers of these topics that became evasive before they could send their patterns."""
         evasive = self._host.evasive_subscribers(topics)

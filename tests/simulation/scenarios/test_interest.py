@@ -779,3 +779,16 @@ async def test_a_first_message_outlasts_an_interest_that_was_lost_in_an_overload
         monkeypatch.setattr(NodeTopicHost, "reply_time", lambda *_: 0.0)
     await asyncio.sleep(3 if is_overload_over else 25)
     assert values == [1]
+
+
+@simulated
+async def test_a_subscriber_that_vanishes_before_it_enters_is_not_waited_for_long(world):
+    [publisher] = await mesh(world, 1)
+    world.drop(lambda packet, _: packet.protocol is TCP)
+    newcomer = await start(neighbour(world, publisher, "newcomer"))
+    await listen(newcomer, "status/")
+    await asyncio.sleep(0.1)
+    newcomer.host.interface.loss = 1
+    assert publisher.node._running.topics.publisher.invitations.pending
+
+    await publisher.run(publisher.node.wait_for_listeners(timeout=4))
