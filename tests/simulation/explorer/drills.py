@@ -246,11 +246,6 @@ class Drills:
         alarm, frames = (f"s/{publisher.member.name}/{name}" for name in ("alarm", "frames"))
         size, waits = random.choice((20_000, 200_000, 900_000)), random.random() < 0.3
         bandwidth = 500_000
-        slack = 2 * self._invariants.slack
-        # "Until the path has shown a queue, live messages may exceed the window, as far as the kernel takes them."
-        first_burst = min(size, publisher.host.tcp_buffer_size / 2) / bandwidth
-        alarms = reader.streams[0]
-        alarms.timed_from = self._scenario.now + first_burst - slack
         with self._faults.limiting(random.choice((reader, publisher)).host, bandwidth):
             filming = publisher.do(
                 programs.publish_steadily(publisher, frames, size / bandwidth / 2, size, wait=waits)
@@ -261,10 +256,11 @@ class Drills:
             filming.cancel()
             await asyncio.sleep(2)
         await self._settle()
+        alarms = reader.streams[0]
         self._expect("the alarms", alarms.received[publisher, alarm], 20)
         # The port's own queue holds 0.13 s, and TCP takes some round trips to repair what overflows it.
         # The first alarm also waits for its invitation.
-        limit = 0.75 + slack + self._scenario.layout.round_trip
+        limit = 0.75 + 2 * self._invariants.slack + self._scenario.layout.round_trip
         self._expect_at_most("the alarms' delay", alarms.longest_delay, limit)
 
     @_drill

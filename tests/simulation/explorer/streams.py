@@ -42,8 +42,6 @@ class Stream:
         """The last message on the shared topic, and the newest one by `sent`."""
         self._unexplained_repeats = 0
         self.longest_delay = 0.0
-        self.timed_from = -inf
-        """The time before which waiting does not count towards `longest_delay`."""
         self._skipped, self._live_count, self._timestamps = 0, 0, {}
         self.run, self._scenario = run, run.scenario
         self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
@@ -113,7 +111,7 @@ class Stream:
 
     def _check_age(self, message, publisher, sent_at):
         age = self._scenario.now - sent_at
-        self.longest_delay = max(self.longest_delay, self._scenario.now - max(sent_at, self.timed_from))
+        self.longest_delay = max(self.longest_delay, age)
         if self._max_age is not None and age > self._max_age + self._scenario.invariants.clock_error:
             what = f"{message.topic} of {publisher.name}{_flags(message)}"
             self._scenario.timeline.violation(
