@@ -36,7 +36,7 @@ debug level, in lines that start with the node's UUID.
 
 "Never" means that this node does not look for it; it may still announce itself, or be reported again.
 A lost node that was found on the link returns with its next announcement. Any other is queried after 2 s and then with
-backoff up to 60 s, but every 6 s while it may well be alive (`Finder.lost`). When one returns, all are queried within
+backoff up to 60 s, but every 6 s while it may well be alive (`LostNodes`). When one returns, all are queried within
 2 s; on the link, that starts once none has returned for a second. After 300 s it is left to working backends, unless
 the application named it. `RetrySchedule` has all delays.
 """

@@ -9,14 +9,13 @@
                               └─ closed ─► query it through a hub
     a hub      forwards the query ── an answer ──► Entered; connections are made on demand
                                   └─ none ───────► a connection, dialed back or relayed
-    lost       as if it were reported again (`RetrySchedule.find`); a hub comes first if it needed one before
+    lost       as if it were reported again (`lost_nodes.py`); a hub comes first if it needed one before
 
 A node that gets a connection enters when its HELLO arrives (`zre/core.py`). So does a plain ZRE node.
 """
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
@@ -31,6 +30,7 @@ from covey.unexpected import contained
 
 from ..headers import HEADER_TOPICS
 from .host import MembershipHost, PortReport
+from .lost_nodes import URGENT_RETRY, LostNodes
 from .meeting import Attempt
 from .path import SLOW_RTT, Cause, Datagrams, Path
 from .record import PeerRecord
@@ -41,24 +41,15 @@ if TYPE_CHECKING:
 
     from .forwarding import Forwarding
 
-_log = logging.getLogger(__name__)
 # fmt: off
 #                            unit        meaning
 _MAX_QUERIES = 5           # queries     through a hub before a node gets a connection instead
 _PROMPT_REPLY = 0.3        # seconds     within which the reply to a repeated query shows that its hub has no queue
-_URGENT_RETRY = 6.0        # seconds     at most between attempts to find a node that may well be alive
-_MEMORY = 300.0            # seconds     after which a lost node is left to the backends, if those work
-_MAX_LINK_QUERIES = 3      # queries     to a node that was lost on the link; its announcements do the rest
-_MAX_LINK_DELAY = 3.0      # seconds     for which an overload may postpone them
 _HUB_RETRIES = (2.0, 4.0)  # rate, burst of the queries through a hub for lost nodes whose port was unreachable
 _UDP_RETRIES = (0.2, 4.0)  # rate, burst of the direct queries to them, which would mostly fail again
 _HUB_LOOKUPS = (10.0, 100) # rate, burst of the whole mesh's lookups of other lost nodes at hubs
 _PEER_LOOKUPS = (0.2, 8.0) # rate, burst of the lookups that also go to peers that run a hub
 # fmt: on
-_REPEATING = frozenset({"beacon", "tipc"})
-"""Backends that report a node again when it returns."""
-_REDUNDANT = frozenset({"hello", "mdns"})
-"""Sources that add nothing to those: the node's own HELLO, and mDNS on the same link."""
 
 
 class Finder:
@@ -67,21 +58,21 @@ class Finder:
     def __init__(self, table: PeerTable, announcer: Announcer, host: MembershipHost) -> None:
         self.forwarding: Forwarding | None = None
         self.retries = announcer.retries
+        self.lost = LostNodes(table, announcer, self)
         self._table = table
         self._announcer = announcer
         self._host = host
         self._clock = host.clock
         self._referrals: Referrals | None = None
         self._referrals_due = inf
-        self._reported_at = -inf
         self._second_checks: set[UUID] = set()
         """The new nodes whose port is being checked a second time."""
         self._hub_retries = TokenBucket(*_HUB_RETRIES)
         self._reset_limits()
         self._attempts = {
-            self.retries.find_all: self._find_all,
-            self.retries.find: self._find,
-            self.retries.query_lost: self._query_lost,
+            self.retries.find_all: self.lost.find_all,
+            self.retries.find: self.lost.find,
+            self.retries.query_lost: self.lost.query,
             self.retries.meet: self._query_through_hub,
             self.retries.check_port: self._retry_port,
             self.retries.query_udp: self._query_udp,
@@ -94,8 +85,12 @@ class Finder:
         self._peer_lookups = TokenBucket(*_PEER_LOOKUPS)
 
     @property
-    def _has_hub(self) -> bool:
+    def has_hub(self) -> bool:
+        """Whether a responsive hub forwards datagrams for this node."""
         return self.forwarding is not None and self.forwarding.has_hub
+
+    def _can_forward_to(self, uuid: UUID) -> bool:
+        return self.forwarding is not None and self.forwarding.can_forward_to(uuid)
 
     def _note(self, uuid: UUID, attempt: Attempt) -> None:
         if (path := self._table.paths.get(uuid)) is not None:
@@ -105,46 +100,76 @@ class Finder:
 
     def sighted(self, sighting: Sighting, now: float) -> None:
         """Handle a backend's report of a node."""
-        if sighting.via != "beacon" and (sighting.public_key is not None or not self._host.is_protected):
-            path = self._table.path_to(sighting.uuid)
-            path.sighted(sighting)
-            path.reported(now)
-            self._reported_at = now
-            self.retries.dial_back.cancel(sighting.uuid)  # It may be back after an outage.
-            self.retries.find.hasten(sighting.uuid, now + _URGENT_RETRY)
-            if (record := self._table.peers.get(sighting.uuid)) and record.health.interval is None:
-                self.look_elsewhere(record, now)
-        self._seek(sighting, now, is_retry=False)
+        lacks_key = self._host.is_protected and sighting.public_key is None
+        if sighting.via != "beacon" and not lacks_key:
+            self._remember(sighting, now)
+        self.seek(sighting, now, is_retry=False)
 
-    def _seek(self, sighting: Sighting, now: float, *, is_retry: bool) -> None:
+    def _remember(self, sighting: Sighting, now: float) -> None:
+        """Keep a reported endpoint for later attempts."""
+        uuid = sighting.uuid
+        path = self._table.path_to(uuid)
+        path.sighted(sighting)
+        path.reported(now)
+        self.retries.dial_back.cancel(uuid)  # It may be back after an outage.
+        self.lost.reported(uuid, now)
+        peer = self._table.peers.get(uuid)
+        if peer is not None and not peer.is_announcing:
+            self.look_elsewhere(peer, now)
+
+    def seek(self, sighting: Sighting, now: float, *, is_retry: bool) -> None:
+        """Try to reach a node at one endpoint: through a hub if it needed one, by datagram, or else by a connection."""
         uuid = sighting.uuid
         record = self._table.records.get(uuid)
-        path = self._table.paths.get(uuid)
-        was_indirect = record is None and path is not None and path.is_indirect
-        if was_indirect and sighting.via != "beacon" and not self._announcer.knows(uuid, now):
-            can_forward = self.forwarding is not None and self.forwarding.can_forward_to(uuid)
-            if can_forward and (not is_retry or self._hub_retries.take(now)):
-                self.meet(uuid, now)
+        if record is not None and not record.is_connected:
+            return  # It has been met by datagram already.
+
+        if self._needed_hub(sighting, now):
+            can_forward = self._can_forward_to(uuid)
+            if can_forward:
+                is_within_budget = not is_retry or self._hub_retries.take(now)
+                if is_within_budget:
+                    self.meet(uuid, now)
             # After a partition, public peers return a moment before the hub, and start a retry of all the others.
-            if (can_forward or is_retry) and not self._udp_retries.take(now):
+            is_udp_limited = can_forward or is_retry
+            if is_udp_limited and not self._udp_retries.take(now):
                 return
-        if (record is None or record.is_connected) and not self._query_by_datagram(sighting, now):
-            self._host.greet(sighting)
-            if is_retry and announces(uuid) and (place := udp_place(sighting.endpoint)):
-                # Behind NAT, only this can succeed.
+
+        if self._query_by_datagram(sighting, now):
+            return
+        self._host.greet(sighting)
+        if is_retry and announces(uuid):
+            place = udp_place(sighting.endpoint)
+            if place is not None:  # Behind NAT, only a datagram can succeed.
                 self._announcer.query(uuid, place, now, sighting.public_key)
+
+    def _needed_hub(self, sighting: Sighting, now: float) -> bool:
+        """Whether a sighting is of a lost node beyond the link whose port was unreachable."""
+        if sighting.via == "beacon":
+            return False
+        if sighting.uuid in self._table.records:
+            return False
+        if self._announcer.knows(sighting.uuid, now):
+            return False  # It is back already, or is being ignored.
+        path = self._table.paths.get(sighting.uuid)
+        return path is not None and path.is_indirect
+
+    def _can_query(self, uuid: UUID) -> bool:
+        """Whether both this node and another one use datagrams."""
+        return self._announcer.is_served and announces(uuid)
 
     def _query_by_datagram(self, sighting: Sighting, now: float) -> bool:
         """Query a reported node by datagram; return False if it needs a connection instead, or already has one."""
         uuid = sighting.uuid
         announcer = self._announcer
-        if uuid in self._table or not announcer.is_served or not announces(uuid):
+        if uuid in self._table or not self._can_query(uuid):
             return False
         if self._referrals is None:
             from covey.discovery.announce.referrals import Referrals
 
             self._referrals = Referrals(announcer, phase_of(self._table.own))
-        if sighting.via != "beacon" and not announcer.knows(uuid, now) and not announcer.has_met(uuid):
+        is_new = not announcer.knows(uuid, now) and not announcer.has_met(uuid)
+        if is_new and sighting.via != "beacon":
             self._host.expect(uuid)
         is_asked = self._referrals.take(sighting, now)
         if is_asked:
@@ -156,12 +181,17 @@ class Finder:
         """Return the backend that found a node, or "hello" if it contacted this node first."""
         if not self._announcer.is_off_link(uuid):
             return "beacon"
-        return (self._referrals.reported_by(uuid) if self._referrals is not None else None) or "hello"
+        if self._referrals is None:
+            return "hello"
+        backend = self._referrals.reported_by(uuid)
+        return "hello" if backend is None else backend
 
     def reported_place(self, uuid: UUID) -> Place | None:
         """Return the newest address that is known for a node, because a forwarded datagram has none."""
         path = self._table.paths.get(uuid)
-        return next(filter(None, (udp_place(one.endpoint) for one in path.sightings)), None) if path else None
+        if path is None:
+            return None
+        return udp_place(_newest_ip_endpoint(path))
 
     # -- port checks
 
@@ -201,13 +231,19 @@ class Finder:
         """Handle the port check of a silent node. If it failed, the node needs a hub even if datagrams pass."""
         uuid = sighting.uuid
         now = self._clock()
-        if (record := self._table.records.get(uuid)) is not None:
-            if record.path.hub is not None and (has_asked or failure is not None):
-                self._new_node_checked(uuid, failure)
-            elif record.path.hub is not None:
+        record = self._table.records.get(uuid)
+        if record is not None:
+            if record.path.hub is None:
+                return  # It has been met directly meanwhile.
+            if failure is None and not has_asked:
+                # The port is open, but may belong to another node.
                 self._check_unproven(sighting, udp_place(sighting.endpoint))
+            else:
+                self._new_node_checked(uuid, failure)
             return
-        if (path := self._table.paths.get(uuid)) is None:
+
+        path = self._table.paths.get(uuid)
+        if path is None:
             return  # It has said goodbye meanwhile.
         path.set_failure(failure)
         if failure is None:
@@ -223,19 +259,24 @@ class Finder:
     def admit(self, record: PeerRecord, where: Sighting, place: Place) -> None:
         """Make a node that has proved its presence a peer, once it is known how to connect to it."""
         self._host.expect(record.uuid)
-        if record.is_off_link and record.path.is_indirect and self.forwarding is not None:
+        was_unreachable = record.is_off_link and record.path.is_indirect
+        if was_unreachable and self.forwarding is not None:
             self._use_hub(record)
-        elif record.path.hub is not None:
-            self._check_unproven(where, place)
-        elif self._referrals is not None and self._referrals.is_open(where):
-            self._new_node_checked(record.uuid, None)
-        else:
-            is_translated = (self._announcer.direct_place(record.uuid) or place).port != place.port
-            # On the link, the answer to an earlier broadcast can make the first round trip seem too short.
-            is_timed = record.is_off_link and record.path.is_timed
-            is_conclusive = is_translated or is_timed
-            then = partial(self._new_node_checked, record.uuid, retry_place=None if is_conclusive else place)
-            self._check_port(record.path, place, then, asks_owner=is_translated)
+            return
+        if record.path.hub is not None:
+            self._check_unproven(where, place)  # A forwarded datagram proves no address.
+            return
+        if self._referrals is not None and self._referrals.is_open(where):
+            self._new_node_checked(record.uuid, None)  # Its port was checked before it answered.
+            return
+
+        source = self._announcer.direct_place(record.uuid)
+        is_translated = source is not None and source.port != place.port
+        # On the link, the answer to an earlier broadcast can make the first round trip seem too short.
+        is_timed = record.is_off_link and record.path.is_timed
+        is_conclusive = is_translated or is_timed
+        then = partial(self._new_node_checked, record.uuid, retry_place=None if is_conclusive else place)
+        self._check_port(record.path, place, then, asks_owner=is_translated)
 
     def _new_node_checked(
         self, uuid: UUID, failure: OSError | None, retry_place: Place | None = None
@@ -243,7 +284,7 @@ class Finder:
         """Let a node enter, or find another way to it. `retry_place` is its port if the check may be too short."""
         self._second_checks.discard(uuid)
         record = self._table.records.get(uuid)
-        if record is None or record.is_ready or record.is_connected:
+        if record is None or not record.awaits_route:
             return
         record.path.set_failure(failure)
         if failure is None:
@@ -254,7 +295,9 @@ class Finder:
             self._announcer.time_round_trip(uuid, self._clock())
         if self._use_hub(record):
             return
-        if retry_place is not None and isinstance(failure, TimeoutError) and not record.path.is_known_fast:
+
+        may_need_longer = isinstance(failure, TimeoutError) and not record.path.is_known_fast
+        if may_need_longer and retry_place is not None:
             # A connection would show the same, but stay open. On a slow link, all pairs would get one.
             self._second_checks.add(uuid)
             then = partial(self._new_node_checked, uuid)
@@ -273,29 +316,40 @@ class Finder:
 
     def meet(self, uuid: UUID, now: float, *, can_wait: bool = False) -> bool:
         """Query a node whose port is unreachable through a hub; return False if it needs a connection."""
-        if self.forwarding is None or not self.forwarding.can_forward_to(uuid):
+        if not self._can_forward_to(uuid):
             return False
-        if uuid not in self.retries.meet:
-            self.retries.meet.add(uuid, now)
-            self._note(uuid, Attempt.ASK_HUB)
-            # After a partition, the nodes that UDP does not reach come first.
-            if not (can_wait and self.retries.is_healing(now)):
-                self._query_through_hub(uuid, 0, now)
+        if uuid in self.retries.meet:
+            return True  # It is being queried already.
+        self.retries.meet.add(uuid, now)
+        self._note(uuid, Attempt.ASK_HUB)
+        if can_wait and self.retries.is_healing(now):
+            return True  # After a partition, the nodes that UDP does not reach come first.
+        self._query_through_hub(uuid, 0, now)
         return True
 
     def _query_through_hub(self, uuid: UUID, number: int, now: float) -> None:
-        path = self._table.paths.get(uuid)
-        record = self._table.records.get(uuid)
-        if self.forwarding is None or not self.forwarding.datagrams.hubs or number >= _MAX_QUERIES:
+        if number >= _MAX_QUERIES:
             self.not_met(uuid)
             return
-        if number > 0 and record is not None and not record.is_ready:
-            # A node that hears us on its link answers only by UDP.
-            has_answered_by_udp = record.place is not None and record.path.failure is not None
-            if has_answered_by_udp:
-                self._block(record, now)
-        key = path.sightings[0].public_key if path and path.sightings else None
+        if self.forwarding is None or not self.forwarding.datagrams.hubs:
+            self.not_met(uuid)
+            return
+        if number > 0:
+            self._accept_udp_answer(uuid, now)
+        key = None
+        path = self._table.paths.get(uuid)
+        if path is not None and path.sightings:
+            key = path.sightings[0].public_key
         self.forwarding.query(uuid, key, now)
+
+    def _accept_udp_answer(self, uuid: UUID, now: float) -> None:
+        """Let a node enter without its answer through a hub. One that hears us on its link answers only by UDP."""
+        record = self._table.records.get(uuid)
+        if record is None or record.is_ready:
+            return
+        has_answered = record.place is not None
+        if has_answered and record.path.failure is not None:
+            self._block(record, now)
 
     def _use_hub(self, record: PeerRecord) -> bool:
         """Handle a node that has answered, but whose port is unreachable; return False if it needs a connection."""
@@ -304,14 +358,18 @@ class Finder:
         now = self._clock()
         if self.forwarding is None or not record.is_off_link:
             return False
-        if path.hub is None and self.forwarding.datagrams.is_client(uuid):
-            self._table.detector.monitor(record, now)  # The pings also keep its NAT mapping alive.
-        elif path.hub is None:
-            is_queried = self.meet(uuid, now, can_wait=path.is_indirect)
-            # A returning peer enters at once: after a partition, it answers by UDP before it is back at a hub.
-            if not path.is_indirect:
-                return is_queried
-        if path.is_indirect and not record.is_ready and not self._has_hub:
+
+        if path.hub is None:
+            if self.forwarding.datagrams.is_client(uuid):
+                self._table.detector.monitor(record, now)  # The pings also keep its NAT mapping alive.
+            elif path.is_indirect:
+                # A returning peer enters at once: after a partition, it answers by UDP before it is back at a hub.
+                self.meet(uuid, now, can_wait=True)
+            else:
+                return self.meet(uuid, now)
+
+        is_returning = path.is_indirect and not record.is_ready
+        if is_returning and not self.has_hub:
             # It is back although no hub helped, so the network may have changed.
             self.retries.check_port.add(uuid, now)
             self.retries.check_port.hasten(uuid, now)
@@ -325,7 +383,7 @@ class Finder:
 
     def _block(self, record: PeerRecord, now: float) -> None:
         self.note_blocked(record, now)
-        if not record.is_ready and not record.is_connected:
+        if record.awaits_route:
             self._table.enter(record, now)
 
     def not_met(self, uuid: UUID) -> None:
@@ -336,19 +394,21 @@ class Finder:
 
     def _fall_back(self, uuid: UUID) -> None:
         """Connect to a node whose port has just been unreachable. Most lost nodes are dead, so ask for them first."""
-        record = self._table.records.get(uuid)
+        if uuid in self._table:
+            return  # It is a peer already.
         path = self._table.paths.get(uuid)
-        now = self._clock()
-        if path is None or path.failure is None or uuid in self._table:
+        if path is None or path.failure is None:
             return
-        if record is not None:
+        if uuid in self._table.records:
             self._host.reach(uuid)
             return
         if not self._announcer.has_met(uuid):
-            self._greet(path)
+            self._greet(path)  # It is new, not lost.
             return
+
+        now = self._clock()
         # While a partition heals, most reported nodes are about to answer a cheaper query.
-        is_urgent = now < path.reported_at + _URGENT_RETRY and not self.retries.is_healing(now)
+        is_urgent = now < path.reported_at + URGENT_RETRY and not self.retries.is_healing(now)
         # All members lose the same nodes and ask the same hubs, so a lookup costs a token for each member.
         cost = min(len(self._table.paths), int(_HUB_LOOKUPS[1]))
         if is_urgent or self._hub_lookups.take(now, cost):
@@ -376,7 +436,7 @@ class Finder:
         if not others:
             self.meet_again(now)
         for record in list(self._table.peers.values()):
-            if record.path.is_indirect and record.path.datagrams is Datagrams.UDP and not record.is_connected:
+            if record.is_udp_only and not record.is_connected:
                 self.meet(record.uuid, now, can_wait=True)
 
     # -- back to the direct path
@@ -389,72 +449,94 @@ class Finder:
             # The check that `admit` has begun counts only for the path through the hub.
             if not record.is_ready:
                 self._check_port(path, udp_place(record.endpoint), partial(self._new_node_checked, uuid))
-            elif path.is_indirect and self._has_hub:
+            elif path.is_indirect and self.has_hub:
                 self._recheck(record)
             return
+
         if now < self.retries.meet.repeated_at(uuid) + _PROMPT_REPLY:
             self.retries.meet.retry_all(now)  # The other queries are lost too, not late.
-        if self.retries.meet.cancel(uuid):
+        was_queried = self.retries.meet.cancel(uuid)
+        needed_no_hub = was_direct and not path.is_indirect
+        if was_queried:
             self._block(record, now)
-        # Silence may extend to connections. A peer that just prefers the hub, as all do towards NAT, is no reason.
-        elif was_direct and record.is_suspect and not path.is_indirect:
+        elif needed_no_hub and record.is_suspect:
+            # Silence may extend to connections. A peer that just prefers the hub, as all do towards NAT, is no reason.
             self._recheck(record)
         self.retries.query_udp.add(uuid, now)
 
     def _recheck(self, record: PeerRecord) -> None:
+        """Check a peer's port again; that for topics if only those are relayed."""
         path = record.path
         place = udp_place(record.endpoint)
+        if place is None:
+            return
         topics_port = record.headers.get(HEADER_TOPICS, "").rpartition(":")[2]
-        is_for_topics = bool(path.relays) and not path.is_indirect and topics_port.isdecimal()
-        if place is not None and is_for_topics:
+        relays_only_topics = bool(path.relays) and not path.is_indirect
+        if relays_only_topics and topics_port.isdecimal():
             place = udp_place(f"{record.endpoint.rpartition(':')[0]}:{topics_port}")
             self._check_port(path, place, partial(self._topics_port_checked, record), asks_owner=False)
         else:
             self._check_port(path, place, partial(self._rechecked, record))
 
     def _topics_port_checked(self, record: PeerRecord, failure: OSError | None) -> None:
-        if failure is None and record.is_ready and not record.path.is_indirect:
+        if not record.is_ready:
+            return
+        are_both_ports_open = failure is None and not record.path.is_indirect
+        if are_both_ports_open:
             self._host.reroute(record)
 
     def _rechecked(self, record: PeerRecord, failure: OSError | None) -> None:
-        path = record.path
-        was_indirect = record.path.is_indirect
-        now = self._clock()
         if not record.is_ready:
             return
+        path = record.path
+        was_indirect = path.is_indirect
+        now = self._clock()
+
         if failure is not None:
             self._block(record, now)
             if path.hub is None and not record.is_connected:
                 self._use_hub(record)
-        else:
-            path.change(Cause.PORT_OPEN)
-            self._query_udp(record.uuid, 0, now)
-        if path.is_indirect != was_indirect:
+            if not was_indirect:
+                self._host.reroute(record)
+            return
+
+        path.change(Cause.PORT_OPEN)
+        self._query_udp(record.uuid, 0, now)
+        if was_indirect:
             self._host.reroute(record)
-        if was_indirect and failure is None:
+            # The network may have recovered for the other peers too.
             self._reset_limits()
             self.retries.check_port.retry_all(now)
 
     def _query_udp(self, uuid: UUID, _number: int, now: float) -> None:
         """Try UDP if this node is the one to do so. With UDP, failures are detected sooner."""
         record = self._table.records.get(uuid)
-        if record is None or (place := udp_place(record.endpoint)) is None:
+        if record is None:
             self.retries.query_udp.cancel(uuid)
             return
-        path = record.path
-        is_hub = self.forwarding is not None and self.forwarding.datagrams.is_hub(uuid)
-        is_responsible = is_hub or (path.udp_returns > 0 and not path.is_indirect)
-        is_unheard = path.datagrams is Datagrams.NONE and path.is_direct and announces(uuid)
-        if is_unheard or (path.hub is not None and is_responsible):
-            self._announcer.query(uuid, place, now, record.public_key)
-            self.retries.query_udp.add(uuid, now)
-        else:
+        place = udp_place(record.endpoint)
+        if place is None or not self._should_try_udp(record.path):
             self.retries.query_udp.cancel(uuid)
+            return
+        self._announcer.query(uuid, place, now, record.public_key)
+        self.retries.query_udp.add(uuid, now)
+
+    def _should_try_udp(self, path: Path) -> bool:
+        if path.is_direct:
+            is_unheard = path.datagrams is Datagrams.NONE
+            return is_unheard and announces(path.uuid)
+        if path.hub is None:
+            return False  # There are no datagrams to move away from a hub.
+        if self.forwarding is not None and self.forwarding.is_hub(path.uuid):
+            return True  # Between a hub and its client, the client tries.
+        if path.is_indirect:
+            return False
+        return path.udp_returns > 0  # The node that has moved the datagrams to a hub moves them back.
 
     def look_elsewhere(self, record: PeerRecord, now: float) -> None:
         """Try a peer's newly reported address. It cannot tell us itself if we have moved too, or without UDP."""
         path = record.path
-        endpoint = next((one.endpoint for one in path.sightings if udp_place(one.endpoint)), None)
+        endpoint = _newest_ip_endpoint(path)
         if endpoint is None or endpoint == record.endpoint:
             return
         place = udp_place(endpoint)
@@ -469,103 +551,27 @@ class Finder:
         if failure is None:
             self._host.moved(uuid, endpoint)
 
-    # -- lost nodes
+    # -- new peers
 
     def entered(self, record: PeerRecord, now: float) -> None:
-        """Handle a new peer. If it was lost, the network may have recovered for the others too."""
-        # An endpoint that only its HELLO has named may be older than the reported one.
-        if record.place is not None or record.path.is_direct or not record.path.sightings:
-            record.path.sighted(Sighting(record.uuid, record.via, record.endpoint, record.public_key))
-        if record.place is not None:
-            self.retries.referral_port.cancel(record.uuid)
-            self.retries.referral_reply.cancel(record.uuid)
-        if not record.path.is_indirect or record.is_connected:
-            self.retries.meet.cancel(record.uuid)
-        if record.path.datagrams is Datagrams.NONE and self._announcer.is_served and announces(record.uuid):
-            self.retries.query_udp.add(record.uuid, now)
-        if not self.retries.find.cancel(record.uuid):
-            return
-        if record.via == "beacon":
-            delay = self.retries.find_all.first + self._announcer.rtt.delay(now)
-            self.retries.find_all.plan(self._table.own, now + min(delay, _MAX_LINK_DELAY))
-        else:
-            self.retries.find.retry_all(now)
-
-    def lost(self, record: PeerRecord, on_link: Place | None, now: float) -> str:
-        """Plan to find a peer again that has exited without a goodbye; return when, for the log."""
+        """Keep the endpoint of a new peer, and cancel the attempts that it no longer needs."""
+        uuid = record.uuid
         path = record.path
-        is_dead = record.silence.is_closed
-        sources = {sighting.via for sighting in path.sightings} | {record.via}
-        path.lost(on_link, now)
-        self.retries.referral_reply.cancel(record.uuid)  # A short-lived node would seem to have ignored it.
-        self._table.paths[record.uuid] = path
-        if record.silence.indirect_ack_at > -inf:
-            path.reported(now)
-        elif sources & _REPEATING and sources <= _REPEATING | _REDUNDANT:
-            if on_link is not None and not is_dead:
-                self.retries.find.add(record.uuid, now, inf)
-            else:
-                self.forget(record.uuid)
-            return "when it announces itself, or another lost node returns"
-        path.set_failure(ConnectionRefusedError() if is_dead else None)
-        self.retries.find.add(record.uuid, now)
-        if not (is_dead or path.is_indirect):
-            self.retries.query_lost.add(record.uuid, now)
-        return f"in {self.retries.find.first:.0f} s"
+        has_answered = record.place is not None
+        # An endpoint that only its HELLO has named may be older than the reported one.
+        is_endpoint_current = has_answered or path.is_direct
+        if is_endpoint_current or not path.sightings:
+            path.sighted(Sighting(uuid, record.via, record.endpoint, record.public_key))
 
-    def forget(self, uuid: UUID) -> None:
-        """Stop looking for a node that has left."""
-        self.retries.forget(uuid)
-        self._table.paths.pop(uuid, None)
-
-    def _find_all(self, own: UUID, _number: int, now: float) -> None:
-        self.retries.find_all.cancel(own)
-        self.retries.find.retry_all(now)
-
-    def _find(self, uuid: UUID, number: int, now: float) -> None:
-        if (path := self._table.paths.get(uuid)) is None or not path.sightings:
-            self.retries.find.cancel(uuid)
-            return
-        if uuid not in self._table.records:
-            path.attempt(Attempt.END)  # The previous attempt has failed.
-        is_refused = isinstance(path.failure, ConnectionRefusedError)
-        is_dead = is_refused and not path.is_indirect
-        is_suggested = path.reported_at >= path.lost_at
-        if path.on_link is not None:
-            self._announcer.beacon_heard(uuid, path.on_link, now, path.sightings[0].public_key)
-        elsewhere = [
-            one for one in path.sightings if path.on_link is None or one.via not in _REPEATING | _REDUNDANT
-        ]
-        expires_at = max(path.lost_at, path.reported_at) + _MEMORY
-        if not (elsewhere or is_suggested):
-            if number == _MAX_LINK_QUERIES:
-                self.forget(uuid)
-            return
-        has_backend = (self._has_hub or self._reported_at > expires_at) and not path.is_manual
-        is_pointless = is_refused or not elsewhere or has_backend
-        if now > expires_at and is_pointless:
-            _log.debug("%s: given up until it is reported again", uuid)
-            self.retries.find.cancel(uuid)
-            return
-        # A node that returns to a hub is reported from there, so only other cases need frequent attempts.
-        is_left_to_hub = self._has_hub and not (is_suggested or path.is_manual)
-        is_urgent = not is_dead and not is_left_to_hub
-        delay = min(self.retries.find.delay(uuid), _URGENT_RETRY if is_urgent else inf)
-        self.retries.find.hasten(uuid, now + delay)
-        _log.debug("%s: attempt %d to find it again; the next in %.0f s", uuid, number, delay)
-        if path.is_indirect and uuid not in self._table.records:
-            path.set_failure(None)  # Only a new failure of the direct path justifies a lookup.
-        for sighting in elsewhere:
-            self._seek(sighting, now, is_retry=True)
-
-    def _query_lost(self, uuid: UUID, _number: int, now: float) -> None:
-        """Keep nodes that are gone for good from delaying the attempts for one that returns."""
-        path = self._table.paths.get(uuid)
-        place = self.reported_place(uuid)
-        if path is None or place is None or uuid not in self.retries.find:
-            self.retries.query_lost.cancel(uuid)
-        elif not (self._has_hub or self.retries.find.is_waiting(uuid, now)):
-            self._announcer.beacon_heard(uuid, place, now, path.sightings[0].public_key)
+        if has_answered:
+            self.retries.referral_port.cancel(uuid)
+            self.retries.referral_reply.cancel(uuid)
+        needs_hub = path.is_indirect and not record.is_connected
+        if not needs_hub:
+            self.retries.meet.cancel(uuid)
+        if path.datagrams is Datagrams.NONE and self._can_query(uuid):
+            self.retries.query_udp.add(uuid, now)
+        self.lost.entered(record, now)
 
     # -- time
 
@@ -603,8 +609,21 @@ class Finder:
 
     def _retry_port(self, uuid: UUID, _number: int, now: float) -> None:
         record = self._table.records.get(uuid)
-        if record and (record.path.is_indirect or record.path.relays):
-            self.look_elsewhere(record, now)
-            self._recheck(record)
-        else:
+        if record is None or not _has_unreachable_port(record.path):
             self.retries.check_port.cancel(uuid)
+            return
+        self.look_elsewhere(record, now)
+        self._recheck(record)
+
+
+def _has_unreachable_port(path: Path) -> bool:
+    """Whether a node's mailbox is unreachable, or at least its topics are relayed."""
+    return path.is_indirect or bool(path.relays)
+
+
+def _newest_ip_endpoint(path: Path) -> str | None:
+    """Return the newest endpoint of a node to which a datagram can be sent."""
+    for sighting in path.sightings:
+        if udp_place(sighting.endpoint) is not None:
+            return sighting.endpoint
+    return None

@@ -104,16 +104,25 @@ class Membership(AnnouncementListener):
     def _with_relay(self, record: PeerRecord) -> Peer:
         """Return a peer with the name of the node that relays its connections, or is expected to."""
         peer = self.table.value(record)
-        forwarding = self.forwarding
-        if forwarding is None:
-            return peer
-        relay = next((relay for relay in record.path.relays.values() if relay.uuid != self.table.own), None)
-        if relay is None and not record.is_connected and forwarding.needs_relay(record):
-            relay = Relay(record.path.hub, "")
+        relay = self._relay_of(record)
         if relay is None:
             return peer
-        hub = self.table.records.get(relay.uuid) if relay.uuid else None
-        return replace(peer, relay=hub.name if hub and hub.name else relay.host)
+        hub = None if relay.uuid is None else self.table.records.get(relay.uuid)
+        if hub is None or not hub.name:
+            return replace(peer, relay=relay.host)
+        return replace(peer, relay=hub.name)
+
+    def _relay_of(self, record: PeerRecord) -> Relay | None:
+        if self.forwarding is None:
+            return None
+        for relay in record.path.relays.values():
+            if relay.uuid != self.table.own:
+                return relay
+        if record.is_connected:
+            return None  # Its connections show that it needs none.
+        if self.forwarding.needs_relay(record):
+            return Relay(record.path.hub, "")
+        return None
 
     # -- for the driver
 
@@ -167,17 +176,20 @@ class Membership(AnnouncementListener):
         announcer = self.announcer
         now = self._clock()
         place = announcer.direct_place(uuid)
-        announcer.forget(uuid, now + (self._timings.departed if reason == "goodbye" else 0.0))
+        ignored_for = self._timings.departed if reason == "goodbye" else 0.0
+        announcer.forget(uuid, now + ignored_for)
         if reason == "unpinned" and place is not None:
             # It can still read our broadcasts, and would list this node for ever. See `distrusted_by`.
             announcer.query(uuid, place, now, record.public_key)
         self._host.stop_expecting(uuid)
         self.finder.retries.cancel_for_record(uuid)
+
         when = "when it is reported again, or contacts this node"
         if reason in FINAL_REASONS or not record.path.sightings:
-            self.finder.forget(uuid)
+            self.finder.lost.forget(uuid)
         elif reason not in (None, "restarted"):
-            when = self.finder.lost(record, place if record.via == "beacon" else None, now)
+            on_link = place if record.via == "beacon" else None
+            when = self.finder.lost.add(record, on_link, now)
         elif reason is None and record.hello_size:
             record.path.reported(now)  # It was never reached, but its HELLO shows that it is alive.
             self.finder.retries.find.add(uuid, now)
@@ -194,18 +206,20 @@ class Membership(AnnouncementListener):
             self.finder.sighted(sighting, now)
         else:
             if uuid not in self.table.records and not sighting.out_of_reach:
-                self.finder.forget(uuid)
-            if self.table.departures.reported(sighting, now, is_protected=self._host.is_protected):
+                self.finder.lost.forget(uuid)
+            has_left = self.table.departures.reported(sighting, now, is_protected=self._host.is_protected)
+            if has_left:
                 self.announcer.forget(uuid, now + self._timings.departed)
         self._host.flush()
 
     def probed(self, uuid: UUID) -> None:
         """Connect to a peer that greets probes, but answers no datagram. One probe may just have overtaken them."""
         record = self.table.records.get(uuid)
-        if record is not None and record.is_evasive and record.silence.greetings > 1:
-            self._host.reach(uuid)
-        elif record is not None and record.silence.stage is Stage.SILENT:
-            self.finder.look_elsewhere(record, self._clock())
+        if record is not None:
+            if record.is_evasive and record.silence.greetings > 1:
+                self._host.reach(uuid)
+            elif record.silence.stage is Stage.SILENT:
+                self.finder.look_elsewhere(record, self._clock())
         self._host.flush()
 
     # -- from the announcer
@@ -222,36 +236,38 @@ class Membership(AnnouncementListener):
         now = self._clock()
         hub = place.relay
         address = place if hub is None else self.finder.reported_place(uuid)
-        if address is None or not self._host.admits(uuid, advertisement.public_key):
+        if address is None:
+            return False  # A forwarded datagram has no address, and no backend has reported one.
+        if not self._host.admits(uuid, advertisement.public_key):
             return False
         where = _as_sighting(uuid, advertisement, address, self.finder.found_by(uuid))
         advertisement = self._host.permitted(advertisement, where)
         self._host.verified(where)
+
         record = table.records.get(uuid)
         is_pending = False
-        if record is not None and (record.is_ready or record.hello_size):  # It connected to this node before.
+        if record is not None and record.is_introduced:  # It connected to this node before.
             table.heard(uuid, advertisement, now, partial=partial)
         elif partial:
-            self._host.greet(where)
+            self._host.greet(where)  # Only its HELLO has room for the rest.
         else:
-            endpoint = address.endpoint(advertisement.port)
-            if hub is None and record is None and (former := table.record_at(endpoint)):
-                # A machine and its containers share an address and may share a port, but never a source port.
-                source = self.announcer.direct_place(former.uuid) or place
-                table.departures.replace(former, now, unless_up=True, is_proven=source.port == place.port)
-            is_reached = hub is None and not place.is_remote and self._host.is_local(address.host)
+            if hub is None and record is None:
+                self._replace_owner(address.endpoint(advertisement.port), place, now)
+            is_reached = self._is_on_this_machine(place)
             record = table.met(uuid, advertisement, address, now, where.via, is_reached=is_reached)
             is_pending = not record.is_ready
             if is_reached:
                 record.path.change(Cause.PORT_OPEN)
-        if (record := table.records.get(uuid)) is not None:
+
+        record = table.records.get(uuid)
+        if record is not None:
             table.located(record, where)
             self._detector.advertised(record, advertisement, now)
             self._host.advertised(record, advertisement)
-            self.rerouted(uuid, hub)
+            self.rerouted(uuid, hub)  # This lets a node enter that was queried through the hub.
             if is_pending and not record.is_ready:
-                place = Place(address.host, advertisement.port, address.interface, address.index)
-                self.finder.admit(record, where, place)
+                mailbox = Place(address.host, advertisement.port, address.interface, address.index)
+                self.finder.admit(record, where, mailbox)
             elif hub is None and record.connection.state is ConnectionState.CONNECTING:
                 self.finder.look_elsewhere(record, now)  # Its HELLO may be older than its address.
             self._send_changes(record, now)
@@ -260,6 +276,22 @@ class Membership(AnnouncementListener):
                 self._host.reach(uuid)
         self._host.flush()
         return True
+
+    def _replace_owner(self, endpoint: str, source: Place, now: float) -> None:
+        """Handle the previous owner of an endpoint that a new node has announced from `source`."""
+        former = self.table.record_at(endpoint)
+        if former is None:
+            return
+        # A machine and its containers share an address and may share a port, but never a source port.
+        former_source = self.announcer.direct_place(former.uuid)
+        is_proven = former_source is None or former_source.port == source.port
+        self.table.departures.replace(former, now, unless_up=True, is_proven=is_proven)
+
+    def _is_on_this_machine(self, source: Place) -> bool:
+        """Whether the sender of a datagram is local, so that its port needs no check."""
+        if source.relay is not None or source.is_remote:
+            return False
+        return self._host.is_local(source.host)
 
     def _send_changes(self, record: PeerRecord, now: float) -> None:
         """Ping an off-link node that may lack our latest advertisement.
@@ -291,13 +323,17 @@ class Membership(AnnouncementListener):
         """Handle a datagram from a peer, with its advertisement if that changed."""
         record = self.table.records.get(uuid)
         now = self._clock()
-        if record is None or (where := record.place) is None:
+        if record is None or record.place is None:
             self.announcer.forget(uuid, now)  # It was removed, so it must prove its presence again.
             return
+
+        where = record.place
         path = record.path
         if path.datagrams is Datagrams.UDP and not self.announcer.is_off_link(uuid):
+            # Its broadcasts have begun to arrive.
             path.heard_by(Datagrams.LINK)
-            self.table.located(record, where := replace(where, via="beacon"), is_on_link=True)
+            where = replace(where, via="beacon")
+            self.table.located(record, where, is_on_link=True)
             self._host.verified(where)
         if partial and not record.is_connected:
             self._host.reach(uuid)
@@ -306,18 +342,19 @@ class Membership(AnnouncementListener):
             self._host.advertised(record, advertisement)
             if not record.is_connected:
                 advertisement = self._host.permitted(advertisement, where)
-        is_on_udp = path.is_indirect and path.datagrams is Datagrams.UDP
-        if is_on_udp and self.forwarding is not None and self.forwarding.datagrams.is_client(uuid):
+
+        if record.is_udp_only and self._is_hub_client(uuid):
             self._detector.monitor(record, now)  # It may have become a client only after it entered.
         if record.silence.failed_probes:
             self.announcer.returned(uuid, now)
         self.table.heard(uuid, advertisement, now, partial=partial)
         self._send_changes(record, now)
-        # A busy start or a queue can make a neighbour seem distant, which would delay the verdict on it for good.
-        seems_distant = path.distance > DISTANT_RTT and not path.has_all_samples
-        if path.fastest > SLOW_RTT or (seems_distant and record.health.is_neighbour):
+        if _has_doubtful_round_trip(record):
             self._time_again(record, now)
         self._host.flush()
+
+    def _is_hub_client(self, uuid: UUID) -> bool:
+        return self.forwarding is not None and self.forwarding.datagrams.is_client(uuid)
 
     def _time_again(self, record: PeerRecord, now: float) -> None:
         """Measure a slow round trip again, with backoff, because it may have been a passing overload."""
@@ -330,13 +367,17 @@ class Membership(AnnouncementListener):
         if (delay := self.announcer.rtt.delay(now)) > SLOW_RTT:
             # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
             due = max(due, now + delay + 2**count)
-        if now <= due:
-            is_heard_rarely = not is_neighbour and record.health.steadiness <= 1
-            if is_heard_rarely and count > 1 and pause < _MAX_TIMING_PAUSE:
-                self._detector.ping([record], due)  # In a large mesh, it may not be heard for a minute.
-        elif is_neighbour or count > 1 or self._may_be_distant(record, now):
-            record.path.timed(None, now)
-            self.announcer.time_round_trip(record.uuid, now)
+
+        is_confirmed = count > 1
+        if now > due:
+            if is_neighbour or is_confirmed or self._may_be_distant(record, now):
+                record.path.timed(None, now)
+                self.announcer.time_round_trip(record.uuid, now)
+            return
+        if is_neighbour or record.health.steadiness > 1:
+            return  # It is heard often, and one of its next datagrams will start the measurement.
+        if is_confirmed and pause < _MAX_TIMING_PAUSE:
+            self._detector.ping([record], due)  # In a large mesh, it may not be heard for a minute.
 
     def _may_be_distant(self, record: PeerRecord, now: float) -> bool:
         """Whether one slow round trip is worth another. A busy start leaves one for most peers, and then passes."""
@@ -354,17 +395,21 @@ class Membership(AnnouncementListener):
             self._overloaded_at = now
             path.timed(None if path.is_timed else seconds, now)
             return
-        if is_slow and not path.is_timed and (to_seed := self.table.seed_round_trip()) > SLOW_RTT:
-            path.timed(to_seed, now)  # This node's own link is slow, which confirms the first sample.
+        if is_slow and not path.is_timed:
+            to_seed = self.table.seed_round_trip()
+            if to_seed > SLOW_RTT:
+                path.timed(to_seed, now)  # This node's own link is slow, which confirms the first sample.
         path.timed(seconds, now)
         self._host.path_timed(uuid)
         self.finder.timed(uuid, seconds)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""
-        if (record := self.table.records.get(uuid)) is None or record.place is None:
+        record = self.table.records.get(uuid)
+        if record is None or record.place is None:
             return
-        self.table.located(record, where := _as_sighting(uuid, advertisement, place, record.place.via))
+        where = _as_sighting(uuid, advertisement, place, record.place.via)
+        self.table.located(record, where)
         self._host.verified(where)
         self.table.moved(uuid, advertisement, place)
         self._host.moved(uuid, place.endpoint(advertisement.port))
@@ -381,7 +426,8 @@ class Membership(AnnouncementListener):
 
     def said_goodbye(self, uuid: UUID) -> None:
         """Handle a forwarded goodbye like that of a beacon."""
-        self._host.verified(sighting := Sighting(uuid, "beacon", None))
+        sighting = Sighting(uuid, "beacon", None)
+        self._host.verified(sighting)
         self.sighted(sighting)
 
     def dial_back_requested(self, caller: UUID, ticket: bytes, target: int) -> None:
@@ -403,8 +449,12 @@ class Membership(AnnouncementListener):
     def dropped_by(self, uuid: UUID) -> None:
         """Renew the session with a peer now. If a call were the first to find it gone, that call would fail."""
         record = self.table.peers.get(uuid)
-        if record and record.connection.state is ConnectionState.UP and not record.connection.is_remote:
-            self._host.check_connection(record)  # A remote one is checked every few seconds anyway.
+        if record is None:
+            return
+        if record.connection.is_remote:
+            return  # Such a connection is checked every few seconds anyway.
+        if record.connection.state is ConnectionState.UP:
+            self._host.check_connection(record)
 
     def distrusted_by(self, uuid: UUID) -> None:
         """Connect to a peer that may have unpinned this node. If it has, it refuses the handshake, and exits."""
@@ -418,7 +468,9 @@ class Membership(AnnouncementListener):
 
     def handle_indirect_probe(self, member: UUID, uuid: UUID) -> None:
         """Answer an indirect probe with the time at which this node last heard the peer."""
-        if (heard_at := self._detector.confirmed_at(uuid, member, now := self._clock())) is not None:
+        now = self._clock()
+        heard_at = self._detector.confirmed_at(uuid, member, now)
+        if heard_at is not None:
             self.announcer.send_indirect_ack(member, uuid, max(0.0, now - heard_at), now)
             self._host.flush()
 
@@ -428,6 +480,17 @@ class Membership(AnnouncementListener):
         # The ack was on its way, and so was what the member heard.
         delay = self.table.path_to(member).typical
         self._detector.handle_indirect_ack(uuid, self._clock() - age - delay)
+
+
+def _has_doubtful_round_trip(record: PeerRecord) -> bool:
+    """Whether a peer's round trip is long enough to matter, and may only have been a passing delay."""
+    path = record.path
+    if path.fastest > SLOW_RTT:
+        return True
+    if not record.health.is_neighbour:
+        return False
+    # A busy start or a queue can make a neighbour seem distant, which would delay the verdict on it for good.
+    return path.distance > DISTANT_RTT and not path.has_all_samples
 
 
 def _as_sighting(uuid: UUID, advertisement: Advertisement, place: Place, via: str) -> Sighting:

@@ -123,6 +123,11 @@ class Leaving:
     has_ended_topics = False
     """Whether it has said on its topics connection that it is leaving."""
 
+    @property
+    def is_verifying(self) -> bool:
+        """Whether a goodbye has arrived, and is neither confirmed nor refuted yet."""
+        return self.confirm_at < inf
+
 
 class Endpoints:
     """The endpoints at which a node may be reached."""
@@ -148,7 +153,10 @@ class Endpoints:
         has_tried_all = self._tried.issuperset(self.candidates)
         if has_tried_all:
             self._tried = {self.candidates[0]}
-        self.candidates = sorted(rank(self.candidates) or self.candidates, key=self._tried.__contains__)
+        ranked = rank(self.candidates)
+        if not ranked:
+            ranked = self.candidates
+        self.candidates = sorted(ranked, key=lambda endpoint: endpoint in self._tried)
         return has_tried_all
 
 
@@ -228,6 +236,21 @@ class PeerRecord:
         return self.connection.state is not _UNCONNECTED
 
     @property
+    def is_introduced(self) -> bool:
+        """Whether it is a peer, or has at least sent its HELLO."""
+        return self.is_ready or self.hello_size > 0
+
+    @property
+    def awaits_route(self) -> bool:
+        """Whether it enters once it is known how to connect to it. A connected node enters by its HELLO instead."""
+        return not self.is_ready and not self.is_connected
+
+    @property
+    def is_announcing(self) -> bool:
+        """Whether its announcements have arrived, directly or through a hub."""
+        return self.health.interval is not None
+
+    @property
     def speaks_covey(self) -> bool:
         """Whether it is a covey node, which supports GOODBYE and answers queries."""
         return HEADER_MESH in self.headers
@@ -248,6 +271,11 @@ class PeerRecord:
         return self.path.datagrams in _OFF_LINK
 
     @property
+    def is_udp_only(self) -> bool:
+        """Whether it is off-link and its datagrams arrive by UDP, although its port is unreachable."""
+        return self.path.is_indirect and self.path.datagrams is Datagrams.UDP
+
+    @property
     def is_on_tipc(self) -> bool:
         """Whether it is reached over TIPC, and so has no TCP port to probe."""
         return self.endpoint.startswith("tipc://")
@@ -255,13 +283,19 @@ class PeerRecord:
     @property
     def is_remote(self) -> bool:
         """Whether a router or firewall may be in between, which can drop connections silently."""
+        if self.is_on_tipc:
+            return False
+        if self.path.is_indirect:
+            return True
         is_near = self.via == "beacon" or self.endpoint.startswith("tcp://127.")
-        return not self.is_on_tipc and (self.path.is_indirect or not is_near)
+        return not is_near
 
     @property
     def is_suspect(self) -> bool:
         """Whether it is evasive, or a report about it is being verified."""
-        return self.is_evasive or (self.is_ready and self.silence.report is not None)
+        if self.is_evasive:
+            return True
+        return self.is_ready and self.silence.report is not None
 
     @property
     def is_routine(self) -> bool:
@@ -272,6 +306,11 @@ class PeerRecord:
     def is_broken(self) -> bool:
         """Whether its connection to this node or to the hubs has broken."""
         return self.connection.state is ConnectionState.LOST or self.silence.has_hung_up
+
+    @property
+    def is_link_lost(self) -> bool:
+        """Whether more than silence shows its failure: its connection has broken, or its port is closed."""
+        return self.is_broken or self.silence.is_closed
 
     @property
     def is_watched(self) -> bool:
