@@ -83,28 +83,34 @@ class Departures:
         """Handle a backend's report that a node has left or is out of reach; return whether it has certainly left."""
         uuid = sighting.uuid
         via = sighting.via
-        record = self._records.get(sighting.uuid)
+        record = self._records.get(uuid)
         if sighting.out_of_reach:
-            if record is not None and record.is_on_tipc:
-                self._exit(record, "out of reach")
-            elif record is not None and via == "etcd" and not record.is_connected:
-                self._detector.reported(uuid, via, Suspicion.UNREACHABLE, now)
+            if record is not None:
+                self._out_of_reach(record, via, now)
             return False
+
         is_forgeable = via in _FORGEABLE and not is_protected
         is_certain = via != "mdns" and not is_forgeable
         state = ConnectionState.NONE if record is None else record.connection.state
-        is_peer = record is not None and record.is_ready
         if via in _EXPIRING and state is ConnectionState.UP:
             return is_certain
-        if via == "mdns" and is_peer and state is not ConnectionState.LOST:
-            return False  # A record that was not renewed in time proves nothing.
-        if record is not None and is_peer and _needs_verifying(record, via, is_forgeable=is_forgeable):
-            self.verify(uuid, now)
-            return is_certain
+        if record is not None and record.is_ready:
+            if via == "mdns" and state is not ConnectionState.LOST:
+                return False  # A record that was not renewed in time proves nothing.
+            if _needs_verifying(record, via, is_forgeable=is_forgeable):
+                self.verify(uuid, now)
+                return is_certain
+
         if is_forgeable and state is ConnectionState.NONE:
             self._early[uuid] = None
         self.left(uuid, now, "withdrawn" if via == "tipc" else "goodbye")
         return is_certain
+
+    def _out_of_reach(self, record: PeerRecord, via: str, now: float) -> None:
+        if record.is_on_tipc:
+            self._exit(record, "out of reach")
+        elif via == "etcd" and not record.is_connected:
+            self._detector.reported(record.uuid, via, Suspicion.UNREACHABLE, now)
 
     def left(self, uuid: UUID, now: float, reason: ExitReason = "goodbye") -> None:
         """Remove a node that has certainly left, and ignore the sightings that may predate that."""
@@ -117,20 +123,27 @@ class Departures:
         record = self._records.get(uuid)
         if record is None or not record.is_ready:
             self._early[uuid] = None
-        elif (leaving := record.leaving).confirm_at == inf:
-            _log.debug("%s (%s): its goodbye is being verified", uuid, record.name)
-            leaving.said_at = now
-            leaving.has_open_port = False
-            if record.is_connected:
-                timings = self._timings
-                timeout = timings.last_messages if record.is_broken else min(_PING_TIMEOUT, timings.evasive)
-                leaving.confirm_at = now + timeout
-                leaving.refuting_ping = record.session.pings_sent + 1
-                self._actions.append(SendPing(uuid))
-            else:
-                leaving.confirm_at = now + _TIMEOUT * self._interval(record)
-                self._probe(record)
-            self._detector.plan(record, leaving.confirm_at if record.is_connected else now)
+            return
+        leaving = record.leaving
+        if leaving.is_verifying:
+            return
+
+        _log.debug("%s (%s): its goodbye is being verified", uuid, record.name)
+        leaving.said_at = now
+        leaving.has_open_port = False
+        if not record.is_connected:
+            leaving.confirm_at = now + _TIMEOUT * self._interval(record)
+            self._probe(record)
+            self._detector.plan(record, now)
+            return
+
+        if record.is_broken:
+            leaving.confirm_at = now + self._timings.last_messages
+        else:
+            leaving.confirm_at = now + min(_PING_TIMEOUT, self._timings.evasive)
+        leaving.refuting_ping = record.session.pings_sent + 1
+        self._actions.append(SendPing(uuid))
+        self._detector.plan(record, leaving.confirm_at)
 
     def topics_ended(self, uuid: UUID) -> None:
         """Handle a publisher's final frame. Its exit then counts as a goodbye, even if those datagrams are lost."""
@@ -139,30 +152,45 @@ class Departures:
 
     def entered(self, record: PeerRecord, now: float) -> None:
         """Verify the goodbye of a new peer if that has arrived already."""
-        if self._early.pop(record.uuid, False) is None:
+        if record.uuid in self._early:
+            del self._early[record.uuid]
             self.verify(record.uuid, now)
 
     def answered(self, record: PeerRecord, ping: float = 0) -> None:
         """Handle the reply to a PING, or by default any other sign of life."""
-        if record.leaving.confirm_at < inf and ping >= record.leaving.refuting_ping:
-            _log.debug("%s (%s) has refuted its goodbye", record.uuid, record.name)
-            record.leaving.confirm_at = inf
-            record.leaving.refuting_ping = 0
+        leaving = record.leaving
+        if not leaving.is_verifying:
+            return
+        if ping < leaving.refuting_ping:
+            return  # This may have been sent before the goodbye.
+        _log.debug("%s (%s) has refuted its goodbye", record.uuid, record.name)
+        leaving.confirm_at = inf
+        leaving.refuting_ping = 0
 
     def probed(self, record: PeerRecord, found: Evidence, now: float) -> bool:
         """Handle the result of a probe; return False if it does not concern a goodbye."""
-        leaving = record.leaving
-        if found is Evidence.REFUSED and not record.is_connected and self.is_leaving(record, now):
-            self.left(record.uuid, now)  # The last messages of a connected peer may still be unread.
+        # The last messages of a connected peer may still be unread.
+        is_gone = found is Evidence.REFUSED and not record.is_connected
+        if is_gone and self.is_leaving(record, now):
+            self.left(record.uuid, now)
             return True
-        if leaving.confirm_at < inf and not leaving.refuting_ping:
-            leaving.has_open_port = found in (Evidence.ACCEPTS, Evidence.GREETS)
-            leaving.reprobe_at = now + _CLOSING * self._interval(record) if found is Evidence.GREETS else inf
-        return leaving.confirm_at < inf
+
+        leaving = record.leaving
+        if not leaving.is_verifying:
+            return False
+        if leaving.refuting_ping:
+            return True  # Only the reply to that PING refutes the goodbye.
+        leaving.has_open_port = found in (Evidence.ACCEPTS, Evidence.GREETS)
+        if found is Evidence.GREETS:
+            leaving.reprobe_at = now + _CLOSING * self._interval(record)
+        else:
+            leaving.reprobe_at = inf
+        return True
 
     def connection_lost(self, record: PeerRecord, now: float) -> bool:
         """Handle a broken connection; return whether it confirms a goodbye."""
-        if (leaving := record.leaving).confirm_at == inf:
+        leaving = record.leaving
+        if not leaving.is_verifying:
             return False
         if record.speaks_covey:  # Its last messages and its GOODBYE may still be unread.
             leaving.confirm_at = min(leaving.confirm_at, now + self._timings.last_messages)
@@ -174,20 +202,25 @@ class Departures:
     def advance(self, record: PeerRecord, now: float) -> None:
         """Take the next step in verifying a goodbye."""
         leaving = record.leaving
-        if now >= leaving.confirm_at and self._may_retransmit(record, now):
-            leaving.confirm_at = now + self._timings.last_messages
-        elif now >= leaving.confirm_at and not leaving.has_open_port:
-            self.left(record.uuid, now)
-        elif now >= leaving.confirm_at + _OPEN_PORT_GRACE * self._interval(record):
-            self.answered(record)
-        elif now >= leaving.reprobe_at and not leaving.refuting_ping:
+        if now >= leaving.confirm_at:
+            if self._may_retransmit(record, now):
+                leaving.confirm_at = now + self._timings.last_messages
+                return
+            if not leaving.has_open_port:
+                self.left(record.uuid, now)
+                return
+            if now >= leaving.confirm_at + _OPEN_PORT_GRACE * self._interval(record):
+                self.answered(record)  # A port that stays open refutes the goodbye.
+                return
+        if now >= leaving.reprobe_at and not leaving.refuting_ping:
             self._probe(record)
 
     def _may_retransmit(self, record: PeerRecord, now: float) -> bool:
         """Whether the last messages of a peer that has said goodbye may still arrive on its open connection."""
+        if not record.is_connected or not record.speaks_covey:
+            return False
         is_recent = now < record.leaving.said_at + timeouts.LATE_GOODBYE.at(record.path.rtt)
-        is_expected = record.is_connected and record.speaks_covey
-        return is_recent and is_expected and self._detector.has_incoming(record.uuid)
+        return is_recent and self._detector.has_incoming(record.uuid)
 
     def paused(self, record: PeerRecord, seconds: float, now: float) -> None:
         """Give a peer more time to refute its goodbye, unless that was read only after this process's pause."""
@@ -199,7 +232,7 @@ class Departures:
         Its last pings arrive on another socket and may be read after the goodbye, and a busy peer closes its port late.
         """
         leaving = record.leaving
-        if leaving.has_ended_topics or leaving.confirm_at < inf:
+        if leaving.has_ended_topics or leaving.is_verifying:
             return True
         return now < leaving.said_at + _MEMORY * self._interval(record)
 
@@ -214,9 +247,10 @@ class Departures:
         """Remove a node that the failure detector has given up."""
         if self.is_leaving(record, now):
             self.left(record.uuid, now)
+        elif record.is_link_lost:
+            self._exit(record, "link lost")
         else:
-            is_lost = record.is_broken or record.silence.is_closed
-            self._exit(record, "link lost" if is_lost else "expired")
+            self._exit(record, "expired")
 
     def connection_dead(self, record: PeerRecord) -> None:
         """Remove a plain ZRE peer whose connection has failed a check. Its session cannot move to a new one."""
@@ -241,10 +275,16 @@ class Departures:
         """
         if record is None:
             return
-        is_spared = unless_up and (record.connection.state is ConnectionState.UP or not record.path.is_direct)
-        is_disproved = is_proven and record.path.is_direct and record.is_ready
-        if not is_spared and (record.health.interval is None or is_disproved):
-            self._exit(record, "goodbye" if self.is_leaving(record, now) else "replaced")
+        if unless_up:
+            if record.connection.state is ConnectionState.UP:
+                return
+            if not record.path.is_direct:
+                return  # It may be another machine behind NAT.
+        if record.is_announcing:
+            has_proved_address = record.is_ready and record.path.is_direct
+            if not (has_proved_address and is_proven):
+                return
+        self._exit(record, "goodbye" if self.is_leaving(record, now) else "replaced")
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
         """Remove all nodes with a key that is no longer accepted."""
@@ -258,4 +298,5 @@ def _needs_verifying(record: PeerRecord, via: str, *, is_forgeable: bool) -> boo
         return is_forgeable
     if record.is_broken:
         return record.speaks_covey and via != "tipc"
-    return is_forgeable or (via == "beacon" and record.speaks_covey)
+    may_have_overtaken = via == "beacon" and record.speaks_covey
+    return is_forgeable or may_have_overtaken

@@ -57,41 +57,56 @@ class Dialing:
         """Return the seconds before the direct attempt, and before the dial-back unless that attempt fails sooner."""
         head_start = timeouts.HEAD_START.at(self._table.round_trip(uuid))
         if self._host.clock() < last_direct_at + _SHORT_LIVED:
-            return (0.0 if self._detector.hubs is None else head_start), 0.0
+            # The last direct connection may have led to another machine, so a hub gets the head start.
+            direct_delay = 0.0 if self._detector.hubs is None else head_start
+            return direct_delay, 0.0
         record = self._table.records.get(uuid)
-        if record is not None and (record.path.is_indirect or record.path.failure is not None):
-            return 0.0, 0.0
+        if record is None:
+            return 0.0, head_start
+        if record.path.is_indirect or record.path.failure is not None:
+            return 0.0, 0.0  # The direct attempt will probably fail again.
         return 0.0, head_start
 
     def may_dial_back(self, uuid: UUID) -> bool:
         """Whether to request a dial-back now. Those to a reported node that has never answered back off."""
         record = self._table.records.get(uuid)
-        if record is None or record.is_ready:
+        if record is None:
             return True
-        has_answered = record.hello_size > 0 or record.health.interval is not None
-        return has_answered or self._retries.dial_back.take(uuid, self._host.clock())
+        if record.is_introduced or record.is_announcing:
+            return True
+        return self._retries.dial_back.take(uuid, self._host.clock())
 
     def owner_query(self, uuid: UUID, last_direct_at: float) -> tuple[str, UUID, float] | None:
         """Return the endpoint, owner and timeout of a query if a direct connection may lead to another node."""
+        if not announces(uuid):
+            return None  # It would not answer the query.
         record = self._table.records.get(uuid)
-        if record is None or not announces(uuid) or record.is_on_tipc:
+        if record is None or record.is_on_tipc:
             return None
-        is_heard_there = record.health.interval is not None and record.path.is_direct
         timeout = timeouts.OWNER_QUERY.at(self._table.round_trip(uuid))
-        # A peer that waits for this connection is still running, and a check has already found it at that port.
-        is_waiting = record.hello_size > 0 or self._host.clock() < record.path.dialed_us_at + timeout
-        is_waiting_there = is_waiting and record.path.connections is Route.DIRECT
-        is_known_there = is_heard_there or is_waiting_there
-        if is_known_there and not record.is_evasive and last_direct_at == -inf:
+        is_first_connection = last_direct_at == -inf
+        if is_first_connection and self._is_at_its_port(record, timeout):
             return None
         return record.endpoint, uuid, timeout
+
+    def _is_at_its_port(self, record: PeerRecord, timeout: float) -> bool:
+        """Whether a node is known to own the port of its endpoint now."""
+        path = record.path
+        if record.is_evasive:
+            return False  # It may have ended, and left the port to another node.
+        if record.is_announcing and path.is_direct:
+            return True  # Its datagrams come from there.
+        if path.connections is not Route.DIRECT:
+            return False
+        # A check has found it at that port, and it is still running if it waits for this connection.
+        return record.hello_size > 0 or self._host.clock() < path.dialed_us_at + timeout
 
     def hubs_among_peers(self) -> list[tuple[PeerRecord, int]]:
         """Return a few peers that run a hub which this node can connect to, each with the hub's port."""
         hubs = []
         for record in self._table.peers.values():
-            port = record.headers.get(HEADER_HUB, "")
-            if not (port.isdecimal() and len(port) <= len("65535") and int(port) < 1 << 16):
+            port = _hub_port(record)
+            if port is None:
                 continue
             if record.is_on_tipc or "%" in record.endpoint:
                 continue  # Other members could not use this address.
@@ -99,7 +114,7 @@ class Dialing:
                 continue  # Its connections need a hub themselves.
             if record.path.is_indirect and record.path.hub is not None:
                 continue  # Its port is unreachable, and its datagrams need a hub.
-            hubs.append((record, int(port)))
+            hubs.append((record, port))
         return hubs[:_MAX_HUBS]
 
     def connected(self, uuid: UUID, target: int, relay: Relay | None, *, is_direct: bool) -> None:
@@ -116,8 +131,9 @@ class Dialing:
                 record.path.dialed_back(now)
                 if self._host.is_hub_of(uuid):
                     self._detector.monitor(record, now)
-        if record.state is PeerState.SIGHTED and record.place is not None and record.speaks_covey:
-            self._table.enter(record, now)  # It has proved its presence, and only its port check has failed.
+        has_proved_presence = record.place is not None and record.speaks_covey
+        if has_proved_presence and record.state is PeerState.SIGHTED:
+            self._table.enter(record, now)  # Only its port check has failed.
         self._host.flush()
 
     def delayed(self, uuid: UUID) -> None:
@@ -129,15 +145,16 @@ class Dialing:
 
     def failed(self, uuid: UUID, error: OSError) -> None:
         """Handle a dial for which no route has worked."""
-        if (record := self._table.records.get(uuid)) is not None:
+        record = self._table.records.get(uuid)
+        if record is not None:
             record.path.set_failure(error)
-            if uuid in self._retries.find and not (record.speaks_covey or record.hello_size):
+            has_answered = record.speaks_covey or record.hello_size > 0
+            if uuid in self._retries.find and not has_answered:
                 self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
                 self._host.flush()
-        # A timeout proves nothing if the path has turned out to be slow meanwhile.
-        is_slow = record is not None and record.path.recent > SLOW_RTT
-        if not (is_slow and isinstance(error, TimeoutError)):
-            self._host.stop_expecting(uuid)
+            if isinstance(error, TimeoutError) and record.path.recent > SLOW_RTT:
+                return  # A timeout proves nothing if the path has turned out to be slow meanwhile.
+        self._host.stop_expecting(uuid)
 
     def dial_back_failed(self, uuid: UUID) -> None:
         """Let callers go on without a node whose port has failed before, unless its check may have been too short."""
@@ -182,7 +199,6 @@ class Dialing:
 
     def plan_probe(self, record: PeerRecord) -> ProbePlan:
         """Return how to probe a peer now."""
-        is_client = record in self._detector.ring.hub_clients
         if not record.path.is_indirect:
             # Every node probes a killed process. Its neighbours ask the hubs before they report it, so others need not.
             is_first = record.is_watched or not record.silence.reporters
@@ -190,11 +206,23 @@ class Dialing:
             return ProbePlan(
                 asks_hubs=is_first, asks_peers=not self._host.has_relays(), is_distant=is_distant
             )
-        # Behind NAT, only the mapping to a hub is sure to be alive.
-        is_pinged_directly = record.path.hub is None and (is_client or not record.is_off_link)
-        is_silent = (record.health.is_on_ring and is_pinged_directly) or bool(record.silence.reporters)
+
+        is_client = record in self._detector.ring.hub_clients
         # Any other peer was met through this node's own hubs, and a partition can make dozens of them suspect.
-        return ProbePlan(at_port=False, asks_peers=record.is_connected or is_client, is_silent=is_silent)
+        asks_peers = record.is_connected or is_client
+        return ProbePlan(at_port=False, asks_peers=asks_peers, is_silent=self._is_known_silent(record))
+
+    def _is_known_silent(self, record: PeerRecord) -> bool:
+        """Whether datagrams show that a suspect peer with an unreachable port is silent."""
+        if record.silence.reporters:
+            return True
+        is_pinged_directly = record.health.is_on_ring and record.path.hub is None
+        if not is_pinged_directly:
+            return False
+        if record.is_off_link:
+            # Behind NAT, only the mapping to a hub is sure to be alive.
+            return record in self._detector.ring.hub_clients
+        return True
 
     def lookup_timeout(self, record: PeerRecord, foreign_rtts: list[float]) -> float:
         """Return how long a closed port may await the word of the hubs, which may be stopped or out of reach."""
@@ -212,3 +240,12 @@ class Dialing:
         """Handle a peer whose port is closed although a hub knows it. A firewall may have begun to reject this node."""
         if self._detector.hubs is not None:
             self._detector.hubs.try_detour(record)
+
+
+def _hub_port(record: PeerRecord) -> int | None:
+    """Return the port of the hub that a peer runs; None if it names no valid one."""
+    text = record.headers.get(HEADER_HUB, "")
+    if not text.isdecimal() or len(text) > len("65535"):
+        return None
+    port = int(text)
+    return port if port < 1 << 16 else None

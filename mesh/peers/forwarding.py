@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Protocol
+from typing import NamedTuple, Protocol
 from uuid import UUID
 
 from covey.bounded import BoundedTable
@@ -25,7 +25,7 @@ from covey.discovery.sighting import Place
 from ..peer import ExitReason
 from .host import MembershipHost
 from .hub_monitor import HubMonitor
-from .path import TOPICS, Datagrams
+from .path import TOPICS
 from .record import PeerRecord, PeerState
 from .table import PeerTable
 
@@ -40,6 +40,13 @@ _STALL_CHECK = 1.0       # between checks of a stalled hub
 _RELAY_GRACE = 2.0       # for which a hub must stay evasive before the topics that it relays move to another one
 # fmt: on
 _MAX_HUBS = 1024
+
+
+class _Restart(NamedTuple):
+    """When a hub's process has ended, and until when its peers are kept."""
+
+    ended_at: float
+    until: float
 
 
 class Meetings(Protocol):
@@ -87,8 +94,7 @@ class Forwarding(DatagramListener):
         self._reconnected_at = -inf
         self._exited_hubs: BoundedTable[UUID, None] = BoundedTable(_MAX_HUBS)
         """Hubs that have exited, whose gossip connection may take seconds longer to time out."""
-        self._restarting: dict[UUID, tuple[float, float]] = {}
-        """The hubs whose process has ended: when that was, and until when their peers are kept."""
+        self._restarting: dict[UUID, _Restart] = {}
         self._stalled: set[UUID] = set()
         self._silent_relays: dict[UUID, float] = {}
         """The evasive peers that relay topics, and when to move those."""
@@ -98,9 +104,10 @@ class Forwarding(DatagramListener):
 
     def close(self) -> bool:
         """Say goodbye to the peers that are reached through hubs, and answer no more; return False if none is."""
-        had_left = self._has_left
+        if self._has_left:
+            return False
         self._has_left = True
-        has_peers = not had_left and self._announcer.forward_goodbyes(self._forward_goodbye, self._clock())
+        has_peers = self._announcer.forward_goodbyes(self._forward_goodbye, self._clock())
         self.monitor.close()
         self._announcer.forward = lambda *_: None  # In an open mesh, a later ping would refute the goodbye.
         return has_peers and bool(self.datagrams.hubs)
@@ -122,8 +129,10 @@ class Forwarding(DatagramListener):
         return self.datagrams.is_hub(member)
 
     def can_forward_to(self, uuid: UUID) -> bool:
-        """Whether a node can be met through a hub. A hub and its client cannot, as nobody else monitors them."""
-        return bool(self.datagrams.hubs) and not self.is_hub(uuid) and not self.datagrams.is_client(uuid)
+        """Whether a node can be met through a hub."""
+        if self.is_hub(uuid) or self.datagrams.is_client(uuid):
+            return False  # Nobody else monitors a hub and its client.
+        return bool(self.datagrams.hubs)
 
     def needs_relay(self, record: PeerRecord) -> bool:
         """Whether a connection to a peer needs another node as its relay, even if that one has failed.
@@ -142,27 +151,35 @@ class Forwarding(DatagramListener):
     def _first_hub(self) -> UUID:
         """Return the hub that all members try first. One that is no peer may have stalled."""
         hubs = self.datagrams.hubs.values()
-        return min([hub for hub in hubs if hub in self._table] or hubs, default=self._table.own)
+        peers = [hub for hub in hubs if hub in self._table]
+        if peers:
+            return min(peers)
+        return min(hubs, default=self._table.own)
 
     def try_detour(self, record: PeerRecord) -> None:
         """Query a suspect peer through every hub, because only its direct path may have failed."""
+        uuid = record.uuid
         if record.path.hub is not None:
             return  # Its datagrams take a detour already.
-        uuid = record.uuid
-        now = self._clock()
-        is_direct = not record.path.is_indirect
-        is_own_client = is_direct and self.datagrams.is_client(uuid)
-        has_hub = self.datagrams.hubs or is_own_client
-        has_relay = is_direct and self._host.has_relays(besides=self._table.own)
-        if not (has_hub or has_relay):
+        if not self._announcer.is_present(uuid):
             return
-        if self._announcer.is_present(uuid) and self._announcer.retries.detour.take(uuid, now):
-            _log.debug("%s: silent on its direct path, so it is queried through hubs", uuid)
-            record.path.tried_hubs()
-            if has_hub:
-                self.query(uuid, None, now)
-            else:  # The hub of another mesh relays only connections.
-                self._host.ask_hubs(uuid, partial(self._connect_by_relay, record), asks_peers=False)
+        can_forward = bool(self.datagrams.hubs)
+        can_relay = False
+        if not record.path.is_indirect:
+            can_forward = can_forward or self.datagrams.is_client(uuid)
+            can_relay = self._host.has_relays(besides=self._table.own)
+        if not (can_forward or can_relay):
+            return
+        now = self._clock()
+        if not self._announcer.retries.detour.take(uuid, now):
+            return
+
+        _log.debug("%s: silent on its direct path, so it is queried through hubs", uuid)
+        record.path.tried_hubs()
+        if can_forward:
+            self.query(uuid, None, now)
+        else:  # The hub of another mesh relays only connections.
+            self._host.ask_hubs(uuid, partial(self._connect_by_relay, record), asks_peers=False)
 
     def _connect_by_relay(self, record: PeerRecord) -> None:
         if record.is_suspect and not record.path.is_indirect:
@@ -174,7 +191,7 @@ class Forwarding(DatagramListener):
 
     def _forward(self, uuid: UUID, datagram: bytes, hub: UUID, *, is_goodbye: bool = False) -> None:
         record = self._table.records.get(uuid)
-        if record is not None and record.is_suspect and record.silence.report is not Suspicion.STALLED:
+        if record is not None and _needs_every_hub(record):
             self.datagrams.send_copies(uuid, datagram, but=record.path.hub)
             if record.path.hub is None:
                 return
@@ -201,20 +218,27 @@ class Forwarding(DatagramListener):
             self._exited_hubs.pop(uuid, None)
             self.monitor.entered(uuid)
         elif state is PeerState.EVASIVE:
-            if self.is_hub(uuid):
-                self._stalled.add(uuid)
-                if self.has_hub and uuid == self._first_hub():
-                    self._finder.meet_again(now)
-            if self._topics_through(uuid):
-                self._silent_relays.setdefault(uuid, now + _RELAY_GRACE)
-            self.wake_at = min(self.wake_at, now + _STALL_CHECK)
+            self._handle_silence(uuid, now)
         elif reason not in (None, "restarted"):
-            if self.is_hub(uuid):
-                self._exited_hubs[uuid] = None
-            if reason != "expired" and any(record.path.uses(uuid) for record in self._table.peers.values()):
-                self._await_restart(uuid, now)
-            self._leave_hub(uuid, now)
-            self.rerouted(None)
+            self._handle_exit(uuid, reason, now)
+
+    def _handle_silence(self, uuid: UUID, now: float) -> None:
+        if self.is_hub(uuid):
+            self._stalled.add(uuid)
+            if self.has_hub and uuid == self._first_hub():
+                self._finder.meet_again(now)  # The queries went to this hub, and another can take them.
+        if self._topics_through(uuid):
+            self._silent_relays.setdefault(uuid, now + _RELAY_GRACE)
+        self.wake_at = min(self.wake_at, now + _STALL_CHECK)
+
+    def _handle_exit(self, uuid: UUID, reason: ExitReason | None, now: float) -> None:
+        if self.is_hub(uuid):
+            self._exited_hubs[uuid] = None
+        has_process_ended = reason != "expired"
+        if has_process_ended and any(record.path.uses(uuid) for record in self._table.peers.values()):
+            self._await_restart(uuid, now)
+        self._leave_hub(uuid, now)
+        self.rerouted(None)
 
     def disconnected(self, hub: UUID) -> None:
         """Handle the end of the last connection to a hub."""
@@ -226,22 +250,31 @@ class Forwarding(DatagramListener):
             self._finder.meet_again(now)
 
     def _await_restart(self, hub: UUID, now: float) -> None:
-        self._restarting = {other: times for other, times in self._restarting.items() if now < times[1]}
-        self._restarting.setdefault(hub, (now, now + _RESTART_TIME))
+        self._restarting = {
+            other: restart for other, restart in self._restarting.items() if now < restart.until
+        }
+        self._restarting.setdefault(hub, _Restart(now, now + _RESTART_TIME))
 
     def kept_until(self, record: PeerRecord) -> float:
         """Return until when a peer's silence proves nothing, because the hub that it needs may be restarting."""
-        path = record.path
-        kept = [-inf]
-        is_on_udp = path.is_indirect and path.datagrams is Datagrams.UDP
-        has_fallen_back = is_on_udp and not self.datagrams.is_client(record.uuid)
-        for hub, (ended_at, until) in self._restarting.items():
-            is_unheard = record.uuid != hub and record.health.heard_at < ended_at + _JUST_HEARD
-            was_last = ended_at < self._reconnected_at or not self.has_hub
-            may_have_used = has_fallen_back and is_unheard and was_last
-            if path.uses(hub) or may_have_used:
-                kept.append(until)
-        return max(kept)
+        until = -inf
+        for hub, restart in self._restarting.items():
+            if self._may_need(record, hub, restart.ended_at):
+                until = max(until, restart.until)
+        return until
+
+    def _may_need(self, record: PeerRecord, hub: UUID, ended_at: float) -> bool:
+        """Whether a peer uses a hub that has ended, or may have used it before it fell back to UDP."""
+        if record.path.uses(hub):
+            return True
+        if not record.is_udp_only:
+            return False
+        if record.uuid == hub or self.datagrams.is_client(record.uuid):
+            return False  # A hub and its client need no other hub between them.
+        if record.health.heard_at >= ended_at + _JUST_HEARD:
+            return False  # It has been heard without that hub.
+        # Peers fall back to UDP only when the last hub ends.
+        return ended_at < self._reconnected_at or not self.has_hub
 
     def _leave_hub(self, hub: UUID, now: float) -> None:
         """Ping the peers that a hub forwarded for, which makes the next hub monitor them.
@@ -261,7 +294,7 @@ class Forwarding(DatagramListener):
         now = self._clock()
         self._reconnected_at = now  # Its other clients may take longer.
         self._restarting = {
-            other: (ended_at, max(until, now + _RECONNECT_TIME))
+            other: _Restart(ended_at, max(until, now + _RECONNECT_TIME))
             for other, (ended_at, until) in self._restarting.items()
             if other != hub and now < until
         }
@@ -286,7 +319,9 @@ class Forwarding(DatagramListener):
     def is_responsive(self, member: UUID) -> bool:
         """Whether a member is neither evasive nor a hub that has exited."""
         record = self._table.records.get(member)
-        return member not in self._exited_hubs if record is None else not record.is_evasive
+        if record is None:
+            return member not in self._exited_hubs
+        return not record.is_evasive
 
     def confirmed(self, hub: UUID) -> None:
         """Handle a hub's confirmation."""
@@ -310,14 +345,18 @@ class Forwarding(DatagramListener):
 
     def handle_timeout(self, now: float) -> None:
         """Handle the datagrams that no hub has forwarded, and leave hubs that have been stalled for too long."""
-        self.wake_at = now + _STALL_CHECK if self._stalled or self._silent_relays else inf
+        self.wake_at = inf
+        if self._stalled or self._silent_relays:
+            self.wake_at = now + _STALL_CHECK
         for hub in [hub for hub, due in self._silent_relays.items() if now >= due]:
             self._leave_relay(hub)
+
         undeliverable = self._undeliverable
         self._undeliverable = {}
         if not self._has_left:
             for uuid in undeliverable:
                 self._give_up(uuid, now)
+
         for hub in list(self._stalled):
             record = self._table.records.get(hub)
             if record is None or not record.is_evasive:
@@ -340,24 +379,41 @@ class Forwarding(DatagramListener):
         The kernel of a stopped hub keeps its connections alive. PINGs reveal that on a mailbox connection, but a topics
         connection has none, because backpressure may pause it for any length of time.
         """
-        peers = [] if self._table.is_alive(hub) else self._topics_through(hub)
-        if not peers or self._host.has_relays(besides=hub):
+        if self._table.is_alive(hub):
             del self._silent_relays[hub]
-            for record in peers:
-                self._host.reroute(record, only_topics=True)
+            return
+        peers = self._topics_through(hub)
+        if peers and not self._host.has_relays(besides=hub):
+            return
+        del self._silent_relays[hub]
+        for record in peers:
+            self._host.reroute(record, only_topics=True)
 
     def _give_up(self, uuid: UUID, now: float) -> None:
+        """Handle a node whose datagram no hub has forwarded."""
         record = self._table.records.get(uuid)
         if record is None or not record.is_ready:
             self._finder.not_met(uuid)
-        if record is None or not record.is_left_to_hub or not record.is_suspect:
+            return
+        if not record.is_left_to_hub:
+            return  # This node has evidence of its own.
+        if not record.is_suspect:
             return
         if record.silence.is_open and not record.path.is_indirect:
             self._host.reach(uuid)  # It is running, and a direct connection needs no hub.
             return
+
         self._detector.not_at_hub(record)
+        if not record.is_evasive or record.silence.reporters:
+            return  # A report about it is being verified already.
         since = max(record.health.suspected_at, self._reconnected_at)
-        due = max(since + _RECONNECT_TIME, self.kept_until(record))
-        is_overdue = record.is_evasive and not record.silence.reporters and now >= due
-        if is_overdue and not self._announcer.stop_forwarding(uuid):
+        if now < max(since + _RECONNECT_TIME, self.kept_until(record)):
+            return  # It may still reconnect to a hub.
+        has_udp_address = self._announcer.stop_forwarding(uuid)
+        if not has_udp_address:
             self._detector.reported(uuid, "hub", Suspicion.UNREACHABLE, now)
+
+
+def _needs_every_hub(record: PeerRecord) -> bool:
+    """Whether another path may reach a suspect peer. None helps if its process is stalled."""
+    return record.is_suspect and record.silence.report is not Suspicion.STALLED

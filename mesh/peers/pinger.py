@@ -42,18 +42,27 @@ class Pinger:
 
     def ping(self, record: PeerRecord, now: float, due: float) -> float:
         """Ping a peer, and return when to check it again. Its reply is not expected before `due`."""
-        interval = self._schedule.interval(record)
-        asks_hub = record.is_left_to_hub and record.is_evasive and not record.is_left_to_neighbours
+        silence = record.silence
+        if not _awaits_hub(record) or record.is_left_to_neighbours:
+            self._actions.append(SendPing(record.uuid))
+            return self._retry_at(record, now, due)
+
         # A hub that has just reported a peer is still making its last probe, and has no news yet.
-        news_at = record.health.reported_at + PROBE_TIMEOUT * interval
-        is_premature = len(record.silence.reporters) == 1 and now < news_at
-        if asks_hub and not is_premature:
+        news_at = record.health.reported_at + PROBE_TIMEOUT * self._schedule.interval(record)
+        is_premature = len(silence.reporters) == 1 and now < news_at
+        if not is_premature:
             self.probe_indirectly(record)
         # The hub that reported a peer forwards nothing to it until it has heard it again.
-        if not (asks_hub and record.silence.reporters and record.silence.pings > 1):
+        is_futile = bool(silence.reporters) and silence.pings > 1
+        if not is_futile:
             self._actions.append(SendPing(record.uuid))
-        if asks_hub and is_premature and self._schedule.delay:
-            return min(news_at, record.silence.deadline)  # The verdict does not wait for a slowed-down retry.
+        if is_premature and self._schedule.delay:
+            return min(news_at, silence.deadline)  # The verdict does not wait for a slowed-down retry.
+        return self._retry_at(record, now, due)
+
+    def _retry_at(self, record: PeerRecord, now: float, due: float) -> float:
+        """Return when to repeat a ping: not before its reply is `due`, and by the peer's deadline."""
+        interval = self._schedule.interval(record)
         delay = _retry_delay(record) * interval
         if record.silence.pings > 1:
             retry_at = self._schedule.retry_at(now, delay)
@@ -73,12 +82,19 @@ class Pinger:
             self.probe_indirectly(record)
 
     def probe_early(self, record: PeerRecord) -> None:
-        """Check a neighbour's port once if others depend on our report. Death breaks a connection anyway."""
-        is_undecided = not record.is_suspect and not record.is_connected
-        is_needed = record.health.is_neighbour and len(self._ring.members) > len(self._ring.neighbours)
-        if record.silence.pings == _EARLY_PROBE_PINGS and is_undecided and is_needed:
-            timeout = _EARLY_TIMEOUT * self._schedule.interval(record)
-            self._actions.append(Probe(record.uuid, record.endpoint, timeout))
+        """Check a neighbour's port once before it is suspect, if others depend on our report."""
+        if record.silence.pings != _EARLY_PROBE_PINGS:
+            return
+        if not record.health.is_neighbour:
+            return
+        if record.is_suspect:
+            return  # It gets the regular probes.
+        if record.is_connected:
+            return  # Its death would break the connection.
+        if len(self._ring.members) <= len(self._ring.neighbours):
+            return  # Every member monitors it, so none waits for a report.
+        timeout = _EARLY_TIMEOUT * self._schedule.interval(record)
+        self._actions.append(Probe(record.uuid, record.endpoint, timeout))
 
     def probe_indirectly(self, record: PeerRecord) -> None:
         """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
@@ -101,17 +117,28 @@ def probe_timeout(schedule: PingSchedule, record: PeerRecord) -> float:
     return max(PROBE_TIMEOUT * schedule.interval(record), schedule.delay)
 
 
+def _awaits_hub(record: PeerRecord) -> bool:
+    """Whether a peer is evasive, and only its hub can tell why."""
+    return record.is_left_to_hub and record.is_evasive
+
+
 def _retry_delay(record: PeerRecord) -> float:
-    """Return the intervals until the next ping. A stalled process will answer the pings that it has queued."""
-    is_stalled = record.is_evasive and (record.silence.is_open or record.is_left_to_neighbours)
-    is_queueing = record.silence.is_open and record.path.hub is not None
-    if is_queueing and record.silence.pings >= _MAX_QUEUED_PINGS:
+    """Return the intervals until the next ping."""
+    silence = record.silence
+    is_forwarded = record.path.hub is not None
+    is_queueing = is_forwarded and silence.is_open
+    if is_queueing and silence.pings >= _MAX_QUEUED_PINGS:
         return _QUEUED_RETRY
-    if is_stalled or record.silence.pings >= _MAX_FAST_PINGS:
+    if record.is_evasive and record.is_stalled:
+        return 1.0  # It will answer the pings that it has queued.
+    if silence.pings >= _MAX_FAST_PINGS:
         return 1.0
-    if record.path.hub is not None:
-        awaits_hub = record.is_left_to_hub and record.is_evasive and not record.silence.reporters
-        return 1.0 if awaits_hub else _RELAYED_RETRY
-    if record.silence.report is not None:
-        return _BRIEF_RETRY if record.silence.stage is Stage.BRIEF else REPORTED_RETRY
-    return _FIRST_RETRY if record.silence.pings == 1 and record.health.is_on_ring else RETRY
+    if _awaits_hub(record) and not silence.reporters:
+        return 1.0
+    if is_forwarded:
+        return _RELAYED_RETRY
+    if silence.report is not None:
+        return _BRIEF_RETRY if silence.stage is Stage.BRIEF else REPORTED_RETRY
+    if silence.pings == 1 and record.health.is_on_ring:
+        return _FIRST_RETRY
+    return RETRY

@@ -327,6 +327,11 @@ class PeerRecord:
         """Whether it is reported as stalled, and only its neighbours need to hold connections to its port."""
         return self.silence.report is Suspicion.STALLED and not self.is_watched
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether its port is open despite its silence, by this node's probe or its neighbours' report."""
+        return self.silence.is_open or self.is_left_to_neighbours
+
     def describe(self) -> str:
         """Return what is known about its silence, for the log."""
         silence = self.silence
