@@ -9,10 +9,11 @@ import re
 import struct
 from functools import lru_cache
 from math import prod
-from typing import Any, get_args, get_origin
+from typing import Any, get_args
 
 import msgspec
 
+from .models import origin_of
 from .tables import check_table
 
 _ARRAY = 1
@@ -33,7 +34,10 @@ _ELEMENTS = r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?"
 A time unit of length zero would crash the process, because numpy divides by it."""
 _CACHE_SIZE = 256
 _small_layouts: dict[int, tuple[bytes, Any, tuple[int, ...], Any]] = {}
-"""By the size of its extension, the header and the layout of the last small array without fields."""
+"""By the size of its extension, the header and the layout of the last small array without fields.
+
+A hit saves a third of the time to decode 64 floats. The cache of `_plain_layout` serves large arrays, and layouts of
+equal size that displace each other here, which would otherwise take more than three times as long."""
 
 
 def is_ndarray(kind: type) -> bool:
@@ -188,7 +192,7 @@ def _validate_dtype(descr: Any) -> Any:
 
 def is_instance(value: Any, kind: Any) -> bool:
     """Like `isinstance`, but a type such as `NDArray[numpy.float32]` also checks the elements."""
-    if not isinstance(value, get_origin(kind) or kind):
+    if not isinstance(value, origin_of(kind)):
         return False
     elements = [arg for part in get_args(kind)[1:] for arg in get_args(part) if hasattr(arg, "dtype")]
     return not elements or issubclass(value.dtype.type, elements[0])

@@ -140,11 +140,9 @@ def is_pydantic_dataclass(info: inspect.Type) -> TypeGuard[inspect.DataclassType
 def msgspec_class(info: inspect.Type) -> Any:
     """Return the class of a type that msgspec and covey's conversions can build, but pydantic cannot; else None."""
     kind = getattr(info, "cls", None)
-    if (
-        isinstance(info, inspect.StructType)
-        or hasattr(origin_of(kind), "__attrs_attrs__")
-        or is_protobuf(kind)
-    ):
+    is_struct = isinstance(info, inspect.StructType)
+    is_attrs_class = hasattr(origin_of(kind), "__attrs_attrs__")
+    if is_struct or is_attrs_class or is_protobuf(kind):
         return kind
     return _MSGSPEC_CLASSES.get(type(info))
 

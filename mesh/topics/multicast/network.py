@@ -83,9 +83,9 @@ class SendingSockets:
         self._link = link
         self._on_drained = on_drained
         self._buffer_size = tuning.MIN_SEND_BUFFER
-        self._is_guess = False
-        """Whether the buffer has last grown because the event loop came late, which says nothing about the link."""
-        self._max_guess = tuning.MAX_SEND_BUFFER
+        self._fallback_size: int | None = None
+        """The previous size, while a larger one is on trial."""
+        self._max_trial_size = tuning.MAX_SEND_BUFFER
         self.current = self._open(group)
         self.group = group
         self._former: list[GroupSender] = []
@@ -103,19 +103,25 @@ class SendingSockets:
             self._resize(min(2 * self._buffer_size, tuning.MAX_SEND_BUFFER))
         elif not self.current.is_busy:
             # The buffer has run dry, so it may be too small for a program that blocks its event loop.
-            if self._buffer_size < self._max_guess:
-                self._resize(2 * self._buffer_size, is_guess=True)
+            self._try_larger_buffer()
         elif blocked_for > tuning.LONG_BLOCK:
             self._resize(max(self._buffer_size // 2, tuning.MIN_SEND_BUFFER))
 
-    def handle_loss(self) -> None:
-        """Take back a guess. A buffer that exceeds the interface's queue never fills, so nothing else shrinks it."""
-        if self._is_guess:
-            self._max_guess = self._buffer_size // 2
-            self._resize(self._max_guess)
+    def _try_larger_buffer(self) -> None:
+        """Double the buffer on trial, because a late event loop says nothing about what the link can queue."""
+        size = self._buffer_size
+        if size < self._max_trial_size:
+            self._resize(2 * size)
+            self._fallback_size = size
 
-    def _resize(self, size: int, *, is_guess: bool = False) -> None:
-        self._is_guess = is_guess
+    def handle_loss(self) -> None:
+        """Undo a trial. A buffer that exceeds the interface's queue never fills, so nothing else shrinks it."""
+        if self._fallback_size is not None:
+            self._max_trial_size = self._fallback_size
+            self._resize(self._fallback_size)
+
+    def _resize(self, size: int) -> None:
+        self._fallback_size = None
         if size != self._buffer_size:
             self._buffer_size = size
             self.current.set_buffer_size(size)
