@@ -77,7 +77,9 @@ class BufferBudget:
 
     def admits(self, connection: Buffered, size: int) -> bool:
         """Whether a connection may take messages although the buffers are full. If not, it is resumed later."""
-        if connection.unwritten() <= _SMALL and (size <= _SMALL or self._unwritten <= 2 * MAX_BUFFER_BYTES):
+        keeps_up = connection.unwritten() <= _SMALL
+        is_affordable = size <= _SMALL or self._unwritten <= 2 * MAX_BUFFER_BYTES
+        if keeps_up and is_affordable:
             return True
         self._waiting[connection] = None
         return False

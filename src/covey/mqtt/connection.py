@@ -350,9 +350,10 @@ class ClientConnection(asyncio.Protocol):
             if self.is_authenticated:
                 self._broker.admission.warn(self.address, f"an MQTT client was refused: {error}")
             self.fail_handshake(str(error))
+            has_named_version = bool(self._version) or error.reason == UNSUPPORTED_VERSION
             if self._version == 5:
                 self.send(packet(CONNACK << 4, bytes((0, error.reason, 0))))
-            elif error.reason in _V3_RETURN_CODES and (self._version or error.reason == UNSUPPORTED_VERSION):
+            elif has_named_version and error.reason in _V3_RETURN_CODES:
                 self.send(packet(CONNACK << 4, bytes((0, _V3_RETURN_CODES[error.reason]))))
         self.close(error.reason)
 
@@ -388,20 +389,18 @@ class ClientConnection(asyncio.Protocol):
             while self._task is None and not self._is_closed:
                 if not self._step():
                     break
-                if time.monotonic() > self._heard_at + _MAX_TURN and not (self._task or self._is_closed):
+                is_turn_over = time.monotonic() > self._heard_at + _MAX_TURN
+                if is_turn_over and not (self._task or self._is_closed):
                     self._wait_for(self._next_turn())
         except PacketRefused as error:
             self._refuse(error)
         except Exception as error:
             note("a packet from an MQTT client", error)
             self.close(MALFORMED)
+        may_publish = self.session is not None and not self._is_closed
         if self._input_ended and self._task is None:
             self.close()
-        elif (
-            self._broker.exchange.mesh.outbox.is_congested
-            and self.session is not None
-            and not self._is_closed
-        ):
+        elif may_publish and self._broker.exchange.mesh.outbox.is_congested:
             self._is_throttled = True
             self._broker.throttled.add(self)
             self._update_reading()
@@ -415,7 +414,7 @@ class ClientConnection(asyncio.Protocol):
         incoming = next(self._packets, None)
         if incoming is None and self._input:
             self._packets = self._reader.read(self._input.popleft())
-        elif self._deferred and not (isinstance(incoming, OtherPacket) and incoming.first >> 4 == SUBSCRIBE):
+        elif self._deferred and not _is_subscribe(incoming):
             # Consecutive SUBSCRIBE packets share one lookup.
             self._packets = chain([incoming] if incoming else [], self._packets)
             self._wait_for(self._replay_deferred())
@@ -480,7 +479,8 @@ class ClientConnection(asyncio.Protocol):
         version = session.version
         if version == 3 and kind in _REQUIRED_FLAGS:
             flags &= ~DUPLICATE  # MQTT 3.1 sets DUP on these packets when it retransmits them.
-        if flags != _REQUIRED_FLAGS.get(kind, 0) or (kind == PINGREQ and content):
+        is_too_long = kind == PINGREQ and len(content) > 0
+        if flags != _REQUIRED_FLAGS.get(kind, 0) or is_too_long:
             raise PacketRefused(MALFORMED, "a packet has invalid flags or an invalid length")
         if kind == PINGREQ:
             self._reply(bytes((PINGRESP << 4, 0)))
@@ -642,3 +642,7 @@ class ClientConnection(asyncio.Protocol):
                     )
         self._reply(packet(SUBACK << 4, identifier + (b"\0" if session.version == 5 else b"") + codes))
         self._replays += to_replay.values()
+
+
+def _is_subscribe(incoming: object) -> bool:
+    return isinstance(incoming, OtherPacket) and incoming.first >> 4 == SUBSCRIBE

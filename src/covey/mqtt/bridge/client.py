@@ -19,6 +19,7 @@ from paho.mqtt.subscribeoptions import SubscribeOptions
 from covey import timers
 from covey.system.descriptors import closing_on_error
 
+from ..protocol.filters import contains_wildcard
 from ..protocol.packets import varint
 from ..protocol.requests import NODE_PROPERTY
 from .address import BrokerAddress
@@ -191,7 +192,7 @@ class BrokerClient:
 
     def subscribe(self, name: str, *, no_local: bool) -> Awaitable[str]:
         """Send SUBSCRIBE now. The result is the reason for a refusal, or empty."""
-        if not self._has_wildcards and ("+" in name or "#" in name):
+        if not self._has_wildcards and contains_wildcard(name):
             refused = self._loop.create_future()
             refused.set_result("Wildcard Subscriptions not supported")
             return refused

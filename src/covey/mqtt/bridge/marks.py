@@ -51,6 +51,8 @@ def read_marks(properties: Sequence[tuple[str, str]]) -> list[Mark]:
     for name, value in properties:
         if name == _MESH:
             marks.append(Mark(value, "", "", "", ""))
-        elif name == _MARK and marks and len(fields := value.split(" ")) == len(Mark._fields) - 1:
-            marks[-1] = Mark(marks[-1].mesh, *fields)
+        elif name == _MARK and marks:
+            fields = value.split(" ")
+            if len(fields) == len(Mark._fields) - 1:
+                marks[-1] = Mark(marks[-1].mesh, *fields)
     return marks

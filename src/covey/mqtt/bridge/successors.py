@@ -71,13 +71,13 @@ class Successors:
                 if message.topic in asked and not message.stored:
                     kept.add(message.topic)
                     found(message)
-            done = [
-                topic
-                for topic, deadline in asked.items()
-                if self.pending[topic] == deadline and (topic in kept or deadline <= started)
-            ]
-            for topic in done:
-                del self.pending[topic]
+            done = []
+            for topic, deadline in asked.items():
+                if self.pending[topic] != deadline:  # It was added again during the lookup.
+                    continue
+                if topic in kept or deadline <= started:
+                    del self.pending[topic]
+                    done.append(topic)
             settled(done)
             if not self.pending:
                 self._has_pending.clear()

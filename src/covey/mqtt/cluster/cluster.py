@@ -321,7 +321,8 @@ class Cluster:
             self._exchange.publish(newer)
             return
         age = time.time() - statement.at - other.shift
-        published = time.perf_counter() - age if is_news and not statement.is_repeated else -math.inf
+        is_just_published = is_news and not statement.is_repeated
+        published = time.perf_counter() - age if is_just_published else -math.inf
         is_outranked = not self._retention.merge(statement, other.peer.uuid, published)
         # A broker that adopts a message may have missed a later change, or that this one has adopted it too.
         needs_correction = is_outranked and is_news and statement.is_repeated

@@ -15,7 +15,7 @@ from covey.values import Value
 
 from ..exchange.statements import LastWill, Lifetime, Retained, UnixTime
 from ..protocol.filters import RESERVED
-from ..protocol.messages import SERVICE, Batch, deadline
+from ..protocol.messages import DUPLICATE, SERVICE, Batch, deadline
 from ..protocol.packets import NEVER, PUBLISH
 from ..protocol.properties import is_well_formed
 from ..protocol.requests import MAX_SUBSCRIPTION_ID, Options
@@ -141,8 +141,12 @@ class MessageState(Value):
         batch = Batch(
             self.topic, [self.payload], self.qos, properties=self.properties, expires=expires, uid=self.uid
         )
-        is_valid = self.first >> 3 == PUBLISH << 1 and self.first & 6 in (2, 4) and is_well_formed(batch)
-        return Pending(batch, self.first, self.ids) if is_valid else None
+        if self.first >> 4 != PUBLISH or self.first & DUPLICATE:
+            return None
+        delivery_qos = self.first >> 1 & 3
+        if delivery_qos not in (1, 2) or not is_well_formed(batch):
+            return None
+        return Pending(batch, self.first, self.ids)
 
 
 class SessionState(Value):
@@ -164,12 +168,11 @@ class SessionState(Value):
         sent: dict[int, MessageState | None] = {}
         queue: list[MessageState] = []
         if with_messages:
-            unacknowledged = session.unacknowledged().items()
-            sent = {
-                key: message and MessageState.of(message)
-                for key, message in unacknowledged
-                if message is None or _moves(message)
-            }
+            for key, message in session.unacknowledged().items():
+                if message is None:  # The client has it, and only its PUBCOMP is missing.
+                    sent[key] = None
+                elif _moves(message):
+                    sent[key] = MessageState.of(message)
             queue = [MessageState.of(message) for message in session.queued() if _moves(message)]
         wants = {name: subscription.options for name, subscription in session.subscriptions.items()}
         return cls(session.client, wants, list(session.received), sent, queue, 0, session.connected_at)

@@ -73,8 +73,7 @@ class Exchange:
         self._gate.check_subscription(session.guest, name)
         self.services.check_room(name)
         is_new = request.name not in session.subscriptions
-        asks_for_retained = request.retain_handling == 0 or (request.retain_handling == 1 and is_new)
-        wants_retained = asks_for_retained and not options.group
+        wants_retained = request.asks_for_retained(is_new=is_new) and not options.group
         subscription = Subscription(session, name, options, wants_retained=wants_retained)
         is_new_filter = self.router.add(request.name, subscription)
         self.feed.subscriptions_changed(session)

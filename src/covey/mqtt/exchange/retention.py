@@ -472,8 +472,10 @@ class Retention:
             made_after: subscriptions that are older, by `time.perf_counter`, get it as a new message instead.
         """
         seen = self._seen.get(hash(batch.topic))
-        if seen is not None and (seen.payload_hash == hash(batch.payloads[0]) or sent < seen.sent):
-            made_after = max(made_after, seen.until)
+        if seen is not None:
+            is_repeated = seen.payload_hash == hash(batch.payloads[0])
+            if is_repeated or sent < seen.sent:
+                made_after = max(made_after, seen.until)
         if self._router.replay(batch, made_after):
             self._mark_seen(batch, sent)
 

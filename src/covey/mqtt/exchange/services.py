@@ -24,7 +24,7 @@ from covey.mesh.topics.values import EncodingName, decode_value, encode_value
 from covey.unexpected import contained
 
 from ..protocol.content_types import decode_content
-from ..protocol.filters import ANSWER, CALL, ERROR, SERVE
+from ..protocol.filters import ANSWER, CALL, ERROR, SERVE, contains_wildcard
 from ..protocol.messages import SERVICE, Batch, deadline
 from ..protocol.packets import (
     CONTENT_TYPE,
@@ -365,4 +365,4 @@ def _content_of(message: Batch, default: EncodingName) -> tuple[EncodingName, by
 def _offered_service(name: str) -> str:
     """Return the service that a filter offers; empty for other filters."""
     service = name[len(SERVE) : -2] if name.startswith(SERVE) and name.endswith("/+") else ""
-    return "" if "+" in service or "#" in service else service
+    return "" if contains_wildcard(service) else service

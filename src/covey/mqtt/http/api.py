@@ -322,7 +322,8 @@ class WebApi:
         if _wants_events(request):
             pattern = pattern if is_exact else explicit_prefix(pattern)
             return await self._follow(request, guest, self._node.subscribe(pattern, exact=is_exact, own=True))
-        is_topic = "*" not in pattern and (is_exact or pattern[-1:] not in ("", "/"))
+        is_prefix = not is_exact and pattern[-1:] in ("", "/")
+        is_topic = "*" not in pattern and not is_prefix
         async with self._lookups:
             found = await self._node.get(pattern, exact=is_topic)
         found = [message for message in found if guest.may_read_from_mesh(message.topic)]

@@ -32,6 +32,11 @@ Levels = tuple[str, ...]
 T = TypeVar("T")
 
 
+def contains_wildcard(text: str) -> bool:
+    """Whether a text contains one of MQTT's wildcard characters."""
+    return "+" in text or "#" in text
+
+
 def check_name(name: str) -> None:
     """Raise PacketRefused unless a client may use a name as a mesh topic, where + and # are not special."""
     if not name or name.count("/") >= MAX_LEVELS:
@@ -47,14 +52,14 @@ def check_name(name: str) -> None:
 def check_topic(name: str) -> None:
     """Raise PacketRefused unless a name is a valid topic in MQTT."""
     check_name(name)
-    if "+" in name or "#" in name:
+    if contains_wildcard(name):
         raise PacketRefused(BAD_TOPIC, f"the topic {name[:80]!r} has a wildcard")
 
 
 def check_filter(name: str) -> None:
     """Raise PacketRefused unless a filter is valid."""
     levels = name.split("/")
-    has_partial_wildcard = any(len(level) > 1 and ("+" in level or "#" in level) for level in levels)
+    has_partial_wildcard = any(len(level) > 1 and contains_wildcard(level) for level in levels)
     has_misplaced_wildcard = has_partial_wildcard or "#" in levels[:-1]
     if not name or has_misplaced_wildcard or len(levels) > MAX_LEVELS:
         raise PacketRefused(
@@ -67,7 +72,7 @@ def split_share(name: str) -> tuple[str, str]:
     if not name.startswith(_SHARE):
         return "", name
     group, _, inner = name[len(_SHARE) :].partition("/")
-    if not group or "+" in group or "#" in group:
+    if not group or contains_wildcard(group):
         raise PacketRefused(
             PROTOCOL_ERROR, f"{name[:80]!r} is not a shared subscription: $share/GROUP/FILTER"
         )
@@ -118,7 +123,9 @@ def includes(wide: Levels, narrow: Levels) -> bool:
     for level, other in zip(wide, narrow, strict=False):
         if level == "#":
             return True
-        if level != other and (level != "+" or other == "#"):
+        if other == "#":  # Even `+` covers only one of its levels.
+            return False
+        if level not in (other, "+"):
             return False
     return len(wide) == len(narrow) or wide[len(narrow) :] == ("#",)
 
@@ -218,12 +225,13 @@ class LevelTree(Generic[T]):
                 yield level[None]
             if wanted in ("#", "+"):
                 is_root = level is self._root
-                following = depth + (wanted == "+")
-                stack += [
-                    (below, following)
-                    for part, below in level.items()
-                    if part is not None and not (is_root and part.startswith("$"))
-                ]
+                following = depth + 1 if wanted == "+" else depth
+                for part, below in level.items():
+                    if part is None:  # This key holds the level's own value.
+                        continue
+                    if is_root and part.startswith("$"):  # MQTT hides these from a leading wildcard.
+                        continue
+                    stack.append((below, following))
             elif wanted is not None and wanted in level:
                 stack.append((level[wanted], depth + 1))
 

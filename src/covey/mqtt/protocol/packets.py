@@ -310,7 +310,8 @@ def encode_ack(kind: int, identifier: int, version: int, reason: int = 0) -> byt
 
 def read_ack(kind: int, content: bytes, version: int) -> tuple[int, int]:
     """Return the packet identifier and reason code of a PUBACK, PUBREC, PUBREL or PUBCOMP."""
-    if len(content) < 2 or (version < 5 and len(content) > 2):
+    is_too_long = version < 5 and len(content) > 2  # Only MQTT 5 has more than the identifier.
+    if len(content) < 2 or is_too_long:
         raise PacketRefused(MALFORMED, "an acknowledgement has an invalid length")
     reason = content[2] if len(content) > 2 else 0
     if content[:2] == b"\0\0" or reason not in _ACK_CODES[kind]:

@@ -140,7 +140,9 @@ def is_well_formed(batch: Batch) -> bool:
         return False
     if topic.startswith(RESERVED) or FORBIDDEN_CHARACTERS.search(topic):
         return False
-    return batch.qos in (0, 1, 2) and (not batch.properties or bool(_valid(lambda: batch.properties)))
+    if batch.qos not in (0, 1, 2):
+        return False
+    return not batch.properties or bool(_valid(lambda: batch.properties))
 
 
 def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:

@@ -156,8 +156,11 @@ class PacketReader:
             raise PacketRefused(MALFORMED, "a PUBLISH has invalid flags or lengths")
         if qos and data[topic_end:identifier_end] == b"\0\0":
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has the identifier 0")
-        if self.version == 5 and (data[identifier_end] or topic_end == begin + 2):
-            return self._with_properties(data, first, begin, stop), stop
+        if self.version == 5:
+            has_properties = data[identifier_end] != 0
+            needs_alias = topic_end == begin + 2  # The topic is empty.
+            if has_properties or needs_alias:
+                return self._with_properties(data, first, begin, stop), stop
         topic = _topic(data[begin + 2 : topic_end])
         if stop == end or first & (RETAIN | DUPLICATE):
             batch = Batch(topic, [data[body:stop]], qos, retain=bool(first & RETAIN))

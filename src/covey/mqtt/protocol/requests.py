@@ -218,6 +218,13 @@ class FilterRequest(NamedTuple):
     """Without the prefix of a shared subscription."""
     options: Options
     retain_handling: int
+    """When to send retained messages: 0 always, 1 only for a new subscription, 2 never."""
+
+    def asks_for_retained(self, *, is_new: bool) -> bool:
+        """Return whether the client wants retained messages, given whether the subscription is new."""
+        if self.retain_handling == 1:
+            return is_new
+        return self.retain_handling == 0
 
 
 def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequest | int]]:
@@ -294,7 +301,8 @@ def read_disconnect(content: bytes, version: int) -> tuple[int, float | None]:
         PacketRefused: it is not valid.
     """
     reason = content[0] if content else 0
-    if (content and version < 5) or reason not in DISCONNECT_CODES:
+    is_unexpected = version < 5 and len(content) > 0  # Only MQTT 5 has reason codes.
+    if is_unexpected or reason not in DISCONNECT_CODES:
         raise PacketRefused(MALFORMED, "DISCONNECT has an invalid reason code")
     if len(content) < 2:
         return reason, None

@@ -92,9 +92,8 @@ class Router:
             levels = 0 if subscribers else self._tree.growth(subscription.filter)
             if session.memory + subscription.memory + levels > MAX_SESSION_BYTES:
                 raise PacketRefused(QUOTA, f"its subscriptions already take {MAX_SESSION_BYTES >> 20} MiB")
-            group_memory = (
-                0 if not group or (group, subscription.filter) in self._groups else _group_size(name)
-            )
+            is_new_group = bool(group) and (group, subscription.filter) not in self._groups
+            group_memory = _group_size(name) if is_new_group else 0
             if self._group_bytes + group_memory > MAX_GROUP_BYTES:
                 raise PacketRefused(QUOTA, f"shared subscriptions already take {MAX_GROUP_BYTES >> 20} MiB")
             self._accounts.reserve(subscription.memory + levels)

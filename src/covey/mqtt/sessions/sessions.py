@@ -109,7 +109,8 @@ class Sessions:
             else:
                 continues = session.is_persistent and not request.is_clean
                 self._take_over(session, publishes_will=not continues)
-                if not continues or (moved is not None and moved.connected_at > session.connected_at):
+                is_outdated = moved is not None and moved.connected_at > session.connected_at
+                if not continues or is_outdated:
                     self.end(session)
                     session = None
         if session is not None and moved is not None:
