@@ -169,7 +169,9 @@ class NodeConfig(Value):
 
     def client_security(self, public_key: bytes | None) -> Security | None:
         """Return the security settings for a connection to the owner of a key."""
-        return None if self.trust is None or public_key is None else self.trust.client_security(public_key)
+        if self.trust is None or public_key is None:
+            return None
+        return self.trust.client_security(public_key)
 
     def certificate_of(self, peer: Peer | None) -> Certificate | None:
         """Implement `Node.certificate_of`."""
@@ -350,8 +352,10 @@ def checked_sealed_group(group: str, trust: Trust | None) -> str:
 
 def checked_service(name: str) -> str:
     """Return a service's name. Raises OptionError if it is empty or too long."""
-    is_usual = type(name) is str and name.isascii() and 0 < len(name) <= MAX_STRING  # Every call is checked.
-    if not is_usual and not (is_short_string("service", name) and name):
+    # Every call is checked, so the usual name is accepted without encoding it.
+    if type(name) is str and name.isascii() and 0 < len(name) <= MAX_STRING:
+        return name
+    if not is_short_string("service", name) or not name:
         raise OptionError("name", f"a service name must have 1 to 255 bytes of UTF-8; got {name[:40]!r}")
     return name
 

@@ -362,7 +362,9 @@ def resolve_trust(
     Without `secret` and `trust`, the security variables and stored memberships apply, so that no node is open by
     omission. COVEY_MESH applies only if it selects a protected mesh in that way.
     """
-    if not isinstance(trust, str) and (secret is not None or trust is not None):
+    is_chosen = secret is not None or trust is not None
+    names_only_mode = isinstance(trust, str)
+    if is_chosen and not names_only_mode:
         return *chosen_mode(mesh, secret, trust), ()
     check_arguments(secret, trust)
     if mesh is None and trust is None:

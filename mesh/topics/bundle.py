@@ -53,7 +53,11 @@ def read_bundle(frame: bytes) -> Columns:
     except msgspec.MsgspecError as error:
         raise ValueError(f"an invalid bundle: {error}") from error
     count = WITH_NUMBER.unpack_from(frame)[1]
-    has_topics = len(indices) == count and max(indices) < len(topics) if indices else len(topics) == 1
-    if not (has_topics and 0 < len(topics) <= count == len(times) == len(encodings) == len(contents)):
+    if indices:
+        has_topics = len(indices) == count and max(indices) < len(topics)
+    else:  # Messages of a single topic need no indices.
+        has_topics = len(topics) == 1
+    has_all_rows = count == len(times) == len(encodings) == len(contents)
+    if not (has_topics and has_all_rows and 0 < len(topics) <= count):
         raise ValueError("the columns of a bundle do not match")
     return columns

@@ -117,8 +117,12 @@ class LatestSubscription(Subscription[T]):
             before = self._arrived
             is_arriving = self._may_be_replaced()
             await asyncio.sleep(_POLL_INTERVAL if is_arriving else 0)
-            quiet = quiet + 1 if self._arrived == before and not is_arriving else 0
-            if not quiet and all(message.sent >= self._called_at for message in self._newest.values()):
+            if self._arrived == before and not is_arriving:
+                quiet += 1
+                continue
+            quiet = 0
+            # A steady stream never falls quiet.
+            if all(message.sent >= self._called_at for message in self._newest.values()):
                 break
 
     def _may_be_replaced(self) -> bool:
@@ -140,7 +144,8 @@ class LatestSubscription(Subscription[T]):
 def _is_stale(message: TopicMessage[Any], waiting: TopicMessage[Any]) -> bool:
     """Return whether a message is older than the one of its topic that is already waiting."""
     # Last words are dated when the death is noticed, which may be after a successor has published.
-    may_be_late = message.kept or (waiting._died is not None and message.sent > waiting._died)
+    follows_death = waiting._died is not None and message.sent > waiting._died
+    may_be_late = message.kept or follows_death
     replaces_last_words = message.keep and not message.stored and not waiting.keep
     if may_be_late and replaces_last_words:
         return False

@@ -21,7 +21,8 @@ class Losses(dict[tuple[str, UUID | None], int]):
     def add(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
         """Count lost messages. Without a topic or publisher, the very next message reports them."""
         key = topic, publisher
-        if key not in self and (len(self) >= _MAX_TOPICS or len(topic) > _MAX_TOPIC_LENGTH):
+        has_room = len(self) < _MAX_TOPICS and len(topic) <= _MAX_TOPIC_LENGTH
+        if key not in self and not has_room:
             key = _ANY
         self[key] = self.get(key, 0) + count
 

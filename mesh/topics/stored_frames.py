@@ -88,8 +88,14 @@ def read_history(
         for number, (topic, uuid, name) in series.items()
         if may_receive(topic.encode())
     }
-    return [
-        (TopicMessage if row.encoding < KEEP else message_of)(
+    messages = []
+    for row in rows:
+        if row.series not in permitted:
+            continue
+        topic, peer = permitted[row.series]
+        has_flags = row.encoding >= KEEP
+        make = message_of if has_flags else TopicMessage
+        message = make(
             topic,
             row.data,
             keeper or peer,
@@ -100,10 +106,8 @@ def read_history(
             stored=True,
             _publisher=peer,
         )
-        for row in rows
-        if row.series in permitted
-        for topic, peer in (permitted[row.series],)
-    ]
+        messages.append(message)
+    return messages
 
 
 def as_message(message: StoredMessage) -> TopicMessage[Any]:

@@ -100,7 +100,8 @@ class Subscription(Generic[T]):
         max_age: float | None = None,
         since: int = 0,
     ) -> None:
-        if max_age is not None and not (isinstance(max_age, (int, float)) and max_age > 0):
+        is_positive = isinstance(max_age, (int, float)) and max_age > 0
+        if max_age is not None and not is_positive:
             raise OptionError("max_age", f"must be a positive number of seconds or None, not {max_age!r}")
         self.max_age = None if max_age is None or max_age == inf else float(max_age)
         self.pattern = pattern
@@ -509,8 +510,10 @@ class Subscription(Generic[T]):
         """Warn if the next queued message is old, unless its publisher waits for this subscription."""
         messages, _, waits = self._batches[0]
         message = next(iter(messages[:1]))
+        if waits or message.kept:
+            return
         age = time.time() - message.sent
-        if age > MAX_DELAY and not (waits or message.kept):
+        if age > MAX_DELAY:
             self.warn_of_delay(message.topic, age, "the program reads too slowly")
 
     def warn_of_delay(self, topic: str, seconds: float, reason: str) -> None:

@@ -54,7 +54,8 @@ class _Route:
         for feed in feeds:
             members = feed.admitted
             pipes = {member.pipe for member in members}
-            if members and (pipes <= complete or pipes <= conflated):
+            all_want_the_same = pipes <= complete or pipes <= conflated
+            if members and all_want_the_same:
                 self.feeds.append((feed, members, pipes <= conflated))
                 served |= pipes
             else:
@@ -370,11 +371,15 @@ class Feeds:
             self._close(feed)
         for link, subscribers, existing in plans:
             newcomers = [subscriber for subscriber in subscribers if can_be_offered(subscriber)]
-            if newcomers and (feed := existing or self._open(link, newcomers)) is not None:
-                for subscriber in newcomers:
-                    feed.offer(subscriber, next(self._member_ids))
-                if existing is None:
-                    feed.opened_at = self._loop.time()  # On a busy machine, the offers may have taken long.
+            if not newcomers:
+                continue
+            feed = existing or self._open(link, newcomers)
+            if feed is None:
+                continue
+            for subscriber in newcomers:
+                feed.offer(subscriber, next(self._member_ids))
+            if existing is None:
+                feed.opened_at = self._loop.time()  # On a busy machine, the offers may have taken long.
 
     def _heaviest(self) -> list[_Load]:
         return nlargest(

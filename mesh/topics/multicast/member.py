@@ -125,7 +125,8 @@ class Member:
             return []
         self.has_joined = True
         delays_lanes = self.has_lanes and self._unheard_ticks >= tuning.LATE_REPORT_TICKS
-        if report.heard > self.heard or (report.heard and not self.is_reached):
+        is_newly_reached = report.heard > 0 and not self.is_reached
+        if report.heard > self.heard or is_newly_reached:
             self._handle_progress(report)
         elif report.status is Status.POLLED and self._is_polled:
             self.failure = Failure.CUT if self.is_reached else Failure.UNREACHED

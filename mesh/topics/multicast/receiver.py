@@ -296,7 +296,8 @@ class FeedReceiver:
         if not (_HEADER < len(datagram) <= self._size and self.is_listening):
             return
         feed, number, flags = DATAGRAM.unpack_from(datagram)
-        if feed != self.feed or number > (self._received + MAX_AHEAD if self._next else MAX_NUMBER):
+        max_number = self._received + MAX_AHEAD if self._next else MAX_NUMBER
+        if feed != self.feed or number > max_number:
             return
         if not self._heard:
             # Only a full-sized datagram shows that data can arrive. On a full link, a probe would come much later.
@@ -318,10 +319,13 @@ class FeedReceiver:
         ack_mark, published, epoch = wire.HEARTBEAT_BODY.unpack_from(datagram, _HEADER)
         self._note_sent(number, number)
         self._ask(min(ack_mark, number))
-        if self._epochs and published > self._published:
-            name, _, opener = self._epochs[-1]
-            if epoch == name and (opener is None or opener.is_count_proven(published, datagram[end:])):
-                self._published = published
+        if not self._epochs or published <= self._published:
+            return
+        current_epoch, _, opener = self._epochs[-1]
+        if epoch != current_epoch:
+            return
+        if opener is None or opener.is_count_proven(published, datagram[end:]):
+            self._published = published
 
     def _note_sent(self, number: int, end: int) -> None:
         """Note that the datagrams before `end` were sent. Any that are missing before `number` count as lost."""

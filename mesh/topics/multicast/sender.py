@@ -286,7 +286,9 @@ class FeedSender:
     @property
     def is_at_rest(self) -> bool:
         """Whether the latest report cannot have made a datagram due: there is none, or other reports are missing."""
-        return not self._wants_probe and (bool(self._full) or not self.queue)
+        if self._wants_probe:
+            return False
+        return bool(self._full) or not self.queue
 
     # -- datagrams
 
@@ -462,10 +464,12 @@ class FeedSender:
         full = self._members_without_room() if self.queue else set()
         if len(full) == len(self._started):
             return set()
+        if not is_link_busy:
+            return set(full)
         # Only reports count. A member that has just started has not heard the datagrams before its first one.
         answered = bisect_right(self._marks, self._answered)
         level = self._marks[answered - 1] if answered else 0
-        return {member for member in full if member.heard < level or not (is_link_busy and member.is_reached)}
+        return {member for member in full if member.heard < level or not member.is_reached}
 
 
 def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) -> bytes:

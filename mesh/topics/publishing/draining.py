@@ -70,7 +70,9 @@ class Barrier:
                 )
 
     def _is_behind(self, pipe: Pipe, subscriber: TopicSubscriber) -> bool:
-        if not subscriber.patterns or (self._only_reliable and not subscriber.got_reliable):
+        if not subscriber.patterns:
+            return False
+        if self._only_reliable and not subscriber.got_reliable:
             return False
         if subscriber.was_cut_off:
             return False

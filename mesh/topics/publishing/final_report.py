@@ -40,11 +40,12 @@ def replace_queue(table: TopicTable, pipe: Pipe, subscriber: TopicSubscriber, la
     for frame in frames:
         content = content_of(frame)
         head = _head_of(content)
+        is_loss_report = head[0] == Kind.NUMBERS and reason_of(head) == Reason.MISSED
         if head[0] == Kind.REST:  # The member needs as many frames as the feed has announced.
             replacement, count = rest_as_missed(frame, has_numbers=subscriber.has_numbers)
             pipe.write(replacement)
             lost_from_feed += count
-        elif head[0] in _DISCARDED or (head[0] == Kind.NUMBERS and reason_of(head) == Reason.MISSED):
+        elif head[0] in _DISCARDED or is_loss_report:
             discarded.append(content)
         else:
             pipe.write(frame)

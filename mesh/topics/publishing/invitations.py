@@ -277,7 +277,8 @@ class Invitations:
     def _retry(self, uuid: UUID, number: int) -> None:
         """Repeat an invitation, or the request for the patterns of a node that was forgotten."""
         invitation = self.pending.get(uuid)
-        if not self._host.knows(uuid) or (invitation is None and self._is_connected(uuid)):
+        has_sent_patterns = invitation is None and self._is_connected(uuid)
+        if has_sent_patterns or not self._host.knows(uuid):
             self._forget(uuid)
             return
         is_responsive = self._host.is_responsive(uuid)

@@ -318,11 +318,13 @@ class Lanes:
 
     def takes_bundle(self, lanes: Iterable[Lane], messages: int) -> bool:
         """Return whether these lanes can treat several messages as one frame."""
-        # The limit counts frames, so a long lane of bundles would exceed the documented number of messages.
-        return not any(
-            lane.is_full or lane.max_age or messages * (1 + len(lane.entries)) > self._max_frames
-            for lane in lanes
-        )
+        for lane in lanes:
+            if lane.is_full or lane.max_age:  # Messages are dropped, and expire, one at a time.
+                return False
+            # The limit counts frames, so a long lane of bundles would exceed the documented number of messages.
+            if messages * (1 + len(lane.entries)) > self._max_frames:
+                return False
+        return True
 
     def add_bundles(self, bundles: Mapping[tuple[Lane, ...], Batch], *, waits: bool) -> None:
         """Queue the parts of a batch, each for the lanes of its topics. None is sent before all are queued."""
@@ -676,7 +678,8 @@ class Lanes:
         numbers = [lane.number for lane in lanes]
         is_for_all = entry.generation == self._generation and len(lanes) == len(entry.lanes)
         # Without an address, a frame also says that no subscription has anything earlier to come.
-        needs_address = not (entry.is_addressed or (is_for_all and len(lanes) == len(self._busy)))
+        overtakes_nothing = is_for_all and len(lanes) == len(self._busy)
+        needs_address = not (entry.is_addressed or overtakes_nothing)
         if entry.topic is not None and (entry.skipped or entry.is_announced):
             skipped = SKIPPED_HEAD.pack(Kind.SKIPPED, 0, entry.skipped) + entry.topic.encoded
             self.write_control(address(numbers, skipped, waits=False, is_for_all=is_for_all))
@@ -711,7 +714,8 @@ class Lanes:
         entry = lane.entries[0]
         if len(entry.lanes) == 1 and entry.on_passed is not None:
             entry.on_passed()
-        if entry.serial and (len(entry.lanes) == 1 or not entry.is_held):
+        is_held_for_others = entry.is_held and len(entry.lanes) != 1
+        if entry.serial and not is_held_for_others:
             self.write_control(WITH_LONG_NUMBER.pack(Kind.RELEASE, entry.serial))
             self._release(entry)
         if entry.topic is not None and self._replaceable.get(entry.topic) is entry:

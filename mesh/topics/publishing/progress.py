@@ -17,7 +17,9 @@ def delivered_by(pipe: Pipe) -> int:
 
 def has_unsent(pipe: Pipe) -> bool:
     """Return whether a connection has bytes that the subscriber's machine has not acknowledged."""
-    return pipe.unsent > 0 or (isinstance(pipe.link, StreamLink) and pipe.link.unacknowledged > 0)
+    if pipe.unsent > 0:
+        return True
+    return isinstance(pipe.link, StreamLink) and pipe.link.unacknowledged > 0
 
 
 def is_direct(pipe: Pipe) -> bool:

@@ -27,7 +27,9 @@ larger one makes each message a fifth slower."""
 _INDEX_LIFETIME = 1.0
 """Seconds for which the index by topic is kept. Subscriptions come in bursts, and it holds on to evicted frames."""
 _MAX_AGE = 30.0
-"""Seconds after which frames are released."""
+"""Seconds after which frames may be released, and between the sweeps that do so.
+
+Frames thus stay up to twice as long, and longer if `expand` postpones a sweep. That only saves messages."""
 _MAX_UNCOUNTED_HEAD = 200
 """A bundle has each topic's name once, but the frames that replace it repeat the name. Long ones count for each."""
 _head_of = attrgetter("head")
