@@ -312,9 +312,8 @@ class Completeness:
             if not ends:
                 return
             if spares_evasive is not None:
-                missing = self._missing.fingerprints()
-                self._missing.ask_about(missing, now)
-                if self._missing.are_spared(missing, spares_evasive=spares_evasive()):
+                self._missing.ask(now)
+                if self._missing.are_spared(spares_evasive=spares_evasive()):
                     return
             pause = _POLL_INTERVAL if min(ends) < inf else _SLOW_POLL_INTERVAL
             with suppress(TimeoutError):

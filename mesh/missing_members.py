@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING
@@ -28,7 +28,7 @@ _FANOUT = 3
 
 
 class MissingMembers:
-    """Asks the senders of a census about the members in it that are not peers. Times are those of the event loop.
+    """Asks the senders of a census about the listed nodes that are not peers. Times are those of the event loop.
 
     Args:
         on_change: called when a wait for them may be over.
@@ -74,7 +74,7 @@ class MissingMembers:
             self._want_census_for(timeouts.FIRST_PEER)
         if now < self._census.wanted_until:
             self._want_census_for(timeouts.SEED_CENSUS)
-            self.ask_about(self.fingerprints(), now)
+            self.ask(now)
             self._timer.set(now + _FIRST_QUERY)
 
     def _want_census_for(self, timeout: timeouts.Timeout) -> None:
@@ -85,23 +85,26 @@ class MissingMembers:
         """Stop asking."""
         self._timer.cancel()
 
-    def fingerprints(self) -> set[int]:
-        """Return those that a census has named."""
-        return self._census.missing(self._connections.table.peers)
+    def _fingerprints(self) -> list[int]:
+        """Return those that a census has named, followed by those that only a server has listed."""
+        named = self._census.missing(self._connections.table.peers)
+        listed = set(map(fingerprint, self._connections.arrivals.expected()))
+        return sorted(named) + sorted(listed - named)
 
-    def are_spared(self, missing: Collection[int], *, spares_evasive: bool) -> bool:
-        """Return whether `get` can do without these `fingerprints`, and no other node is known to be missing."""
-        connections = self._connections
-        has_unnamed = self._census.shortfall(len(connections.table.peers)) > len(missing)
-        if not missing or has_unnamed or connections.announcer.being_verified():
+    def are_spared(self, *, spares_evasive: bool) -> bool:
+        """Return whether members are missing, but only such that `get` can do without."""
+        peers = self._connections.table.peers
+        has_unnamed = self._census.shortfall(len(peers)) > len(self._census.missing(peers))
+        if not self._census.senders or has_unnamed or self._connections.announcer.being_verified():
             return False
+        missing = self._fingerprints()
         spared = self._evasive if spares_evasive else self._silent
-        return spared.issuperset([*missing, *map(fingerprint, connections.arrivals.expected())])
+        return bool(missing) and spared.issuperset(missing)
 
     def refresh(self, now: float) -> None:
         """Request a new census, because a missing member may have left, or a new peer may have one by now."""
         if self._census.wants_only_subscribers or self._queries.has_pins:
-            self.ask_about(self.fingerprints(), now)
+            self.ask(now)
         # A publisher's first census may be absent, or may still list the members that subscribe to nothing.
         is_first = self._refreshed_at == self._started_at and self._census.wants_only_subscribers
         due = self._refreshed_at + (_FIRST_QUERY if is_first else self._interval)
@@ -112,16 +115,17 @@ class MissingMembers:
                 announcer.ping(uuid, now)
             announcer.transmit()
 
-    def ask_about(self, missing: Collection[int], now: float) -> None:
+    def ask(self, now: float) -> None:
         """Ask what a few missing members subscribe to, and whether they are evasive."""
         if now < max(self._started_at + _FIRST_QUERY, self._asked_at + self._interval):
             return
+        missing = self._fingerprints()
         is_overdue = self._census.wants_only_subscribers and now >= self._started_at + _BULK_QUERY
         is_worth_asking = len(missing) <= MAX_QUERIED or is_overdue or self._queries.has_pins
         if missing and is_worth_asking:
             self._asked_at = now
             for uuid in self._informants():
-                self._queries.ask(uuid, sorted(missing)[:MAX_QUERIED], now)
+                self._queries.ask(uuid, missing[:MAX_QUERIED], now)
 
     @property
     def _interval(self) -> float:
@@ -148,7 +152,7 @@ class MissingMembers:
             self._on_change()
         if not self._census.wants_only_subscribers:
             return
-        if not self._may_subscribe(header):
+        if MemberState.NO_SUBSCRIPTIONS in state or not self._may_subscribe(header):
             self._rule_out(uuid)
             # A running member is still waited for, because its newest subscription may not have reached the seed.
             if MemberState.EVASIVE in state:

@@ -121,6 +121,7 @@ class MemberState(enum.IntFlag):
     EVASIVE = 1
     SILENT = 2
     """It has never published, and so has no values."""
+    NO_SUBSCRIPTIONS = 4
 
 
 class PrefixQueries:
@@ -148,7 +149,7 @@ class PrefixQueries:
         announcer.handlers[KIND_PREFIX_ANSWER] = self._handle_answer
 
     def ask(self, member: UUID, fingerprints: Collection[int], now: float) -> None:
-        """Ask a member about up to `MAX_QUERIED` nodes of its census."""
+        """Ask a member about up to `MAX_QUERIED` nodes."""
         self._announcer.send(member, KIND_PREFIX_QUERY, b"".join(map(_FINGERPRINT.pack, fingerprints)), now)
         self._announcer.transmit()
 
@@ -161,6 +162,7 @@ class PrefixQueries:
             may_be_outdated = record.is_off_link and record.is_connected
             header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
             state = MemberState.EVASIVE * record.is_evasive | MemberState.SILENT * record.is_silent
+            state |= MemberState.NO_SUBSCRIPTIONS * record.has_no_subscriptions
             is_slow = record.path.is_slow
             is_informative = any((header, record.is_evasive, is_slow, self.has_pins))
             if is_informative and fingerprint(uuid) in wanted:
@@ -171,7 +173,7 @@ class PrefixQueries:
     def _handle_answer(self, notice: Notice, _now: float) -> None:
         member, number = decode_reference(notice.content)
         header = notice.content[_REFERENCE_SIZE:].decode(errors="replace")
-        state = MemberState(number & (MemberState.EVASIVE | MemberState.SILENT))
+        state = MemberState(number & sum(MemberState))
         reported = min(number >> _STATE_BITS, _MAX_MILLISECONDS) / 1000
         # The slow link may be the sender's own.
         round_trip = max(0.0, reported - self._table.round_trip(notice.uuid))

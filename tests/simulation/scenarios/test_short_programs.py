@@ -178,3 +178,23 @@ async def test_a_silent_member_without_subscriptions_hardly_delays_a_short_progr
     await report(world.host("sensor", lan))
     assert world.now - started_at < 0.11
     assert values == [21.5]
+
+
+@pytest.mark.parametrize("pattern", [None, "unrelated", "reading"])
+@pytest.mark.parametrize(("stopped_for", "limit"), [(0, 2.5), (8, 0.11)])
+@simulated
+async def test_a_stopped_client_of_a_seed_is_missed_only_if_it_subscribes(
+    world, caplog, stopped_for, limit, pattern
+):
+    values = await subscribe(await world.host("seed", world.backbone).start_node(gossip_bind=SEED))
+    other = await world.host("other", world.link(routed=True)).start_node(seeds="seed")
+    if pattern:
+        await other.enter(other.call(other.node.subscribe, pattern))
+    await asyncio.sleep(5)
+    other.stop()
+    await asyncio.sleep(stopped_for)
+    started_at = world.now
+    await report(world.host("sensor", world.link(routed=True)), seeds="seed")
+    has_waited = world.now - started_at > limit
+    assert has_waited == ("may be missing" in caplog.text) == (pattern == "reading")
+    assert values == [21.5]
