@@ -30,7 +30,7 @@ from covey.values import Value
 
 from .connections.addresses import is_local_address
 from .events import Entered, Event, Exited
-from .missing_members import MissingMembers
+from .missing_members import MissingMembers, may_lead_to_others, may_matter
 from .wifi import is_on_wifi
 
 if TYPE_CHECKING:
@@ -137,7 +137,7 @@ class Completeness:
     @property
     def is_answer_pending(self) -> bool:
         """Whether the first answer of a seed or a neighbour may still be on its way over a slow link."""
-        has_asked = self._sources.is_pending or self._connections.announcer.has_unverified()
+        has_asked = self._sources.is_pending or self._missing.has_unverified()
         if not has_asked:
             return False
         now = self._loop.time()
@@ -157,7 +157,7 @@ class Completeness:
             includes_overdue: whether to include listed nodes that have stayed silent, although most of them are dead.
         """
         reasons = [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
-        if not reasons and self._has_given_up and self._connections.announcer.has_unverified():
+        if not reasons and self._has_given_up and self._missing.has_unverified():
             reasons.append("a node on the link has not answered")
         dialing = self._connections.membership.dialing
         # On a slow path, a connection can outlast all waits.
@@ -247,11 +247,11 @@ class Completeness:
             with suppress(TimeoutError):
                 async with timers.timeout(_POLL_INTERVAL):
                     await self._changed.wait()
-        self._has_given_up |= has_waited and self._connections.announcer.has_unverified()
+        self._has_given_up |= has_waited and self._missing.has_unverified()
 
     def _track_handshakes(self, now: float) -> None:
         """Record the state of the first exchanges with neighbours, whose changes cause no event."""
-        if not self._connections.announcer.has_unverified():
+        if not self._missing.has_unverified():
             self._unverified_since = inf
         elif now < self._neighbours_end():
             self._unverified_since = min(self._unverified_since, now)
@@ -268,7 +268,7 @@ class Completeness:
         if peers and not missing:
             return self._expects_unlisted(now)
         # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
-        if self._connections.announcer.has_unverified() or self._sources.is_pending:
+        if self._missing.has_unverified() or self._sources.is_pending:
             return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
         if missing:
             return now < self._neighbours_end()
@@ -409,7 +409,7 @@ class Completeness:
             self._missing.refresh(now)
         elif now < limit and (queried := len(self._connections.announcer.being_verified())):
             yield _Gap(f"{_count(queried, 'new node')} not answered", limit, limit)
-        elif now < limit and not peers and self._connections.announcer.has_unverified():
+        elif now < limit and not peers and self._missing.has_unverified():
             yield _Gap("a new node has not answered", limit, limit)  # The whole link may be slow.
         quiet_at = min(max(start, self._entered_at) + self._quiet_period, limit)
         if not census.senders:
@@ -455,17 +455,22 @@ class Completeness:
         if is_publisher and self._listening_time and self._is_wired(asker):
             listening_time = max(self._listening_time, _UNHEARD_ON_WIRE)
             needed = min(needed, listening_time + timeouts.ENTERING.at(self._link_round_trip))
-        return age >= needed and not self._is_meeting_others(asker)
+        return age >= needed and not self._is_meeting_others(asker, is_publisher=is_publisher)
 
     def _is_wired(self, uuid: UUID) -> bool:
         """Return whether a node is known not to be on Wi-Fi, where it would listen for longer than this one has."""
         record = self._connections.table.records.get(uuid)
         return record is not None and not record.announced_wifi
 
-    def _is_meeting_others(self, asker: UUID) -> bool:
+    def _is_meeting_others(self, asker: UUID, *, is_publisher: bool) -> bool:
         """Return whether a census would omit a neighbour that has been heard. On a slow link, meeting takes seconds."""
-        if self._connections.announcer.has_overdue(besides=asker):
-            return True
+        now = self._loop.time()
+        for uuid, challenge in self._connections.announcer.unverified().items():
+            if uuid == asker or challenge.is_promising:
+                continue
+            claim = challenge.claim
+            if may_lead_to_others(claim, now) or may_matter(claim, to_publisher=is_publisher):
+                return True
         table = self._connections.table
         pending = table.records.keys() - table.peers.keys() - {asker}
         return any(table.records[uuid].via == "beacon" for uuid in pending)

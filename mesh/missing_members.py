@@ -12,9 +12,12 @@ from covey import timeouts
 from covey.discovery.announce.census import fingerprint
 from covey.timers import EarliestTimer
 
+from .headers import HEADER_DETAILS, HEADER_HOST, HEADER_HUB, HEADER_PREFIXES
 from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
 
 if TYPE_CHECKING:
+    from covey.discovery.announce.precautions import Challenge, Claim
+
     from .connections.manager import Connections
     from .media.manager import Sources
 
@@ -22,6 +25,8 @@ _FIRST_QUERY = 0.05
 """Seconds after the start by which running members have answered on a LAN."""
 _BULK_QUERY = 0.5
 """The same for a large mesh. From then on, a publisher asks even if more are missing than one query holds."""
+_ALL_HEARD_INTERVALS = 2.5
+"""Intervals in which every node on a link is heard, even if one of its announcements is lost."""
 _INTERVAL = 0.25
 _FANOUT = 3
 """How often, and how many members are asked about the missing ones."""
@@ -101,6 +106,25 @@ class MissingMembers:
         spared = self._evasive if spares_evasive else self._silent
         return bool(missing) and spared.issuperset(missing)
 
+    def has_unverified(self) -> bool:
+        """Return whether a node that may be needed has announced itself, but has not answered.
+
+        One that drops all inbound packets looks like one on a slow path, so only its announcement can rule it out.
+        """
+        return any(map(self._is_needed, self._connections.announcer.unverified().values()))
+
+    def _is_needed(self, challenge: Challenge) -> bool:
+        claim = challenge.claim
+        if claim.advertisement is None or challenge.is_off_link or not self._connections.table.peers:
+            return True
+        has_census = challenge.place.interface in self._census.links
+        if not has_census and may_lead_to_others(claim, self._connections.clock()):
+            return True
+        if not self._census.wants_only_subscribers:
+            return may_matter(claim, to_publisher=False)
+        prefixes = claim.advertisement.headers.get(HEADER_PREFIXES, "")
+        return may_matter(claim, to_publisher=True) and self._may_subscribe(prefixes)
+
     def refresh(self, now: float) -> None:
         """Request a new census, because a missing member may have left, or a new peer may have one by now."""
         if self._census.wants_only_subscribers or self._queries.has_pins:
@@ -174,3 +198,22 @@ class MissingMembers:
     def _rule_out(self, uuid: UUID) -> None:
         self._census.forget(uuid)
         self._on_change()
+
+
+def may_lead_to_others(claim: Claim, now: float) -> bool:
+    """Return whether a node is a hub, or may be just the first to be heard on a slow link."""
+    if claim.advertisement is None or HEADER_HUB in claim.advertisement.headers:
+        return True
+    # Its peers announce themselves at the same interval.
+    return now < claim.first_heard_at + _ALL_HEARD_INTERVALS * claim.advertisement.interval
+
+
+def may_matter(claim: Claim, *, to_publisher: bool) -> bool:
+    """Return whether a node may add to a new node's results, or may subscribe if that one only publishes."""
+    advertisement = claim.advertisement
+    if advertisement is None or not advertisement.has_no_subscriptions:
+        return True
+    if to_publisher:
+        return False
+    is_in_catalog = HEADER_DETAILS in advertisement.headers or HEADER_HOST in advertisement.headers
+    return any((not advertisement.is_silent, advertisement.services, advertisement.groups, is_in_catalog))

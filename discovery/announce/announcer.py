@@ -25,7 +25,7 @@ from ..sighting import Place, announces
 from . import wire
 from .census import CensusExchange
 from .listener import AnnouncementListener
-from .precautions import Challenge, DepartedNodes, ProvenNode, Quorum, Tokens
+from .precautions import Challenge, Claim, DepartedNodes, ProvenNode, Quorum, Tokens
 from .retry_schedule import RetrySchedule
 from .topics_listener import TopicsListener
 from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, Suspicion
@@ -231,16 +231,9 @@ class Announcer:
         """Return the nodes that have just announced themselves, and are about to prove their presence."""
         return [uuid for uuid, challenge in self._challenges.items() if challenge.is_promising]
 
-    def has_unverified(self) -> bool:
-        """Whether a node has announced itself and is still being queried, even if its answer is overdue."""
-        return any(challenge.echo != NO_TOKEN for challenge in self._challenges.values())
-
-    def has_overdue(self, besides: UUID) -> bool:
-        """Whether another node has announced itself and is still being queried, although its answer is overdue."""
-        return any(
-            challenge.echo != NO_TOKEN and not challenge.is_promising and uuid != besides
-            for uuid, challenge in self._challenges.items()
-        )
+    def unverified(self) -> dict[UUID, Challenge]:
+        """Return the queries to the nodes that have announced themselves, even if their answers are overdue."""
+        return {uuid: challenge for uuid, challenge in self._challenges.items() if challenge.echo != NO_TOKEN}
 
     def is_outdated(self, uuid: UUID) -> bool:
         """Whether a known node has not yet replied to a datagram that was sent after the last `repeat`."""
@@ -587,6 +580,8 @@ class Announcer:
 
     def _challenge(self, notice: Notice, place: Place, now: float, *, at_once: bool = False) -> None:
         challenge = self._challenges.get(notice.uuid)
+        claim = Claim() if challenge is None else challenge.claim
+        claim.update(notice, now)
         is_early = not at_once and challenge is not None and challenge.was_just_sent(notice, now)
         if is_early or self._is_foreign(notice, now):
             return
@@ -595,8 +590,9 @@ class Announcer:
         # Any other datagram may come from beyond the link, even a reply that was meant for our port's previous owner.
         has_failed = challenge is not None and challenge.has_failed
         self._send_challenge(notice.uuid, place, notice.token, now, is_off_link=not notice.is_for_all)
-        if has_failed and (challenge := self._challenges.get(notice.uuid)) is not None:
-            challenge.has_failed = True
+        if (challenge := self._challenges.get(notice.uuid)) is not None:
+            challenge.claim = claim
+            challenge.has_failed = has_failed
 
     def _is_foreign(self, notice: Notice, now: float) -> bool:
         """Whether a node belongs to another open mesh; if so, it is ignored for a while."""

@@ -9,7 +9,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 
 from ..sighting import Place
-from .wire import NO_TOKEN, TOKEN_SIZE, WANTS_REPLY, Notice
+from .wire import NO_TOKEN, PARTIAL, TOKEN_SIZE, WANTS_REPLY, Advertisement, Notice, decode_advertisement
 
 RETRIES = (0.25, 0.5, 0.75, 1.0, 1.25)
 """Timeout in seconds for each successive query; after the last one, covey connects to the node."""
@@ -144,6 +144,26 @@ class ProvenNode:
         return sequence <= self._past
 
 
+class Claim:
+    """What a node has announced about itself without proving its presence.
+
+    Attributes:
+        advertisement: its newest one; None if there is none, or if parts of it did not fit.
+    """
+
+    def __init__(self) -> None:
+        self.advertisement: Advertisement | None = None
+        self._sequence = -1
+        self.first_heard_at = inf
+
+    def update(self, notice: Notice, now: float) -> None:
+        """Store an advertisement, unless a newer one has overtaken it. Raises ProtocolError if it is invalid."""
+        if notice.sequence > self._sequence:
+            self.advertisement = None if notice.flags & PARTIAL else decode_advertisement(notice.content)
+            self._sequence = notice.sequence
+            self.first_heard_at = min(self.first_heard_at, now)
+
+
 class Challenge:
     """An outstanding challenge to a node to prove its presence.
 
@@ -156,6 +176,7 @@ class Challenge:
     def __init__(self, place: Place, echo: bytes, now: float, delay: float, *, is_off_link: bool) -> None:
         self.place = place
         self.echo = echo
+        self.claim = Claim()
         self.tries = 0
         self.sent_at = now
         self.due = now + RETRIES[0] + delay

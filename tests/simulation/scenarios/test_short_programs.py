@@ -181,7 +181,7 @@ async def test_a_silent_member_without_subscriptions_hardly_delays_a_short_progr
 
 
 @pytest.mark.parametrize("pattern", [None, "unrelated", "reading"])
-@pytest.mark.parametrize(("stopped_for", "limit"), [(0, 2.5), (8, 0.11)])
+@pytest.mark.parametrize(("stopped_for", "limit"), [(0, 2.5), (8, 1)])
 @simulated
 async def test_a_stopped_client_of_a_seed_is_missed_only_if_it_subscribes(
     world, caplog, stopped_for, limit, pattern
@@ -197,4 +197,44 @@ async def test_a_stopped_client_of_a_seed_is_missed_only_if_it_subscribes(
     await report(world.host("sensor", world.link(routed=True)), seeds="seed")
     has_waited = world.now - started_at > limit
     assert has_waited == ("may be missing" in caplog.text) == (pattern == "reading")
+    assert values == [21.5]
+
+
+@pytest.mark.parametrize("pattern", [None, "unrelated", "reading"])
+@pytest.mark.parametrize("age", [3, 10])
+@simulated
+async def test_a_node_that_receives_nothing_is_missed_only_if_it_subscribes(world, caplog, age, pattern):
+    lan = world.link()
+    host = world.host("deaf", lan)
+    world.drop(lambda _, to: to is host)
+    values = await subscribe(await world.host("base", lan).start_node())
+    deaf = await host.start_node()
+    if pattern:
+        await deaf.enter(deaf.call(deaf.node.subscribe, pattern))
+    await asyncio.sleep(age)
+    sensor = await world.host("sensor", lan).start_node()
+    await asyncio.sleep(0.4)  # It hears an announcement meanwhile.
+    started_at = world.now
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    await sensor.exit()
+    assert ("may be missing" in caplog.text) == (pattern == "reading")
+    assert pattern or world.now - started_at < 0.11
+    assert values == [21.5]
+
+
+@pytest.mark.parametrize("age", [0.1, 0.9])
+@simulated
+async def test_an_idle_node_on_a_slow_link_shows_that_a_subscriber_may_follow(world, age):
+    link = world.link(latency=1)
+    members = [await world.host(name, link).start_node() for name in ("first", "second")]
+    base = max(members, key=lambda member: member.node.uuid)  # The other one sends the fillers.
+    values = await subscribe(base)
+    host = world.host("sensor", link)
+    await asyncio.sleep(8)
+    lost_until = world.now + 1.8
+    world.drop(lambda packet, to: packet.sender is base.host and to is host and world.now < lost_until)
+    await asyncio.sleep(1)
+    await host.start_node("new")
+    await asyncio.sleep(age)
+    await report(host)
     assert values == [21.5]
