@@ -271,9 +271,11 @@ class Topics:
             await self.publisher.wait_while(self._is_any_reconnecting)
 
     def _is_any_reconnecting(self) -> bool:
-        """Return whether a peer has lost its connection, and may still need one."""
+        """Return whether a peer has lost its connection, and may need one for the last words."""
         away = {UUID(bytes=one.node) for one in self.publisher.table.away.values() if len(one.node) == 16}
-        return bool(self.unconnected(filter(self._host.may_subscribe, away), includes_away=True))
+        peers = self.unconnected(filter(self._host.may_subscribe, away), includes_away=True)
+        wills = self.publisher.notices.published_wills
+        return any(self._host.may_want(uuid, topic.name) for uuid in peers for topic in wills)
 
     def lacks_subscribers(self) -> bool:
         """Return whether a peer announces subscriptions but has not connected yet."""

@@ -82,6 +82,21 @@ async def test_a_node_with_last_words_waits_briefly_for_a_subscriber_that_reconn
 
 
 @simulated
+async def test_a_node_with_last_words_does_not_wait_for_a_subscriber_of_other_topics(world):
+    lan = world.link()
+    robot = await start_robot(world.host("robot", lan), "online")
+    other = await world.host("other", lan).start_node()
+    await other.enter(other.call(other.node.subscribe, "unrelated"))
+    await asyncio.sleep(10)
+    other.host.reset_connections()
+    await asyncio.sleep(0.01)
+    other.host.unplug()
+    started_at = world.now
+    await robot.exit()
+    assert world.now - started_at < 0.1
+
+
+@simulated
 async def test_only_last_words_are_discarded_and_only_for_a_kept_value(world):
     lan = world.link()
     first, second = [await start_robot(world.host(name, lan), name) for name in ("first", "second")]
