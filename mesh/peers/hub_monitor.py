@@ -56,7 +56,7 @@ class HubMonitor(SwitchListener):
             self._detector.monitor(record, now)
             self._host.set_timer()
         # Until a member whose UDP is blocked answers a query over TCP, no reports are sent to it or about it.
-        is_unheard = record.health.interval is None and announces(member)
+        is_unheard = announces(member) and not record.is_announcing
         if is_unheard and self._announcer.retries.query_client.take(member, now):
             self._announcer.query(member, Place.through(self._table.own), now, record.public_key)
 
@@ -78,8 +78,13 @@ class HubMonitor(SwitchListener):
         self._host.flush()
 
     def _is_unmet(self, member: UUID) -> bool:
-        path = None if member in self._table else self._table.paths.get(member)
-        return member in self._served and path is not None and self._clock() > path.lost_at + _HANG_UP_TIME
+        """Whether this hub has forwarded for a member that is no peer, and has not just exited."""
+        if member in self._table or member not in self._served:
+            return False
+        path = self._table.paths.get(member)
+        if path is None:
+            return False
+        return self._clock() > path.lost_at + _HANG_UP_TIME
 
     def report_to_clients(self, uuid: UUID, suspicion: Suspicion, recipients: Sequence[UUID]) -> list[UUID]:
         """Send a report over TCP to the recipients that this hub forwards for; return the other recipients."""
@@ -89,5 +94,9 @@ class HubMonitor(SwitchListener):
         if monitored.isdisjoint(recipients):
             return list(recipients)
         report = self._announcer.sealed_report(uuid, suspicion, self._clock())
-        send = self._datagrams.send_to_client
-        return [member for member in recipients if member not in monitored or not send(member, report)]
+        others = []
+        for member in recipients:
+            is_sent = member in monitored and self._datagrams.send_to_client(member, report)
+            if not is_sent:
+                others.append(member)
+        return others

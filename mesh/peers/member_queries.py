@@ -7,7 +7,7 @@ and tells those about the sender, because NAT may let only one side make contact
 from __future__ import annotations
 
 import logging
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from itertools import count, islice
 from uuid import UUID
 
@@ -51,38 +51,54 @@ class MemberQueries:
 
     def ask(self, now: float) -> None:
         """Ask the next peer for the members that this node lacks."""
-        table = self._table
         turn = next(self._turns)
-        if not (peers := self._candidates(is_selective=turn % 2 == 0)):
+        peers = self._candidates(is_selective=turn % 2 == 0)
+        if not peers:
             return
-        reported = (uuid for uuid, path in table.paths.items() if now < path.reported_at + _REPEAT_AFTER)
-        lost = (uuid for uuid, path in table.paths.items() if path.is_indirect and uuid in table.retries.find)
-        known = {table.own, *table.peers, *reported, *(lost if turn % _LOST_TURNS else ())}
-        known -= {uuid for uuid, one in table.peers.items() if _may_have_moved(one)}
+        known = self._known(now, includes_lost=turn % _LOST_TURNS != 0)
         size = min(_BITS_PER_NODE * len(known), _MAX_BITS) + turn % _EXTRA_BITS
-        bits = sum({1 << uuid.int % size for uuid in known})
+        bits = 0
+        for uuid in known:
+            bits |= _bit_of(uuid, size)
         content = size.to_bytes(2) + bits.to_bytes((size + 7) // 8)
-        self._announcer.send(peers[turn // 2 % len(peers)].uuid, KIND_MEMBER_QUERY, content, now)
+        peer = peers[turn // 2 % len(peers)]
+        self._announcer.send(peer.uuid, KIND_MEMBER_QUERY, content, now)
         self._announcer.transmit()
+
+    def _known(self, now: float, *, includes_lost: bool) -> set[UUID]:
+        """Return the nodes for which this node needs no hint."""
+        table = self._table
+        known = {table.own, *table.peers}
+        known |= {uuid for uuid, path in table.paths.items() if now < path.reported_at + _REPEAT_AFTER}
+        if includes_lost:
+            known |= {
+                uuid for uuid, path in table.paths.items() if path.is_indirect and uuid in table.retries.find
+            }
+        return known - {uuid for uuid, peer in table.peers.items() if _may_have_moved(peer)}
 
     def _candidates(self, *, is_selective: bool) -> list[PeerRecord]:
         """Return the peers to ask. A hub would add nothing to its tuples, and a public peer knows the most members."""
         hubs = self._table.detector.hubs
         is_present = self._announcer.is_present
         peers = [one for one in self._table.peers.values() if is_present(one.uuid) and not one.is_suspect]
-        peers = [one for one in peers if hubs is None or not hubs.is_hub(one.uuid)]
+        if hubs is not None:
+            peers = [one for one in peers if not hubs.is_hub(one.uuid)]
         public = [one for one in peers if one.is_off_link and one.path.is_direct]
-        return public if public and is_selective else peers
+        if is_selective and public:
+            return public
+        return peers
 
     def _handle_query(self, notice: Notice, now: float) -> None:
         fields = Fields(notice.content, "a member query")
         size = fields.number(2)
         bits = fields.number((size + 7) // 8)
-        if not size or (asker := self._table.peers.get(notice.uuid)) is None:
+        asker = self._table.peers.get(notice.uuid)
+        if asker is None or size == 0:
             return
-        missing = [one for one in reversed(self._table.peers.values()) if not bits >> one.uuid.int % size & 1]
-        # Two nodes that both need a hub from here seldom reach each other, so they come last.
-        missing.sort(key=lambda one: one.path.is_indirect and asker.path.is_indirect)
+        missing = [one for one in reversed(self._table.peers.values()) if not bits & _bit_of(one.uuid, size)]
+        if asker.path.is_indirect:
+            # Two nodes that both need a hub from here seldom reach each other, so they come last.
+            missing.sort(key=lambda one: one.path.is_indirect)
         usable = (one for one in missing if not one.is_suspect and _is_routable(one.endpoint))
         for record in islice(usable, _MAX_HINTED):
             if self._send_limit.take(now):
@@ -91,8 +107,9 @@ class MemberQueries:
 
     def _send_hint(self, record: PeerRecord, to: PeerRecord, now: float) -> None:
         endpoint = record.endpoint.encode()
-        key = b"" if self._announcer.is_open else record.public_key or b""
-        content = record.uuid.bytes + len(endpoint).to_bytes(1) + endpoint + key
+        content = record.uuid.bytes + len(endpoint).to_bytes(1) + endpoint
+        if not self._announcer.is_open and record.public_key is not None:
+            content += record.public_key
         self._announcer.send(to.uuid, KIND_MEMBER_HINT, content, now)
 
     def _handle_hint(self, notice: Notice, now: float) -> None:
@@ -102,9 +119,12 @@ class MemberQueries:
         key = None if self._announcer.is_open else checked_key(fields.take(32))
         if notice.uuid not in self._table:
             return  # Hints from unknown nodes are not trusted.
+        if uuid == self._table.own:
+            return
         peer = self._table.peers.get(uuid)
-        is_news = uuid != self._table.own if peer is None else _may_have_moved(peer)
-        if not is_news or not _is_routable(endpoint):
+        if peer is not None and not _may_have_moved(peer):
+            return
+        if not _is_routable(endpoint):
             return
         if not self._receive_limit.take(now):
             return
@@ -116,14 +136,21 @@ class MemberQueries:
             self._announcer.query(uuid, place, now)  # Only its own reply changes its address.
 
 
+def _bit_of(uuid: UUID, size: int) -> int:
+    """Return the mask of a node's bit in a filter of `size` bits."""
+    return 1 << (uuid.int % size)
+
+
 def _may_have_moved(peer: PeerRecord) -> bool:
     return peer.silence.stage is Stage.SILENT and not peer.path.is_indirect
 
 
 def _is_routable(endpoint: str) -> bool:
     """Whether an endpoint has a numeric address that means the same on every machine."""
-    if (place := udp_place(endpoint)) is None or not is_reachable(endpoint):
+    place = udp_place(endpoint)
+    if place is None or not is_reachable(endpoint):
         return False
     address = ip_address(place.host)
-    address = getattr(address, "ipv4_mapped", None) or address
+    if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
+        address = address.ipv4_mapped
     return not (address.is_loopback or address.is_link_local)

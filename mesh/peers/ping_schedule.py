@@ -82,9 +82,12 @@ class PingSchedule:
         steadiness = record.health.steadiness
         if record.health.is_neighbour:
             return max(steadiness, _STEADY)  # This node's own pings hide the peer's.
-        if (gap := (now - record.health.heard_at) / self.interval(record)) > _STEADY_GAP:
+        gap = (now - record.health.heard_at) / self.interval(record)
+        if gap > _STEADY_GAP:
             return max(steadiness - 1, 0)  # Any datagram to the peer postpones its next ping.
-        return min(steadiness + (gap > _STEADY_GAP / 2), 2 * _STEADY)
+        if gap > _STEADY_GAP / 2:
+            return min(steadiness + 1, 2 * _STEADY)
+        return steadiness
 
     def _announcement_interval(self, record: PeerRecord) -> float:
         """Return a peer's interval, at least our own, because nodes on a link slow down at different times."""
@@ -96,29 +99,47 @@ class PingSchedule:
         """Return when to ping a peer if it stays silent."""
         if has_fixed_times(record):
             return min(fixed_times(record, self._timings))
+        health = record.health
         interval = self.interval(record)
-        since = record.health.silent_since
+        since = health.silent_since
         is_off_link = record.is_off_link
-        if record.health.is_neighbour and (is_off_link or self._announcement_interval(record) > interval):
-            if self._ring.is_ahead(record):
-                return self._tick(since + _LATEST_TICK * interval, interval, floor)
-            return since + PING_AFTER * interval + self.delay
-        if record.health.is_on_ring and is_off_link:
-            rounds = 1 if record.path.hub is None else _RELAYED_ROUND
-            period = rounds * interval * (len(self._ring.members) + len(self._ring.relayed))
-            if record.path.is_indirect and record.path.hub is None:
-                period = min(period, _NAT_KEEPALIVE)
+
+        if health.is_neighbour:
+            # On the link, frequent announcements take the place of pings.
+            needs_pings = is_off_link or self._announcement_interval(record) > interval
+            if needs_pings:
+                if self._ring.is_ahead(record):
+                    return self._tick(since + _LATEST_TICK * interval, interval, floor)
+                return since + PING_AFTER * interval + self.delay  # It is behind, and should ping first.
+        if health.is_on_ring and health.steadiness >= _STEADY:
+            return since + _STEADY_GAP * interval + self.delay  # No other member may be monitoring it.
+
+        if is_off_link and health.is_on_ring:
+            period = self._slow_round(record, interval)
+            due = since + period * self._turn_in_round(record)
+        elif is_off_link and not record.is_connected:
+            period = self._announcement_interval(record)
+            due = since + period * self._turn_in_round(record)
         else:
             period = self._announcement_interval(record)
-        if record.health.is_on_ring and record.health.steadiness >= _STEADY:
-            return since + _STEADY_GAP * interval + self.delay  # No other member may be monitoring it.
-        if is_off_link and (record.health.is_on_ring or not record.is_connected):
-            spread = (phase_of(record.uuid) - self._phase) % 1
-            due = since + period * (_EARLIEST_IN_ROUND + (PING_AFTER - _EARLIEST_IN_ROUND) * spread)
-        else:
             due = since + PING_AFTER * period + self.delay
-        due = self._tick(due, interval if period > interval else RETRY * interval, ceil)
-        return min(due, record.health.awaited_since + PING_AFTER * interval + self.delay)
+        step = interval if period > interval else RETRY * interval
+        reply_due = health.awaited_since + PING_AFTER * interval + self.delay
+        return min(self._tick(due, step, ceil), reply_due)
+
+    def _slow_round(self, record: PeerRecord, interval: float) -> float:
+        """Return the seconds between the pings to a ring member beyond the link that is no neighbour."""
+        members = len(self._ring.members) + len(self._ring.relayed)
+        if record.path.hub is not None:
+            return _RELAYED_ROUND * interval * members
+        if record.path.is_indirect:
+            return min(interval * members, _NAT_KEEPALIVE)
+        return interval * members
+
+    def _turn_in_round(self, record: PeerRecord) -> float:
+        """Return the share of a round after which this node pings a peer. The peer picks a different one."""
+        spread = (phase_of(record.uuid) - self._phase) % 1
+        return _EARLIEST_IN_ROUND + (PING_AFTER - _EARLIEST_IN_ROUND) * spread
 
     def retry_at(self, now: float, delay: float) -> float:
         """Return when to repeat a ping, about `delay` from now. The retries for several peers share a wake-up."""
@@ -129,7 +150,7 @@ class PingSchedule:
 
     def was_pinged(self, record: PeerRecord, times: int) -> bool:
         """Whether a peer has ignored enough pings; one suffices over a connection, which is reliable."""
-        uses_own_connection = record.health.interval is None and record.silence.report is None
+        uses_own_connection = not record.is_announcing and record.silence.report is None
         if record.path.hub is not None or uses_own_connection:
             return record.silence.pings > 0
         share = 1.0

@@ -95,7 +95,13 @@ class PeerTable:
         own: UUID = _NOBODY,
         retries: RetrySchedule | None = None,
     ) -> None:
-        self.retries = retries or RetrySchedule()
+        if intervals is None:
+            intervals = OwnIntervals()
+        if rtt is None:
+            rtt = RttEstimator()
+        if retries is None:
+            retries = RetrySchedule()
+        self.retries = retries
         self.records: dict[UUID, PeerRecord] = {}
         self.events: deque[AnyEvent] = deque()
         self.actions: deque[Action] = deque()
@@ -105,9 +111,7 @@ class PeerTable:
         self.peers: dict[UUID, PeerRecord] = {}
         self.on_details: Callable[[UUID], None] = lambda _uuid: None
         self.seed_round_trip: Callable[[], float] = float
-        self.detector = FailureDetector(
-            self, own, timings, intervals or OwnIntervals(), rtt or RttEstimator()
-        )
+        self.detector = FailureDetector(self, own, timings, intervals, rtt)
         self.departures = Departures(self.records, self.actions, timings, self.detector, self._exit)
         self.own = own
         self._mesh = mesh
@@ -137,7 +141,8 @@ class PeerTable:
 
     def peer(self, uuid: UUID) -> Peer | None:
         """Return a `Peer` for applications; None if the node is not a peer."""
-        return None if (record := self.peers.get(uuid)) is None else self.value(record)
+        record = self.peers.get(uuid)
+        return None if record is None else self.value(record)
 
     def uuid_of(self, peer: Peer | UUID | str) -> UUID | None:
         """Return the uuid for a `Peer`, uuid or name; None if no peer, or several, have that name."""
@@ -183,14 +188,18 @@ class PeerTable:
     def record_at(self, endpoint: str) -> PeerRecord | None:
         """Return the node that was last seen at an endpoint, if it still uses that one."""
         record = self.records.get(self._at.get(endpoint, _NOBODY))
-        return record if record is not None and record.endpoint == endpoint else None
+        if record is None or record.endpoint != endpoint:
+            return None
+        return record
 
     # -- entering and leaving
 
     def path_to(self, uuid: UUID) -> Path:
         """Return the path to a node, creating it if necessary."""
         record = self.records.get(uuid)
-        path = record.path if record else self.paths.get(uuid) or Path(uuid)
+        path = self.paths.get(uuid) if record is None else record.path
+        if path is None:
+            path = Path(uuid)
         self.paths[uuid] = path
         return path
 
@@ -261,10 +270,8 @@ class PeerTable:
         was_ready = record.is_ready
         verb = "exits" if was_ready else "is not reached"
         _log.debug("%s (%s) %s, %s: %s", record.uuid, record.name, verb, reason, record.describe())
-        # A node that leaves gracefully reads its messages first; one without session numbers may acknowledge late.
-        is_lost = record.is_connected and record.speaks_covey and reason not in _GRACEFUL
         is_certain = was_ready or reason in FINAL_REASONS - {"replaced"}
-        self.drop(record, record.session.unconfirmed if is_lost else 0, reason if is_certain else None)
+        self.drop(record, _possibly_lost(record, reason), reason if is_certain else None)
         if was_ready:
             self.events.append(Exited(self.value(record), reason))
 
@@ -284,7 +291,7 @@ class PeerTable:
         self, record: PeerRecord, name: str, headers: Mapping[str, str], status: int, size: int, now: float
     ) -> None:
         """Store the contents of a HELLO of `size` bytes."""
-        if not (record.is_ready or record.hello_size):
+        if not record.is_introduced:
             record.met_at = now
         record.name = name
         record.status = status
@@ -292,7 +299,7 @@ class PeerTable:
         record.headers = MappingProxyType(dict(headers))
         if record.announced_wifi is None:  # Its announcements are more recent than its HELLO.
             record.announced_evasive, record.announced_expired = silence_in(headers)
-        if record.health.interval is None and not record.sends_subscription_flag:
+        if not record.is_announcing and not record.sends_subscription_flag:
             record.subscriptions_unknown_since = now  # Older nodes send the flag only in announcements.
 
     def set_subscription_flag(self, record: PeerRecord, flag: bool | None) -> None:  # noqa: FBT001
@@ -308,10 +315,17 @@ class PeerTable:
     def change_group(self, record: PeerRecord, group: str, status: int, *, is_member: bool) -> None:
         """Handle a node that joins or leaves a group. Until it is a peer, that will be part of `Entered`."""
         record.status = status
-        if is_member != (group in record.groups) and len(record.groups) + is_member <= MAX_GROUPS:
-            record.groups ^= {group}
-            if record.is_ready:
-                self.events.append((Joined if is_member else Left)(self.value(record), group))
+        if is_member == (group in record.groups):
+            return
+        if len(record.groups) + is_member > MAX_GROUPS:
+            return
+        if is_member:
+            record.groups.add(group)
+        else:
+            record.groups.remove(group)
+        if record.is_ready:
+            event_type = Joined if is_member else Left
+            self.events.append(event_type(self.value(record), group))
 
     def restate(self, record: PeerRecord, groups: Collection[str], services: Collection[str]) -> None:
         """Set the groups and services of a peer, and report the changes."""
@@ -319,7 +333,9 @@ class PeerTable:
         old_services = record.services
         record.groups = set(groups)
         record.services = frozenset(services)
-        if not record.is_ready or (old_groups == record.groups and old_services == record.services):
+        if not record.is_ready:
+            return  # They will be reported when it enters.
+        if old_groups == record.groups and old_services == record.services:
             return
         peer = self.value(record)
         self.events.extend(Left(peer, group) for group in sorted(old_groups - record.groups))
@@ -354,7 +370,7 @@ class PeerTable:
         endpoint = place.endpoint(advertisement.port)
         record = self.records.get(uuid)
         if record is not None and record.connection.state is ConnectionState.CONNECTING:
-            self.drop(record)  # the attempt to connect is no longer needed
+            self.drop(record)  # The attempt to connect is no longer needed.
             record = None
         if record is None:
             record = PeerRecord(uuid, endpoint, now)
@@ -396,7 +412,7 @@ class PeerTable:
                 _adopt_link(record, advertisement)
             if not record.sends_subscription_flag:
                 record.has_no_subscriptions = advertisement.has_no_subscriptions
-            if not record.is_connected:  # otherwise it reports changes over the connection
+            if not record.is_connected:  # Otherwise it reports changes over the connection.
                 record.status = advertisement.status
                 self.restate(record, advertisement.groups, advertisement.services)
                 self.set_details(record, advertisement.headers.get(HEADER_DETAILS, ""))
@@ -405,7 +421,8 @@ class PeerTable:
     def located(self, record: PeerRecord, where: Sighting, *, is_on_link: bool = False) -> None:
         """Store the source of a node's announcements; `is_on_link` if its broadcasts have begun to arrive."""
         record.place = where
-        record.via = "beacon" if is_on_link else record.via
+        if is_on_link:
+            record.via = "beacon"
         record.path.sighted(where)
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
@@ -427,6 +444,17 @@ class PeerTable:
         if advertisement.public_key is not None:
             headers[HEADER_KEY] = key_text(advertisement.public_key)
         return MappingProxyType(headers)
+
+
+def _possibly_lost(record: PeerRecord, reason: ExitReason) -> int:
+    """Return how many of the application's messages may not have reached a node that exits."""
+    if not record.is_connected:
+        return 0
+    if reason in _GRACEFUL:
+        return 0  # It has read its messages first.
+    if not record.speaks_covey:
+        return 0  # A node without session numbers may acknowledge late.
+    return record.session.unconfirmed
 
 
 def _adopt_link(record: PeerRecord, advertisement: Advertisement) -> None:
