@@ -34,20 +34,24 @@ def recipients(
         return list(providers)
     chosen: dict[Peer, None] = {}
     for peer in peers:
-        if wanted <= peer.groups and _may_claim(peer, wanted, authority):
-            colocated = [provider for provider in providers if _is_on_agent_host(provider, peer)]
-            colocated = [
-                provider
-                for provider in colocated
-                if authority is None or provider.public_key == peer.public_key
-            ]
-            chosen |= dict.fromkeys(colocated if colocated and peer not in providers else [peer, *colocated])
+        has_tags = wanted <= peer.groups and _may_claim(peer, wanted, authority)
+        if not has_tags:
+            continue
+        colocated = [provider for provider in providers if _is_on_agent_host(provider, peer)]
+        if authority is not None:
+            colocated = [provider for provider in colocated if provider.public_key == peer.public_key]
+        if not colocated or peer in providers:
+            chosen[peer] = None
+        chosen |= dict.fromkeys(colocated)
     return list(chosen)
 
 
 def _may_claim(peer: Peer, tags: Collection[str], authority: Trust | None) -> bool:
     """Whether a peer may have these tags; permission to listen to a group is not enough."""
-    return authority is None or all(map(authority.permissions_of(peer.public_key or b"").may_shout_to, tags))
+    if authority is None:
+        return True
+    permissions = authority.permissions_of(peer.public_key or b"")
+    return all(permissions.may_shout_to(tag) for tag in tags)
 
 
 def _is_on_agent_host(provider: Peer, agent: Peer) -> bool:

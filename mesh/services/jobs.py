@@ -127,6 +127,11 @@ class _Attempt(OpenCall):
     is_recalled: bool = False
     timer: asyncio.TimerHandle | None = None
 
+    @property
+    def awaits_start(self) -> bool:
+        """Whether its worker reports the start of the handler, and has not done so yet."""
+        return self.is_tracked and self.timer is None
+
     def handle_start(self) -> None:
         self.jobs._start_timer(self)
 
@@ -174,19 +179,25 @@ class _Worker:
     @property
     def is_good(self) -> bool:
         """Whether it can be expected to complete jobs."""
-        is_working = self.peer.liveness is Liveness.ALIVE and len(self.stuck) < self.capacity
-        return is_working and self.failures < _FAILURE_STREAK
+        if self.peer.liveness is not Liveness.ALIVE:
+            return False
+        if len(self.stuck) >= self.capacity:
+            return False  # Handlers that have timed out occupy all of its slots.
+        return self.failures < _FAILURE_STREAK
 
     def usable_slots(self, share: float) -> float:
         """Return how many of its slots may be occupied, at most `share` unless it is restricted to one job."""
-        return min(self.capacity, len(self.stuck) + 1 if self.is_restricted else share)
+        if self.is_restricted:
+            return min(self.capacity, len(self.stuck) + 1)
+        return min(self.capacity, share)
 
     def is_due_for_trial(self, now: float, results: int) -> bool:
         """Whether a failing worker may show that it has recovered, given the number of all results so far."""
+        if self.running != self.stuck:
+            return False  # It gets one job at a time.
         factor: int = 2 ** min(self.trials, _MAX_DOUBLINGS)
         has_waited = now >= self.failed_at + factor * _TRIAL_DELAY
-        is_idle = self.running == self.stuck
-        return is_idle and (has_waited or results >= self.results_at_failure + factor * _TRIAL_RESULTS)
+        return has_waited or results >= self.results_at_failure + factor * _TRIAL_RESULTS
 
     def update(self, peer: Peer, capacities: dict[str, int] | None, service: str) -> None:
         """Refresh the peer snapshot and its offered capacity."""
@@ -289,7 +300,9 @@ class Jobs(Generic[J, R]):
                 raise StopAsyncIteration
             if self._source is None and not self._open:
                 self._close()
-                raise self._source_error or StopAsyncIteration
+                if self._source_error is not None:
+                    raise self._source_error
+                raise StopAsyncIteration
             if self._caller.is_closed:
                 self._close()
                 raise StateError("the node left the mesh before all jobs were done")
@@ -350,7 +363,8 @@ class Jobs(Generic[J, R]):
         if self._reader is not None:
             self._has_demand.set()
             return
-        if isinstance(source := self._source, Iterator):
+        source = self._source
+        if isinstance(source, Iterator):
             try:
                 while self._needs_job():
                     self._add(next(source))
@@ -438,15 +452,21 @@ class Jobs(Generic[J, R]):
             self._measure_stall()
         if self._timeout is not None and self._stalled_for > max(_LONG_SILENCE, self._timeout):
             self._fail_waiting(now)
-        is_polling = len(available) < len(self._workers)
-        self._poll.set(min(self._review_at, self._warn_at, now + _POLL_INTERVAL if is_polling else inf))
+        due = min(self._review_at, self._warn_at)
+        if len(available) < len(self._workers):
+            due = min(due, now + _POLL_INTERVAL)
+        self._poll.set(due)
 
     def _is_available(self, worker: _Worker, now: float) -> bool:
-        peer = worker.peer
-        can_send = self._caller.can_send(peer, self._service)
-        if worker.is_restricted and not worker.is_due_for_trial(now, self._result_count):
+        if not self._caller.can_send(worker.peer, self._service):
             return False
-        return can_send and peer.liveness is Liveness.ALIVE and now >= worker.paused_until
+        if worker.peer.liveness is not Liveness.ALIVE:
+            return False
+        if now < worker.paused_until:
+            return False  # It has just refused a job.
+        if worker.is_restricted:
+            return worker.is_due_for_trial(now, self._result_count)
+        return True
 
     def _restrict_failing(self) -> None:
         """Keep jobs from workers that fail them. A worker that fails at once is always free, and would get most."""
@@ -455,8 +475,10 @@ class Jobs(Generic[J, R]):
         for worker in workers:
             # If all of them fail, the jobs are to blame.
             worker.is_restricted = has_good_worker and worker.failures >= _FAILURE_STREAK
+            if not worker.is_restricted:
+                continue
             others_succeed = self._last_success > worker.results_at_failure
-            if worker.is_restricted and others_succeed and not worker.has_warned_of_failures:
+            if others_succeed and not worker.has_warned_of_failures:
                 worker.has_warned_of_failures = True
                 _log.warning(
                     "worker %r of service %r has failed %d jobs in a row while others succeed; "
@@ -502,24 +524,33 @@ class Jobs(Generic[J, R]):
         if self._workers:
             self._warn_at = inf
             self._ramp_up_until = min(self._ramp_up_until, now + _RAMP_UP)
-        elif had_workers or (now >= self._warn_at and self._is_searching()):
+        elif had_workers:
             self._warn_at = now + _WARN_AFTER
         elif now >= self._warn_at:
-            self._warn_at = inf
-            if self._service in self._provider.names:
-                text = "only this node offers the service %r, and does not call itself; its jobs wait for another"
-            else:
-                text = "no node offers the service %r; its jobs are waiting for one"
-            _log.warning(text, self._service)
+            self._warn_of_no_workers(now)
+
+    def _warn_of_no_workers(self, now: float) -> None:
+        if self._is_searching():
+            self._warn_at = now + _WARN_AFTER  # One of the peers that are still expected may be a worker.
+            return
+        self._warn_at = inf
+        if self._service in self._provider.names:
+            text = "only this node offers the service %r, and does not call itself; its jobs wait for another"
+        else:
+            text = "no node offers the service %r; its jobs are waiting for one"
+        _log.warning(text, self._service)
 
     def _handle_silence(self, worker: _Worker, seconds: float) -> None:
         """Fail the jobs that a silent worker has not started and that cannot move; they would never time out."""
+        if seconds <= _LONG_SILENCE:
+            return
         name = worker.peer.name
-        if self._max_attempts == 1 and seconds > max(_LONG_SILENCE, self._timeout or 0):
-            for attempt in [other for other in worker.running if other.is_tracked and other.timer is None]:
+        is_overdue = self._timeout is not None and seconds > self._timeout
+        if is_overdue and self._max_attempts == 1:
+            for attempt in [other for other in worker.running if other.awaits_start]:
                 reason = f"its provider was silent for {seconds:.0f} s and did not start the job"
                 self._finish(attempt.job, worker.name, error=CallTimeout(reason, self._service, name))
-        if seconds > _LONG_SILENCE and worker.running and not worker.has_warned:
+        if worker.running and not worker.has_warned:
             worker.has_warned = True
             _log.warning(
                 "worker %r of service %r has been silent for %.0f s; it is busy or stopped, and keeps its jobs",
@@ -532,23 +563,28 @@ class Jobs(Generic[J, R]):
         """Ask for the jobs back that may be waiting at one worker while another has had room."""
         for worker in self._workers.values():
             others = [other for other in available if other is not worker]
-            room_at = (
-                now if _free_slots(others) else max((other.assigned_at for other in others), default=-inf)
-            )
-            # An older worker takes a recall for a cancellation, so it gets one only for a job that has not started.
+            if _free_slots(others):
+                room_at = now
+            else:
+                room_at = max((other.assigned_at for other in others), default=-inf)
             knows_recalls = self._caller.sender.accepts_bundles(worker.peer.uuid)
             for attempt in sorted(worker.running, key=lambda attempt: -attempt.number):
-                may_wait = attempt.timer is None and (knows_recalls or attempt.is_tracked)
-                if may_wait and attempt.sent_at + attempt.job.patience <= room_at:
+                if attempt.timer is not None:
+                    continue  # It has started.
+                if not knows_recalls and not attempt.is_tracked:
+                    continue  # It may have started, and an older worker takes a recall for a cancellation.
+                if attempt.sent_at + attempt.job.patience <= room_at:
                     self._recall(attempt)
 
     def _recall(self, attempt: _Attempt) -> None:
         """Ask for a job back. A silent worker cannot answer, so a job with a timeout and retries moves at once."""
         if not attempt.is_recalled:
             attempt.is_recalled = self._caller.recall(attempt)
-        is_silent = attempt.worker.peer.liveness is not Liveness.ALIVE
-        may_move = attempt.is_tracked and self._max_attempts > 1
-        if is_silent and may_move and not attempt.is_replaced:
+        if attempt.worker.peer.liveness is Liveness.ALIVE:
+            return
+        if attempt.is_replaced:
+            return  # Its job has moved already.
+        if attempt.is_tracked and self._max_attempts > 1:
             # The attempt keeps its slot, because its handler may have started unnoticed.
             attempt.is_replaced = True
             self._requeue(attempt.job)
@@ -578,12 +614,8 @@ class Jobs(Generic[J, R]):
         """Send the next job to a worker; return whether there was one for it, and room."""
         if not self._caller.can_send(worker.peer, self._service):
             return False
-        # Jobs that lost their workers together must not share the last attempt: one of them may be causing the crash.
-        if self._last_tries and not any(other.job.losses for other in worker.running):
-            job = self._last_tries.popleft()
-        elif self._queue and not (self._queue[0].losses and self._has_last_try(worker)):
-            job = self._queue.popleft()
-        else:
+        job = self._take_job(worker)
+        if job is None:
             return False
         is_tracked = self._timeout is not None and worker.offered is not None
         attempt = _Attempt(
@@ -601,24 +633,42 @@ class Jobs(Generic[J, R]):
         worker.assigned_at = now
         worker.trials += worker.is_restricted
         job.attempts.append(attempt)
-        if self._timeout is not None and not attempt.is_tracked:
-            self._start_timer(attempt)
-        if attempt.is_tracked:
+
+        if self._timeout is None:
+            self._caller.send(attempt, job.content, job.encoding)
+        elif is_tracked:
             # The job fails if its worker is silent for too long, and must not start when the worker is back.
-            time_limit = min(self._timeout or 0.0, MAX_TIMEOUT)
+            time_limit = min(self._timeout, MAX_TIMEOUT)
             self._caller.send(attempt, job.content, job.encoding, max(_LONG_SILENCE, time_limit), time_limit)
         else:
+            self._start_timer(attempt)  # This worker will not report the start.
             self._caller.send(attempt, job.content, job.encoding)
         return True
+
+    def _take_job(self, worker: _Worker) -> _Job | None:
+        """Remove the next job for a worker from its queue.
+
+        Jobs that lost their workers together must not share the last attempt: one of them may be causing the crash.
+        """
+        if self._last_tries and not any(other.job.losses for other in worker.running):
+            return self._last_tries.popleft()
+        if not self._queue:
+            return None
+        if self._queue[0].losses and self._has_last_try(worker):
+            return None
+        return self._queue.popleft()
 
     def _has_last_try(self, worker: _Worker) -> bool:
         return any(self._is_last_try(attempt.job) for attempt in worker.running)
 
     def _is_last_try(self, job: _Job) -> bool:
-        return 0 < job.losses == self._max_attempts - 1
+        return job.losses > 0 and job.losses == self._max_attempts - 1
 
     def _requeue(self, job: _Job) -> None:
-        (self._last_tries if self._is_last_try(job) else self._queue).appendleft(job)
+        if self._is_last_try(job):
+            self._last_tries.appendleft(job)
+        else:
+            self._queue.appendleft(job)
 
     def _dequeue(self, job: _Job) -> None:
         for queue in (self._queue, self._last_tries):
@@ -628,9 +678,12 @@ class Jobs(Generic[J, R]):
     # -- attempts
 
     def _start_timer(self, attempt: _Attempt) -> None:
-        if self._timeout is not None and attempt.timer is None and attempt in attempt.worker.running:
-            self._stalled_for = 0.0
-            attempt.timer = self._loop.call_later(self._timeout, self._handle_timeout, attempt)
+        if self._timeout is None or attempt.timer is not None:
+            return
+        if attempt not in attempt.worker.running:
+            return  # It has ended, or its worker was lost.
+        self._stalled_for = 0.0
+        attempt.timer = self._loop.call_later(self._timeout, self._handle_timeout, attempt)
 
     def _handle_timeout(self, attempt: _Attempt) -> None:
         job = attempt.job
@@ -652,7 +705,8 @@ class Jobs(Generic[J, R]):
         job = attempt.job
         worker = attempt.worker
         self._schedule()
-        if isinstance(outcome, ProviderGone) and job in self._open and not attempt.is_replaced:
+        is_current = job in self._open and not attempt.is_replaced
+        if is_current and isinstance(outcome, ProviderGone):
             self._handle_loss(attempt, outcome)
             return
         self._release(attempt)
@@ -702,12 +756,13 @@ class Jobs(Generic[J, R]):
     def _handle_loss(self, attempt: _Attempt, error: ProviderGone) -> None:
         job = attempt.job
         worker = attempt.worker
-        was_recalled = attempt.is_recalled and attempt.is_tracked and attempt.timer is None
+        was_recalled = attempt.is_recalled and attempt.awaits_start
         if attempt.code == CANCELLED and was_recalled:
             self._release(attempt)  # This is how an older worker returns a recalled job.
             self._handle_refusal(attempt)
             return
-        if attempt.code == WITHDRAWN and self._max_attempts > 1 and job.withdrawals < _MAX_WITHDRAWALS:
+        has_free_retry = self._max_attempts > 1 and job.withdrawals < _MAX_WITHDRAWALS
+        if attempt.code == WITHDRAWN and has_free_retry:
             job.withdrawals += 1
         else:
             job.losses += 1

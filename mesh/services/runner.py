@@ -157,14 +157,20 @@ class Runner:
     def submit(self, execution: Execution, timeout: float) -> None:
         """Run a call when it has its turn, and stop it after `timeout` seconds unless that is 0."""
         execution.call.__dict__["_state"] = execution.state
-        if not (self.waiting or self._is_yielding or len(self.running) >= self.limit):
+        can_start = len(self.running) < self.limit and not self._is_yielding
+        if can_start and not self.waiting:
             self._start(execution)
         elif boot_time() >= execution.state.deadline:
             execution.finish(_EXPIRED)
         else:
             self.waiting[execution] = None
+
+        if not timeout:
+            return
+        if execution.is_streaming:
+            return  # The timeout applies to each item instead.
         is_open = execution in self.running or execution in self.waiting
-        if is_open and timeout and not execution.is_streaming:
+        if is_open:
             execution.has_deadline = True
             self._deadlines.add(execution, self._loop.time() + timeout)
 
@@ -230,7 +236,8 @@ class Runner:
 
     def _start(self, execution: Execution) -> None:
         self.running[execution] = None
-        if not execution.is_tracked and (self._is_concurrent or self._is_fast):
+        may_block = not (self._is_concurrent or self._is_fast)
+        if not may_block and not execution.is_tracked:
             self._invoke(execution)
             return
         self._is_yielding = True
@@ -312,12 +319,11 @@ class Runner:
                 answer = await self._stream(execution, execution.writer, answer)
         except BaseException as error:
             task = asyncio.current_task(self._loop)
-            is_destroyed = isinstance(error, GeneratorExit) and (
-                execution.work is None or task is not execution.work[0]
-            )
-            if is_destroyed:
-                raise
-            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
+            is_in_own_task = execution.work is not None and task is execution.work[0]
+            if isinstance(error, GeneratorExit) and not is_in_own_task:
+                raise  # This coroutine is being destroyed.
+            is_cancelling = task is not None and task.cancelling() > 0
+            if isinstance(error, asyncio.CancelledError) and is_cancelling:
                 self._end(execution, None)  # This task was cancelled, and not only something that it awaited.
                 raise
             self._conclude(execution, None, error)
@@ -349,7 +355,10 @@ class Runner:
             began = time.monotonic()
             execution.resumed_at = began
             try:
-                request = next(steps) if argument is None and not is_coroutine else resume(argument)
+                if is_coroutine or argument is not None:
+                    request = resume(argument)
+                else:
+                    request = next(steps)
             except StopIteration as end:
                 return end.value
             finally:
@@ -388,17 +397,17 @@ class Runner:
     def _conclude(self, execution: Execution, answer: object, error: BaseException | None) -> None:
         """End a call with what its handler returned or raised."""
         outcome: Outcome = None
-        if type(answer) is Failure and not execution.state.is_cancelled:
+        if error is not None and isinstance(error, (SystemExit, KeyboardInterrupt)):
+            self._loop.call_soon(_raise, error)  # This ends the program, and not only a connection.
+        elif execution.state.is_cancelled:
+            execution.is_stopped = True
+        elif type(answer) is Failure:
             outcome = answer
-        elif error is None and not execution.state.is_cancelled:
+        elif error is None:
             try:
                 outcome = encode_answer(execution.call.service, answer)
             except Exception as refusal:
                 outcome = _failure(execution.call, refusal)
-        elif isinstance(error, (SystemExit, KeyboardInterrupt)):
-            self._loop.call_soon(_raise, error)  # This ends the program, and not only a connection.
-        elif error is None or execution.state.is_cancelled:
-            execution.is_stopped = True
         elif isinstance(error, NoThread) and self._is_lazy:
             outcome = self._lack_of_threads(execution.call, error)
         else:
@@ -445,7 +454,8 @@ async def _answer_in_other_loop(
     """Await a handler, and encode its answer in the same loop."""
     state = execution.state
     # Other handlers may have blocked this loop since `_invoke`.
-    if is_lazy and (state.is_cancelled or boot_time() >= state.deadline):
+    is_unwanted = state.is_cancelled or boot_time() >= state.deadline
+    if is_lazy and is_unwanted:
         _close_coroutine(awaitable)
         return _EXPIRED
     try:
@@ -455,7 +465,9 @@ async def _answer_in_other_loop(
 
 
 def _detached_answer(answer: object) -> object:
-    return _detached(answer) if type(answer) in _PLAIN_TYPES or not _needs_task(answer) else answer
+    if type(answer) in _PLAIN_TYPES or not _needs_task(answer):
+        return _detached(answer)
+    return answer
 
 
 def _detached(value: object) -> object:

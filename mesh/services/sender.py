@@ -123,7 +123,10 @@ class Sender:
 
     def use_bundles(self, uuid: UUID) -> None:
         """Record that a peer accepts bundles."""
-        (self._outboxes.get(uuid.int) or self._outbox(uuid)).accepts_bundles = True
+        outbox = self._outboxes.get(uuid.int)
+        if outbox is None:
+            outbox = self._outbox(uuid)
+        outbox.accepts_bundles = True
 
     def accepts_bundles(self, uuid: UUID) -> bool:
         """Whether a peer accepts bundles, and the other additions that came with them."""
@@ -151,7 +154,9 @@ class Sender:
             size: the bytes of its data.
             is_last: whether no further message is expected in this iteration, so that it is sent at once.
         """
-        outbox = self._outboxes.get(uuid.int) or self._outbox(uuid)
+        outbox = self._outboxes.get(uuid.int)
+        if outbox is None:
+            outbox = self._outbox(uuid)
         is_bundled = size <= _BUNDLE_SIZE and outbox.accepts_bundles and type(message) in BUNDLED_TYPES
         if not is_bundled:
             if not self._split(outbox, message, size):
@@ -165,7 +170,8 @@ class Sender:
         outbox.size += size
         count = len(outbox.bundle)
         is_full = count >= MAX_BUNDLED or outbox.size > _BUNDLE_SIZE
-        if is_full or (is_last and not self.will_flush):
+        is_complete = is_last and not self.will_flush
+        if is_full or is_complete:
             self._send_bundle(outbox)
         elif count == 1:
             self._unsent[outbox] = None
@@ -190,9 +196,10 @@ class Sender:
         lane = message.number, not isinstance(message, Request)
         is_about_one_call = not isinstance(message, Failure) or message.code not in (CALLER_LOST, LEAVING)
         must_follow = is_about_one_call and lane in splitter.lanes
-        is_bulk = size > _BUNDLE_SIZE or isinstance(message, Items)
-        if not must_follow and (not is_bulk or splitter.may_bypass(size + _WHISPER_OVERHEAD)):
-            return False
+        if not must_follow:
+            is_bulk = size > _BUNDLE_SIZE or isinstance(message, Items)
+            if not is_bulk or splitter.may_bypass(size + _WHISPER_OVERHEAD):
+                return False
         _, head, *data = encode(message)
         splitter.add(lane, head, data[0] if data else b"")
         self._send_pieces(outbox, splitter)
@@ -229,11 +236,13 @@ class Sender:
 
     def is_splitting(self, uuid: UUID, lane: Lane) -> bool:
         """Whether a large message of a call has not been sent completely."""
-        return (splitter := self._splitter_of(uuid)) is not None and lane in splitter.lanes
+        splitter = self._splitter_of(uuid)
+        return splitter is not None and lane in splitter.lanes
 
     def has_pieces(self, uuid: UUID) -> bool:
         """Whether a peer has yet to acknowledge a large message."""
-        return (splitter := self._splitter_of(uuid)) is not None and splitter.is_busy
+        splitter = self._splitter_of(uuid)
+        return splitter is not None and splitter.is_busy
 
     def _splitter_of(self, uuid: UUID) -> Splitter | None:
         outbox = self._outboxes.get(uuid.int)
@@ -276,8 +285,11 @@ class Sender:
         return unfinished
 
     def _has_unsent(self, uuid: UUID) -> bool:
-        is_queued = self.backlog(uuid) > 0 or self._connections.outgoing.has_unsent(uuid)
-        return self.has_pieces(uuid) or (is_queued and self._connections.table.is_alive(uuid))
+        if self.has_pieces(uuid):
+            return True
+        if not self._connections.table.is_alive(uuid):
+            return False
+        return self.backlog(uuid) > 0 or self._connections.outgoing.has_unsent(uuid)
 
     def exited(self, uuid: UUID) -> None:
         """Drop the messages for a peer that exited."""
@@ -325,17 +337,20 @@ class Sender:
         self._write(outbox, frames)
 
     def _write(self, outbox: _Outbox, frames: list[bytes]) -> None:
-        connections = self._connections
-        uuid = outbox.uuid
-        if self._is_closed or not connections.send(uuid, frames, at_once=True):
+        if self._is_closed:
             return
-        if (
-            outbox.waiter is None
-            and not connections.outgoing.has_room(uuid)
-            and self._outboxes.get(uuid.int) is outbox
-        ):
-            outbox.waiter = self._tasks.create_task(self._resume(outbox), name="service messages")
-            self._update_congestion(outbox)
+        uuid = outbox.uuid
+        is_peer = self._connections.send(uuid, frames, at_once=True)
+        if not is_peer:
+            return
+        if outbox.waiter is not None:
+            return  # It is waiting for room already.
+        if self._connections.outgoing.has_room(uuid):
+            return
+        if self._outboxes.get(uuid.int) is not outbox:
+            return  # The peer has exited.
+        outbox.waiter = self._tasks.create_task(self._resume(outbox), name="service messages")
+        self._update_congestion(outbox)
 
     async def _resume(self, outbox: _Outbox) -> None:
         try:

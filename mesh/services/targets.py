@@ -47,17 +47,29 @@ def matching(
         details_of: returns what a peer states for the catalog.
         suffix: a regular expression for an ending that may have been omitted from the name.
     """
-    if authority is not None and (member := [peer for peer in peers if name_of(peer, authority) == name]):
-        offering = [peer for peer in member if service in peer.services] or member
-        return [peer for peer in offering if peer.name == name] or offering
-    found = [peer for peer in peers if _is_id_of(peer.uuid, name)] or [
-        peer for peer in peers if peer.name == name
-    ]
-    if suffix and not found:
+    if authority is not None:
+        certified = [peer for peer in peers if name_of(peer, authority) == name]
+        if certified:
+            offering = _prefer(certified, lambda peer: service in peer.services)
+            return _prefer(offering, lambda peer: peer.name == name)
+
+    found = [peer for peer in peers if _is_id_of(peer.uuid, name)]
+    if not found:
+        found = [peer for peer in peers if peer.name == name]
+    if not found and suffix:
         found = [peer for peer in peers if re.fullmatch(re.escape(name) + suffix, peer.name)]
-    if not found and (label := dns_label(name)):
+    if not found:
+        label = dns_label(name)
+        if not label:
+            return []
         found = [peer for peer in peers if _machine_of(peer, authority, details_of(peer)) == label]
-    return [peer for peer in found if service in peer.services] or found
+    return _prefer(found, lambda peer: service in peer.services)
+
+
+def _prefer(peers: list[Peer], is_preferred: Callable[[Peer], bool]) -> list[Peer]:
+    """Return the preferred peers, or all if there are none."""
+    preferred = list(filter(is_preferred, peers))
+    return preferred or peers
 
 
 def _machine_of(peer: Peer, authority: Trust | None, details: str) -> str:
