@@ -85,9 +85,8 @@ _FULL_QUEUE = 2.0
 """The round trip in seconds that a long connection attempt assumes. Its timeout outlasts a queue of several seconds."""
 _LONG_ATTEMPT_EVERY = 4
 """The others are short, because the kernel repeats a SYN ever more rarely, which delays the return after an outage."""
-_SLOW_ROUND_TRIP = 0.4
 _TIMING_DELAYS = (5.0, 60.0)
-"""Seconds of a round trip above which it is measured again, and the first and longest delay in seconds before that."""
+"""The first and the longest delay in seconds before a slow round trip is measured again."""
 _MAX_PINGS = 256
 _ADDRESS_TTL = 300.0
 """Seconds that an address stays valid after DNS omits it, because some servers return only part of the list."""
@@ -230,7 +229,7 @@ class _Client:
         now = asyncio.get_running_loop().time()
         sent_at, is_from_core = self.pings.popleft()
         self.transport.round_trip = min(self.transport.round_trip, now - sent_at)
-        if not is_from_core and self.transport.round_trip > _SLOW_ROUND_TRIP:
+        if not is_from_core and self.transport.round_trip > timeouts.SLOW_RTT:
             self.ping_timer.set(now + self._timing.next_delay())
         return not is_from_core
 

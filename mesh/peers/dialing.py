@@ -13,12 +13,13 @@ from uuid import UUID
 from covey import timeouts
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.sighting import announces
+from covey.timeouts import SLOW_RTT
 from covey.values import Value
 
 from ..headers import HEADER_HUB
 from .host import MembershipHost
 from .meeting import Meeting
-from .path import DISTANT_RTT, MAILBOX, MAX_RTT, SLOW_RTT, Relay, Route
+from .path import DISTANT_RTT, MAILBOX, MAX_RTT, Relay, Route
 from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
 

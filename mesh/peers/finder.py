@@ -26,13 +26,14 @@ from covey.discovery.announce.announcer import Announcer
 from covey.discovery.beacon.pace import phase_of
 from covey.discovery.sighting import Place, Sighting, announces, udp_place
 from covey.rate_limits import TokenBucket
+from covey.timeouts import SLOW_RTT
 from covey.unexpected import contained
 
 from ..headers import HEADER_TOPICS
 from .host import MembershipHost, PortReport
 from .lost_nodes import URGENT_RETRY, LostNodes
 from .meeting import Attempt
-from .path import SLOW_RTT, Cause, Datagrams, Path
+from .path import Cause, Datagrams, Path
 from .record import PeerRecord
 from .table import PeerTable
 

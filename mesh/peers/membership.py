@@ -16,6 +16,7 @@ from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.discovery.sighting import Place, Sighting
 from covey.rate_limits import TokenBucket
+from covey.timeouts import SLOW_RTT
 from covey.unexpected import contained
 
 from ..headers import silence_in
@@ -25,7 +26,7 @@ from .departures import FINAL_REASONS
 from .dialing import Dialing
 from .finder import Finder
 from .host import MembershipHost
-from .path import DISTANT_RTT, SLOW_RTT, Cause, Datagrams, Relay
+from .path import DISTANT_RTT, Cause, Datagrams, Relay
 from .ping_schedule import OwnIntervals
 from .record import ConnectionState, OwnGroups, PeerRecord, PeerState
 from .suspicion import Stage

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from uuid import UUID
 
 from covey.discovery.sighting import Place, Sighting
+from covey.timeouts import SLOW_RTT
 
 from .meeting import Attempt, Meeting, after
 
@@ -25,8 +26,6 @@ TOPICS = 1
 _MAX_SIGHTINGS = 4
 DISTANT_RTT = 0.1
 """Seconds of a round trip above which it noticeably delays the verdict on a peer."""
-SLOW_RTT = 0.4
-"""Seconds of a round trip above which a path is slow: a queue may be the cause, and a LAN's times are too short."""
 _RTT_SAMPLES = 8
 """Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
 MAX_RTT = 4.0

@@ -20,9 +20,9 @@ from msgspec import Struct
 
 from covey import timeouts
 from covey.discovery.beacon.pace import phase_of
+from covey.timeouts import SLOW_RTT
 
 from ..peer import Timings
-from .path import SLOW_RTT
 from .record import ConnectionState, PeerRecord, PeerState
 from .ring import Ring
 

@@ -28,7 +28,7 @@ from .properties import WAITED
 from .publishing.audience import Audience
 from .publishing.history import serve_locally
 from .publishing.publisher import TopicPublisher
-from .publishing.subscriber import MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES
+from .publishing.subscriber import ANONYMOUS, MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES
 from .publishing.table import TopicTable
 from .publishing.will_waiter import WillWaiter
 from .subscribing.local import LocalDelivery
@@ -194,8 +194,8 @@ class Topics:
         unconnected = self._audience.missing(includes_away=True)
         return len(unconnected) + len(self._audience.unheard(self.publisher.table.topics))
 
-    def _round_trip(self, node: bytes) -> float:
-        return self._host.round_trip(UUID(bytes=node)) if len(node) == 16 else 0.0
+    def _round_trip(self, uuid: UUID) -> float:
+        return 0.0 if uuid == ANONYMOUS else self._host.round_trip(uuid)
 
     async def drain(self) -> None:
         """Before leaving, wait until subscribers have the `wait=True` messages, for as long as they make progress."""
@@ -204,11 +204,11 @@ class Topics:
     def _count_reconnecting(self) -> int:
         """Return how many subscribers of `wait=True` messages have no connection, but may still open one."""
         table = self.publisher.table
-        away = {absence.node for absence in table.away.values() if absence.got_reliable}
-        connected = {subscriber.node for subscriber in table.subscribers.values() if subscriber.patterns}
-        invited = {uuid.bytes for uuid, one in self.publisher.invitations.pending.items() if one.has_reliable}
+        away = {absence.uuid for absence in table.away.values() if absence.got_reliable}
+        connected = {subscriber.uuid for subscriber in table.subscribers.values() if subscriber.patterns}
+        invited = {uuid for uuid, one in self.publisher.invitations.pending.items() if one.has_reliable}
         expected = (away - connected) | invited
-        return sum(self._host.may_subscribe(UUID(bytes=node)) for node in expected if len(node) == 16)
+        return sum(map(self._host.may_subscribe, expected))
 
     async def drain_callbacks(self) -> None:
         """Close the subscriptions that have callbacks, and wait for those that are running."""
@@ -272,7 +272,7 @@ class Topics:
 
     def _is_any_reconnecting(self) -> bool:
         """Return whether a peer has lost its connection, and may need one for the last words."""
-        away = {UUID(bytes=one.node) for one in self.publisher.table.away.values() if len(one.node) == 16}
+        away = {absence.uuid for absence in self.publisher.table.away.values()}
         peers = self.unconnected(filter(self._host.may_subscribe, away), includes_away=True)
         wills = self.publisher.notices.published_wills
         return any(self._host.may_want(uuid, topic.name) for uuid in peers for topic in wills)

@@ -100,8 +100,8 @@ class WillWaiter:
         """Return those of these nodes whose connection has broken."""
         if not nodes:
             return []
-        away = {absence.node for absence in self._publisher.table.away.values()}
-        return [uuid for uuid in nodes if uuid.bytes in away]
+        away = {absence.uuid for absence in self._publisher.table.away.values()}
+        return [uuid for uuid in nodes if uuid in away]
 
     def _is_alive(self, uuid: UUID) -> bool:
         return self._host.is_responsive(uuid) or self._host.may_be_distant(uuid)
