@@ -363,8 +363,7 @@ def resolve_trust(
     omission. COVEY_MESH applies only if it selects a protected mesh in that way.
     """
     is_chosen = secret is not None or trust is not None
-    names_only_mode = isinstance(trust, str)
-    if is_chosen and not names_only_mode:
+    if is_chosen and not isinstance(trust, str):  # A string names a mode, but has no credentials.
         return *chosen_mode(mesh, secret, trust), ()
     check_arguments(secret, trust)
     if mesh is None and trust is None:
