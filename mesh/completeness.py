@@ -447,6 +447,10 @@ class Completeness:
     def _is_established(self, asker: UUID, is_publisher: bool) -> bool:  # noqa: FBT001 - a callback
         """Return whether to send a census. A short publisher gets one if it would learn no more by listening."""
         age = self._loop.time() - self._started_at
+        # The members beyond the link take longest, because this node first has to connect to a hub.
+        may_find_more = self._census.senders and age < timeouts.SEED_CENSUS.at(self._link_round_trip)
+        if may_find_more and self._census.missing([asker, *self._connections.table.peers]):
+            return False
         if age >= timeouts.FIRST_PEER.seconds:
             return True
         if self._is_confirmed and (is_publisher or not self._census.wants_only_subscribers):

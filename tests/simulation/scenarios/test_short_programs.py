@@ -238,3 +238,16 @@ async def test_an_idle_node_on_a_slow_link_shows_that_a_subscriber_may_follow(wo
     await asyncio.sleep(age)
     await report(host)
     assert values == [21.5]
+
+
+@simulated
+async def test_a_new_member_does_not_hide_a_subscriber_behind_the_seed_of_a_neighbour(world):
+    values = await subscribe(await world.host("seed", world.backbone).start_node(gossip_bind=SEED))
+    link = world.link(routed=True, latency=0.2)
+    host = world.host("sensor", link)
+    await world.host("gateway", link).start_node(seeds="seed")
+    await asyncio.sleep(10)
+    await host.start_node("new")
+    await asyncio.sleep(2.5)
+    await report(host)
+    assert values == [21.5]
