@@ -25,8 +25,10 @@ class OwnAddresses:
         Host names are not resolved, because that could take seconds; they get the first address.
         """
         source = route_source(host)
+        if source is not None and source in self._bound:
+            return source
         if self._bound:
-            return source if source and source in self._bound else self._bound[0]
+            return self._bound[0]
         from covey.discovery.reach import own_address  # A node without connections never needs it.
 
         with suppress(OSError):  # Without a free file descriptor, the previous result has to do.
@@ -36,4 +38,13 @@ class OwnAddresses:
 
 def is_local_address(host: str) -> bool:
     """Whether a numeric address belongs to this machine."""
-    return host.startswith("127.") or (route_source(host) or "").partition("%")[0] == host.partition("%")[0]
+    if host.startswith("127."):
+        return True
+    source = route_source(host)
+    if source is None:
+        return False
+    return _without_zone(source) == _without_zone(host)
+
+
+def _without_zone(address: str) -> str:
+    return address.partition("%")[0]

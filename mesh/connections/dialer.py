@@ -140,10 +140,12 @@ class Dialer:
         """Probe a silent peer. Implements `ProbeRoute`."""
         if (record := self.driver.table.records.get(uuid)) is None:
             return Evidence.SILENT
-        if (plan := self._dialing.plan_probe(record)).at_port:
+        plan = self._dialing.plan_probe(record)
+        if plan.at_port:
             return await self._probe_port(record, at_port, interim, is_distant=plan.is_distant)
         relays = self.driver.relays
-        if plan.is_silent and relays and (hub := relays.own_hub_of(uuid)):
+        hub = None if relays is None else relays.own_hub_of(uuid)
+        if plan.is_silent and hub is not None:
             # A dial-back would also time out if this process is starved of CPU.
             if not await hub.probe(uuid, timeout):
                 return Evidence.SILENT
@@ -158,7 +160,10 @@ class Dialer:
         early_lookup = asyncio.create_task(self._look_up(record), name="lookup") if is_distant else None
         try:
             found = await at_port()
-            is_registered = found is Evidence.REFUSED and await (early_lookup or self._look_up(record))
+            if found is not Evidence.REFUSED:
+                return found
+            lookup = self._look_up(record) if early_lookup is None else early_lookup
+            is_registered = await lookup
         finally:
             if early_lookup is not None:
                 early_lookup.cancel()
@@ -278,14 +283,18 @@ class _PeerTransport(TcpTransport):
             raise
         finally:
             timing.cancel()
-        relay = None if hub is None or hub.uuid == uuid else Relay(hub.uuid, hub.host)
+
+        relay = None
+        if hub is not None and hub.uuid != uuid:
+            relay = Relay(hub.uuid, hub.host)
         self._dialing.connected(uuid, self._target, relay, is_direct=is_direct)
         if relay is not None and relay.uuid is not None:
             self._dialer.on_relayed(relay.uuid)
         if is_direct:
             self._direct_at = self._driver.clock()
         record = self._driver.table.records.get(uuid)
-        if not is_direct or (record is not None and record.is_remote):
+        is_remote = record is not None and record.is_remote
+        if is_remote or not is_direct:
             # These options find a dead path within seconds. A user timeout overrides keepalive, so it shrinks, too.
             options = replace(options, **WATCHED_PATH, tcp_maxrt=min(options.tcp_maxrt, WATCHED_MAXRT))
             if is_direct and self._target is Target.TOPICS:
@@ -342,6 +351,7 @@ class _PeerTransport(TcpTransport):
                 if not head_start and not direct_failed.is_set():
                     self._dialing.dial_back_failed(self._uuid)
             # A newcomer may register at a hub a moment later, long before the direct attempt times out.
-            if failure is not None and (direct_failed.is_set() or self._uuid in self._driver.table):
+            may_retry = self._uuid not in self._driver.table and not direct_failed.is_set()
+            if failure is not None and not may_retry:
                 raise failure
             await asyncio.sleep(_POLL_INTERVAL)

@@ -219,7 +219,11 @@ class PeerDriver(MembershipHost, ABC):
 
     async def leave_hubs(self) -> None:
         """Say goodbye to the peers that are reached through hubs, and wait until those have forwarded it."""
-        if (forwarding := self.membership.forwarding) is not None and forwarding.close():
+        forwarding = self.membership.forwarding
+        if forwarding is None:
+            return
+        has_sent_goodbyes = forwarding.close()
+        if has_sent_goodbyes:
             confirmed = asyncio.Event()
             forwarding.await_confirmations(confirmed.set)
             await wait_event(confirmed, timeouts.GOODBYE.at(self.table.seed_round_trip()))
@@ -243,7 +247,9 @@ class PeerDriver(MembershipHost, ABC):
     def admits(self, uuid: UUID, public_key: bytes | None) -> bool:
         if (trust := self.config.trust) is None:
             return True
-        if public_key is None or (self.is_open and not self.core.may_claim(uuid, public_key)):
+        if public_key is None:
+            return False
+        if self.is_open and not self.core.may_claim(uuid, public_key):
             return False
         return trust.sighted(uuid, public_key)
 
@@ -263,8 +269,11 @@ class PeerDriver(MembershipHost, ABC):
         self._spawn("the check of a port", key=object(), work=check)
 
     def has_relays(self, besides: UUID | None = None) -> bool:
-        hubs = () if self.relays is None else self.relays.hubs
-        return any(besides is None or (hub.sees and hub.uuid != besides) for hub in hubs)
+        if self.relays is None:
+            return False
+        if besides is None:
+            return len(self.relays.hubs) > 0
+        return any(hub.sees and hub.uuid != besides for hub in self.relays.hubs)
 
     def is_hub_of(self, uuid: UUID) -> bool:
         return self.relays is not None and self.relays.is_hub_of(uuid)

@@ -212,7 +212,8 @@ class Connections(PeerDriver):
         Args:
             at_once: whether to write it now, instead of with the other messages of this iteration of the event loop.
         """
-        if (record := self.table.records.get(uuid)) is None or not record.is_connected:
+        record = self.table.records.get(uuid)
+        if record is None or not record.is_connected:
             self.reach(uuid)
         outgoing = self.outgoing
         scan_at = self.core.connector.scan_at
@@ -243,9 +244,14 @@ class Connections(PeerDriver):
     def change_group(self, group: str, *, is_member: bool) -> None:
         """Join or leave a group. Raises OptionError if the node is in too many groups."""
         own = self.membership.own_groups
-        if is_member and len(own.groups) >= MAX_GROUPS and group not in own.groups:
+        is_joining = is_member and group not in own.groups
+        if is_joining and len(own.groups) >= MAX_GROUPS:
             raise OptionError("group", f"a node can be in at most {MAX_GROUPS} groups")
-        if (self.core.change_group if self.is_open else own.change)(group, is_member=is_member):
+        if self.is_open:
+            has_changed = self.core.change_group(group, is_member=is_member)
+        else:
+            has_changed = own.change(group, is_member=is_member)
+        if has_changed:
             self.announce(groups=tuple(sorted(own.groups)), status=own.status)
         self.process_actions()
 
@@ -258,9 +264,12 @@ class Connections(PeerDriver):
 
     def lacks_relay(self) -> bool:
         """Whether a connection to a peer was relayed by a hub that has exited."""
-        relayed = (record.path.relays for record in self.table.peers.values() if record.path.relays)
-        relays = (relay.uuid for relays in relayed for relay in relays.values())
-        return self.is_open and any(hub != self.table.own and hub not in self.table for hub in relays if hub)
+        if not self.is_open:
+            return False
+        relayed = (record.path for record in self.table.peers.values() if record.path.relays)
+        hubs = {relay.uuid for path in relayed for relay in path.relays.values() if relay.uuid is not None}
+        hubs.discard(self.table.own)
+        return any(hub not in self.table for hub in hubs)
 
     def as_events(self) -> list[Event]:
         """Return the current peers as synthetic events, for late readers."""
@@ -339,7 +348,9 @@ class Connections(PeerDriver):
             from .probe import Prober
 
             self._prober = Prober(self._tasks, self._handle_probe_result)
-        if self.is_open or ((record := self.table.records.get(probe.uuid)) and record.path.is_indirect):
+        record = self.table.records.get(probe.uuid)
+        needs_dial_back = record is not None and record.path.is_indirect
+        if self.is_open or needs_dial_back:
             self._prober.route = self.open().dialer.probe
         elif self.relays is not None:
             from .dialer import Dialer
@@ -370,9 +381,11 @@ class Connections(PeerDriver):
         self.process_actions()
 
     def reroute(self, record: PeerRecord, *, only_topics: bool = False) -> None:
-        if self.is_open and only_topics:
+        if not self.is_open:
+            return
+        if only_topics:
             self.topics.reconnect_peer(record.uuid)
-        elif self.is_open:
+        else:
             self.zre_io.reroute(record)
 
     def dial_back(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
@@ -399,7 +412,8 @@ class Connections(PeerDriver):
             self.core.connector.moved(uuid, endpoint, self.clock())
             self.process_actions()
         # Only datagrams prove an address. Without them, topics follow once the mailbox's connection has moved.
-        if (peer := self.table.peer(uuid)) is not None and self.announcer.is_present(uuid):
+        peer = self.table.peer(uuid)
+        if peer is not None and self.announcer.is_present(uuid):
             self.publishers.connect(replace(peer, endpoint=endpoint))
 
     def relocated(self) -> None:

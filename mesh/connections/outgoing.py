@@ -141,13 +141,13 @@ class OutgoingConnection:
 
     async def wait_for_room(self) -> None:
         """Wait until the queue has room, or is closed."""
-        while not self.has_room and not self._closed:  # other waiting tasks may have used the room
+        while not self.has_room and not self._closed:  # Other waiting tasks may have used the room.
             await self._writable.wait()
 
     def post(self, frames: list[bytes], *, at_once: bool = False) -> bool:
         """Queue a message as `Connections.send` asks; return False if the peer must exit because it reads nothing."""
         size = sum(map(len, frames))
-        if len(frames) > 1:  # single frames are protocol messages
+        if len(frames) > 1:  # Single frames are protocol messages.
             self.messages += 1
             self.bytes_sent += size - len(frames[0])
         if not self._queue and self._send(frames, size, at_once=at_once):
@@ -161,7 +161,10 @@ class OutgoingConnection:
     def flush(self) -> None:
         """Send the queued messages."""
         queue = self._queue
-        while queue and self._send(queue[0], size := sum(map(len, queue[0]))):
+        while queue:
+            size = sum(map(len, queue[0]))
+            if not self._send(queue[0], size):
+                break
             queue.popleft()
             self._queued_bytes -= size
             self._retransmissions = max(0, self._retransmissions - 1)
@@ -188,7 +191,9 @@ class OutgoingConnection:
         retained.append(frames)
         self._sent_bytes += size
         unsent = pipe.unsent
-        while len(retained) > unsent + (_MAX_RETAINED if self._sent_bytes <= _MAX_RETAINED_BYTES else 0):
+        while len(retained) > unsent:
+            if len(retained) <= unsent + _MAX_RETAINED and self._sent_bytes <= _MAX_RETAINED_BYTES:
+                break
             self._sent_bytes -= sum(map(len, retained.popleft()))
         return True
 
@@ -198,18 +203,29 @@ class OutgoingConnection:
 
     # -- the connection
 
+    @property
+    def _pipe(self) -> Pipe | None:
+        return None if self._dealer is None else self._dealer.pipe
+
     def connected(self) -> None:
         """Handle an established connection."""
         if self._dealer is None:
-            return  # it is being replaced
+            return  # It is being replaced.
         self._is_up = True
         self._was_up = True
         self._warning_timer.move(inf)
-        if self._queue and (first := self._queue[0][0])[_ID_FIELD] == _HELLO_ID:
-            self._queue[0] = self.pool.readdress(first, self.endpoint)
-            self._queued_bytes += len(self._queue[0][0]) - len(first)
+        self._readdress_hello()
         self.pool.report_change(self, is_up=True)
         self.flush()
+
+    def _readdress_hello(self) -> None:
+        """Update this node's address in a HELLO that has waited for the connection."""
+        if not self._queue:
+            return
+        first = self._queue[0][0]
+        if first[_ID_FIELD] == _HELLO_ID:
+            self._queue[0] = self.pool.readdress(first, self.endpoint)
+            self._queued_bytes += len(self._queue[0][0]) - len(first)
 
     def disconnected(self) -> None:
         """Handle a broken connection, or a failed attempt."""
@@ -225,12 +241,18 @@ class OutgoingConnection:
     @property
     def is_dead(self) -> bool:
         """Whether the connection is broken or unacknowledged. A slow reader does not count as dead."""
-        link = self._dealer.pipe.link if self._dealer is not None and self._dealer.pipe is not None else None
-        return not self._is_up or not isinstance(link, StreamLink) or link.is_unacknowledged
+        if not self._is_up or self._pipe is None:
+            return True
+        link = self._pipe.link
+        if not isinstance(link, StreamLink):
+            return True
+        return link.is_unacknowledged
 
     def is_handshaking_with(self, endpoint: str) -> bool:
         """Whether a handshake with this endpoint is in progress."""
-        return endpoint == self.endpoint and self._dealer is not None and self._dealer.is_handshaking
+        if self._dealer is None:
+            return False
+        return endpoint == self.endpoint and self._dealer.is_handshaking
 
     def can_retransmit(self, count: int) -> bool:
         """Whether the connection is established, and a new one could retransmit the last `count` messages."""
@@ -242,8 +264,8 @@ class OutgoingConnection:
         self._queue.extendleft(reversed(self._sent))
         self._queued_bytes += self._sent_bytes
         self._clear_retained()
-        if self._dealer is not None and self._dealer.pipe is not None:
-            self._dealer.pipe.reset()
+        if self._pipe is not None:
+            self._pipe.reset()
         self._dealer = None
         self._is_up = False
         self._was_up = False
@@ -252,19 +274,27 @@ class OutgoingConnection:
     @property
     def undelivered(self) -> int:
         """Number of the application's whispers and shouts that were not sent yet."""
-        dealer = self._dealer or self._lingering
-        pipe = dealer.pipe if dealer and self._is_up else None
-        in_dealer = islice(reversed(self._sent), pipe.unsent if pipe is not None else 0)
+        in_dealer = islice(reversed(self._sent), self._count_in_dealer())
         queue = chain(in_dealer, islice(self._queue, self._retransmissions, None))
         return sum(len(frames) > 1 and is_application_message(frames[1:2]) for frames in queue)
+
+    def _count_in_dealer(self) -> int:
+        """Return how many messages wait in the DEALER of an established connection, which may be closing."""
+        if not self._is_up:
+            return 0
+        dealer = self._lingering if self._dealer is None else self._dealer
+        if dealer is None or dealer.pipe is None:
+            return 0
+        return dealer.pipe.unsent
 
     @property
     def has_unsent(self) -> bool:
         """Whether the kernel has yet to accept some messages. It never will once `asyncio.run` has cancelled `run`."""
         if self._task is not None and self._task.cancelled():
             return False
-        pipe = self._dealer.pipe if self._dealer is not None else None
-        return bool(self._queue) or (pipe is not None and pipe.unsent > 0)
+        if self._queue:
+            return True
+        return self._pipe is not None and self._pipe.unsent > 0
 
     @property
     def is_unreached(self) -> bool:
@@ -397,12 +427,8 @@ class OutgoingConnections:
                 connection.switch_to(endpoint)
             case Connect():
                 self._connect(action)
-            case Redial(endpoint=endpoint) if connection and connection.is_handshaking_with(endpoint):
-                pass  # It ends by itself once it makes no progress.
-            case Redial(endpoint=endpoint) if connection and connection.is_dead:
-                connection.redial(endpoint)
-            case Redial() if connection:
-                asyncio.get_running_loop().call_soon(lambda: self.report_change(connection, is_up=True))
+            case Redial(endpoint=endpoint) if connection:
+                self._redial(connection, endpoint)
             case Disconnect(uuid=uuid, unconfirmed=unconfirmed) if connection:
                 self.undelivered += max(unconfirmed, connection.undelivered)
                 self._connections.pop(uuid).close()
@@ -421,6 +447,15 @@ class OutgoingConnections:
         task = self._tasks.create_task(running, name=f"connection to {action.endpoint}")
         self._running.add(task)
         task.add_done_callback(self._running.discard)
+
+    def _redial(self, connection: OutgoingConnection, endpoint: str) -> None:
+        """Replace a connection if it is dead, and otherwise report that it works."""
+        if connection.is_handshaking_with(endpoint):
+            return  # It ends by itself once it makes no progress.
+        if connection.is_dead:
+            connection.redial(endpoint)
+        else:
+            asyncio.get_running_loop().call_soon(lambda: self.report_change(connection, is_up=True))
 
     def get(self, uuid: UUID) -> OutgoingConnection | None:
         """Return the connection to a peer, if it has one."""
@@ -442,11 +477,13 @@ class OutgoingConnections:
 
     def has_room(self, uuid: UUID) -> bool:
         """Whether a peer's queue has room."""
-        return (connection := self._connections.get(uuid)) is not None and connection.has_room
+        connection = self._connections.get(uuid)
+        return connection is not None and connection.has_room
 
     def has_unsent(self, uuid: UUID) -> bool:
         """Whether the kernel has yet to accept some messages for a peer."""
-        return (connection := self._connections.get(uuid)) is not None and connection.has_unsent
+        connection = self._connections.get(uuid)
+        return connection is not None and connection.has_unsent
 
     async def wait_reached(self, is_alive: Callable[[UUID], bool]) -> None:
         """Wait for the connections to current peers that have whispers or shouts queued."""

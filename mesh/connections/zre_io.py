@@ -157,12 +157,14 @@ class ZreIo:
             self._table.departures.abandon(uuid)
 
     def _on_change(self, uuid: UUID, is_up: bool) -> None:  # noqa: FBT001 - the callback's signature
-        if is_up and uuid in self._table.records:
-            self._driver.arrivals.progressed(uuid)
-        if is_up and (peer := self._table.peer(uuid)) is not None:
-            self._driver.publishers.connect(peer)  # Without UDP, only this shows a new endpoint.
-        handle = self.core.connector.established if is_up else self.core.connector.lost
-        handle(uuid, self._driver.clock())
+        if is_up:
+            if uuid in self._table.records:
+                self._driver.arrivals.progressed(uuid)
+            if (peer := self._table.peer(uuid)) is not None:
+                self._driver.publishers.connect(peer)  # Without UDP, only this shows a new endpoint.
+            self.core.connector.established(uuid, self._driver.clock())
+        else:
+            self.core.connector.lost(uuid, self._driver.clock())
         self._driver.process_actions()
 
     def has_incoming(self, uuid: UUID) -> bool:
@@ -181,5 +183,7 @@ class ZreIo:
             self._topics.reconnect_peer(uuid)
         if path.is_indirect:
             self.outgoing.perform(Redial(uuid, record.endpoint))
-        elif Target.MAILBOX in path.relays and (connection := self.outgoing.get(uuid)):
+            return
+        connection = self.outgoing.get(uuid)
+        if connection is not None and Target.MAILBOX in path.relays:
             connection.redial(connection.endpoint)

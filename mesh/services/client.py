@@ -242,7 +242,10 @@ class Caller:
         tried: tuple[UUID, ...] = ()
         refusal: CallFailed | None = None
         try:
-            while (provider := self._choose(service, tried) if peer is None else peer) is not None:
+            while True:
+                provider = self._choose(service, tried) if peer is None else peer
+                if provider is None:
+                    break
                 try:
                     if not self.can_send(provider, service):
                         await self._wait_for(provider, service, deadline, is_chosen=peer is not None)
@@ -269,12 +272,17 @@ class Caller:
                     continue  # The provider has sent a new reading of its clock, and there may still be time.
                 except NotStarted as refused:
                     tried = (*tried, provider.uuid)
-                    refusal = refused.error or refusal
+                    if refused.error is not None:
+                        refusal = refused.error
                 if peer is not None:
                     break
                 if refusal is None and discover is not None:
                     await self._find_another(service, tried, deadline, discover)
-            raise refusal or (self.no_service(service) if peer is None else NoService(service, peer.name))
+            if refusal is not None:
+                raise refusal
+            if peer is not None:
+                raise NoService(service, peer.name)
+            raise self.no_service(service)
         except TimeoutError:
             self.failed += 1
             raise CallTimeout(f"no answer within {timeout:g} s", service, peer.name if peer else "") from None
@@ -378,7 +386,8 @@ class Caller:
                 raise NotStarted(
                     ProviderGone("its provider is gone", service, peer.name) if is_chosen else None
                 )
-            if not (is_chosen or service in current.services) or not self._may_offer(current, service):
+            has_withdrawn = not is_chosen and service not in current.services
+            if has_withdrawn or not self._may_offer(current, service):
                 raise NotStarted(None)
             if self.can_send(current, service):
                 return
@@ -513,11 +522,15 @@ class Caller:
                 if self._discard_request(call) or call.number > number:
                     call.resolve(NotStarted(None))
             self.notify()
-        elif (failed := self._waiting.get(number)) is not None and failed.peer.uuid == uuid:
-            failed.code = failure.code
-            self.late += not failed.resolve(_error_of(failure, failed))
         else:
-            self.late += 1
+            failed = self._waiting.get(number)
+            if failed is None or failed.peer.uuid != uuid:
+                self.late += 1
+                return
+            failed.code = failure.code
+            was_awaited = failed.resolve(_error_of(failure, failed))
+            if not was_awaited:
+                self.late += 1
 
     def exited(self, uuid: UUID) -> None:
         """Handle the exit of a peer."""
