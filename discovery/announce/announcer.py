@@ -447,15 +447,17 @@ class Announcer:
     def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
         uuid = notice.uuid
         known = self._known.get(uuid)
+        # The same broadcast arrives on each shared link, so the later copy looks stale.
+        if known is not None and notice.is_for_all:
+            known.note_broadcast(place, now)
+        if known is not None and self._intercept(known, notice, place, now):
+            return
         if known is not None and notice.kind == wire.KIND_REPORT and notice.flags & wire.BRIEF:
             self._handle_broadcast_report(known, notice)
             return
         if notice.kind == wire.KIND_TOPICS:
             self._handle_topics_frame(known, notice)
             return
-        # The same broadcast arrives on each shared link, so the later copy looks stale.
-        if known is not None and notice.is_for_all:
-            known.note_broadcast(place, now)
         if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
             self._handle_stale(known, notice, place, now)
             return
@@ -481,6 +483,10 @@ class Announcer:
                 self._meet_and_answer(notice, place, now)
             else:
                 self._challenge(notice, place, now)
+
+    def _intercept(self, _known: ProvenNode, _notice: Notice, _place: Place, _now: float, /) -> bool:
+        """Handle a known node's notice that may be forged; return whether that is all. Sealed ones are authentic."""
+        return False
 
     def _meet_and_answer(self, notice: Notice, place: Place, now: float) -> None:
         """Meet a node. The answer to its frames about topics needs a datagram only if no reply takes it along."""

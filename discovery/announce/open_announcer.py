@@ -19,24 +19,22 @@ class OpenAnnouncer(Announcer):
     of our tokens, and otherwise counts at most as a heartbeat.
     """
 
-    def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
-        known = self._known.get(notice.uuid)
-        if known is not None:
-            is_proven = self._tokens.is_recent(notice.echo, now)
+    def _intercept(self, known: ProvenNode, notice: Notice, place: Place, now: float, /) -> bool:
+        is_proven = self._tokens.is_recent(notice.echo, now)
+        if is_proven:
+            known.last_report = min(known.last_report, notice.sequence)  # It may have been forged.
+        elif (notice.kind == KIND_REPORT or notice.kind in self.handlers) and not known.is_at(place):
+            return True
+        if known.highest - notice.sequence > _REORDER_WINDOW:
+            # Someone may have forged a datagram with a sequence far in the future.
             if is_proven:
-                known.last_report = min(known.last_report, notice.sequence)  # It may have been forged.
-            elif (notice.kind == KIND_REPORT or notice.kind in self.handlers) and not known.is_at(place):
-                return
-            if known.highest - notice.sequence > _REORDER_WINDOW:
-                # Someone may have forged a datagram with a sequence far in the future.
-                if is_proven:
-                    known.highest = notice.sequence - 1
-                else:
-                    self._answer(known, notice, place, now)
-            elif notice.sequence > known.highest and not known.is_at(place) and not is_proven:
-                self._handle_unverified(known, notice, place, now)
-                return
-        super()._handle_notice(notice, place, now)
+                known.highest = notice.sequence - 1
+            else:
+                self._answer(known, notice, place, now)
+        elif notice.sequence > known.highest and not known.is_at(place) and not is_proven:
+            self._handle_unverified(known, notice, place, now)
+            return True
+        return False
 
     def _answer(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Answer a query that looks stale, because its sender needs the reply to prove that it is not."""
@@ -45,8 +43,6 @@ class OpenAnnouncer(Announcer):
 
     def _handle_unverified(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         """Handle an unverified datagram from a different address, and query the known address about any change."""
-        if notice.is_for_all:
-            known.note_broadcast(place, now)
         self._follow(known, notice, place, now, is_proven=False)
         if notice.kind == KIND_ADVERTISEMENT and notice.content != known.content:
             if self._reply_limit.take(now):
