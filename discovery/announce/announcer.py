@@ -27,6 +27,7 @@ from .census import CensusExchange
 from .listener import AnnouncementListener
 from .precautions import Challenge, Claim, DepartedNodes, ProvenNode, Quorum, Tokens
 from .retry_schedule import RetrySchedule
+from .round_trips import RoundTripTimer
 from .topics_listener import TopicsListener
 from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, Suspicion
 
@@ -43,12 +44,6 @@ _FOREIGN = 30.0
 _HANDSHAKE_TIME = 5.0
 _HUB_HANDSHAKE_TIME = 30.0
 """Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us."""
-_TIMED_TOKENS = 6
-_SLOW_REPLY = 0.5
-_MAX_ROUND_TRIP = 8.0
-"""Seconds after which a reply shows that its sender was stopped or cut off, rather than that the path is slow."""
-_MAX_FORWARDED_ROUND_TRIP = 20.0
-"""The same through a hub, where a datagram may wait for TCP's congestion window in each direction."""
 _LARGE_MESH_TIME = 1.5
 """Seconds for which a member's word that the mesh is large holds. By then, this node has counted for itself."""
 _REJOIN_LIMIT = (0.1, 1.0)
@@ -122,8 +117,7 @@ class Announcer:
         self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
         self._off_link: BoundedTable[UUID, None] = BoundedTable(_MAX_KNOWN)
         """The nodes that were introduced by others, and whose broadcasts have not arrived since."""
-        self._timed: BoundedTable[int, dict[bytes, float]] = BoundedTable(_MAX_CHALLENGES)
-        """By `UUID.int`, the tokens of the last queries, and when each was first sent there, until it is echoed."""
+        self._round_trips = RoundTripTimer(_MAX_CHALLENGES, self._off_link)
         self._departed = DepartedNodes(_MAX_KNOWN)
         self._outgoing: list[tuple[Place, bytes]] = []
         self._content = b""
@@ -462,8 +456,8 @@ class Announcer:
             self._handle_stale(known, notice, place, now)
             return
         is_proven = self._tokens.is_recent(notice.echo, now)
-        if is_proven:
-            self._time_reply(notice, place, now)
+        if is_proven and (seconds := self._round_trips.stop(notice, place, now)) is not None:
+            self.listener.timed(uuid, seconds)
         if notice.kind == wire.KIND_ADVERTISEMENT:
             self.census.handle_request(notice)
         if known is not None:
@@ -517,27 +511,6 @@ class Announcer:
         """Whether a known node has this source. A successor that answers in its stead may overtake its goodbye."""
         others = (known.place for known in self._known.values() if known.place.host == place.host)
         return place.relay is None and any(other.port == place.port for other in others)
-
-    def _time_query(self, uuid: UUID, now: float) -> None:
-        """Note the first query with a token. On a slow path, the reply to the previous token may still be due."""
-        token = self._tokens.current(now)
-        queries = self._timed.get(uuid.int, {})
-        if token not in queries:
-            self._timed[uuid.int] = dict([*queries.items(), (token, now)][-_TIMED_TOKENS:])
-
-    def _time_reply(self, notice: Notice, place: Place, now: float) -> None:
-        """Time the first echo of a token."""
-        queries = self._timed.get(notice.uuid.int, {})
-        sent_at = queries.get(notice.echo, -inf)
-        limit = _MAX_ROUND_TRIP if place.relay is None else _MAX_FORWARDED_ROUND_TRIP
-        if now - sent_at > limit:
-            return
-        queries[notice.echo] = -inf
-        # On the link, a query that has the token may be the answer to an earlier broadcast instead. The round trip
-        # is then longer than it seems, which matters less than having none for a slow path.
-        is_off_link = notice.uuid in self._off_link or place.relay is not None
-        if is_off_link or not notice.flags & WANTS_REPLY or now - sent_at > _SLOW_REPLY:
-            self.listener.timed(notice.uuid, now - sent_at)
 
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
         """Discard a replayed or reordered datagram, except a goodbye, or a recent one that opens the path by a hub."""
@@ -767,7 +740,7 @@ class Announcer:
         flags |= self._flags
         content = self._content
         if flags & WANTS_REPLY:
-            self._time_query(uuid, now)
+            self._round_trips.start(uuid, self._tokens.current(now), now)
         if echo != NO_TOKEN and (frames := self._handshake_frames(uuid)):
             flags |= wire.HAS_TOPICS
             content += frames

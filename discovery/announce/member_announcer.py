@@ -101,7 +101,7 @@ class MemberAnnouncer(Announcer):
             super()._send_advertisement(uuid, place, flags, echo, now)
         else:
             if flags & WANTS_REPLY:
-                self._time_query(uuid, now)
+                self._round_trips.start(uuid, self._tokens.current(now), now)
             flags |= self._flags | BRIEF
             self._post(uuid, place, self._body(KIND_ADVERTISEMENT, flags, echo, self._brief, now))
 
