@@ -17,49 +17,34 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING
-from uuid import UUID
 
 from covey import timeouts, timers
 from covey.system.readers import poll_sockets
 from covey.values import Value
 
-from .connections.addresses import is_local_address
+from .census_responder import ESTABLISHED_AFTER, CensusResponder
 from .events import Entered, Event, Exited
-from .missing_members import MissingMembers, may_lead_to_others, may_matter
+from .missing_members import MissingMembers
 from .wifi import is_on_wifi
 
 if TYPE_CHECKING:
-    from covey.discovery.sighting import Place
-
     from .connections.manager import Connections
     from .media.manager import Sources
-    from .peers.record import PeerRecord
 
 _log = logging.getLogger("covey.mesh.diagnosis")  # Commands that print the reasons themselves disable it.
 
-ESTABLISHED_AFTER = 2.0
-"""Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
 _ESTABLISHED_WITH_SERVER = 1.0
 """Replaces `ESTABLISHED_AFTER` once a server has sent its list."""
-_UNHEARD_ON_WIRE = 0.5
-"""Seconds after which a node has heard a neighbour, even on a slow link. This is the default of `settle`."""
 _UNHEARD_ON_WIFI = 2.1
 """Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there."""
 _MAX_WAIT = timeouts.CENSUS.seconds
 _MAX_ARRIVAL_STEPS = 2
 """Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
-_SUSPENDED_AFTER = 5.0
-"""Seconds of silence after which a stalled member is taken for suspended rather than busy."""
-_PROMPT_ROUND_TRIP = 0.1
-"""Seconds within which a neighbour must answer, to be found on a link where no member sends a census."""
-_OTHER_LINK_TIME = 10.0
-_OTHER_LINK_INTERVALS = 2.5
-"""A broadcast shows that a node is on a further link for this many seconds, or of its intervals if that is longer."""
 _QUIET_REDUCTION = 0.3
 """`settle` minus these seconds is how long after a new peer further ones are expected."""
 _MDNS_AFTER = 0.35
@@ -90,17 +75,18 @@ class Completeness:
         self._settle = settle
         self._quiet_period = max(0.0, settle - _QUIET_REDUCTION)
         self._loop = asyncio.get_running_loop()
-        self._started_at = self._loop.time()
-        self._listed_at = self._started_at
+        self.started_at = self._loop.time()
+        self._listed_at = self.started_at
         self._entered_at = -inf
         self._services_due = -inf
-        self._link_round_trip = 0.0
+        self.link_round_trip = 0.0
         """The slowest round trip to a neighbour, when it entered."""
         self._arrival_round_trip = 0.0
         """The slowest round trip to a node while it was about to enter."""
         self._has_found_all = False
         """Set once only servers are left to wait for. Nodes that start later do not make discovery incomplete."""
-        self._is_confirmed = False
+        self.has_met_census = False
+        """Whether all nodes of a census have become peers in time."""
         self._is_closed = False
         self._has_warned = False
         self._has_warned_of_empty_result = False
@@ -110,12 +96,9 @@ class Completeness:
         self._was_outdated = False
         self._silent_servers = 0
         self._changed = asyncio.Event()
-        census = connections.announcer.census
-        self._census = census
-        census.is_established = self._is_established
-        census.members = self._members_for
-        census.may_subscribe = self._may_subscribe
-        census.on_census = self._wake
+        self._census = connections.announcer.census
+        self._census.on_census = self._wake
+        self._responder = CensusResponder(connections, self)
         self._missing = MissingMembers(connections, sources, self._wake)
 
     # -- for callers
@@ -132,7 +115,7 @@ class Completeness:
         # `is_complete` checks the gaps, which may set the two fields below.
         if not (self._census.has_arrived and self.is_complete):
             return False
-        return self._is_confirmed and self._entered_at == -inf
+        return self.has_met_census and self._entered_at == -inf
 
     @property
     def is_answer_pending(self) -> bool:
@@ -196,9 +179,9 @@ class Completeness:
         """Log, at most once, that a new node has heard nobody. A slow link can look like an empty one for seconds."""
         if self._has_warned or self._has_warned_of_empty_result:
             return
-        is_new = self._loop.time() < self._started_at + timeouts.FIRST_PEER.seconds
+        is_new = self._loop.time() < self.started_at + timeouts.FIRST_PEER.seconds
         has_answer = bool(self._connections.table.peers) or self._sources.has_list
-        if is_new and not has_answer and self._listening_time > 0:
+        if is_new and not has_answer and self.listening_time > 0:
             self._has_warned_of_empty_result = True
             _log.warning("no other node has been found yet, so kept values may be missing")
 
@@ -213,7 +196,7 @@ class Completeness:
         """
         with suppress(TimeoutError):
             async with timers.timeout(timeout):
-                is_running = self._has_found_all or self._loop.time() > self._started_at + _MAX_WAIT
+                is_running = self._has_found_all or self._loop.time() > self.started_at + _MAX_WAIT
                 await self._wait(is_strict=False, spares_evasive=spares_evasive)
                 if is_running:
                     # A peer that has just started is probably about to publish or serve.
@@ -263,22 +246,22 @@ class Completeness:
         if self._unverified_since <= now < self._unverified_since + _MAX_WAIT:
             return True
         if self._expects_unreadable():
-            return now < self._started_at + timeouts.FIRST_PEER.at(self._link_round_trip)
+            return now < self.started_at + timeouts.FIRST_PEER.at(self.link_round_trip)
         missing = self._census.count_missing(peers)
         if peers and not missing:
             return self._expects_unlisted(now)
         # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
         if self._missing.has_unverified() or self._sources.is_pending:
-            return now < self._started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
+            return now < self.started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
         if missing:
             return now < self._neighbours_end()
-        return now < self._started_at + self._listening_time
+        return now < self.started_at + self.listening_time
 
     def _expects_unlisted(self, now: float) -> bool:
         """Return whether to keep listening because no peer knows the mesh. They may all be new, or revoked."""
-        if self._census.has_arrived or self._sources.has_list or not self._listening_time:
+        if self._census.has_arrived or self._sources.has_list or not self.listening_time:
             return False
-        return now < self._started_at + self._listening_time + timeouts.ENTERING.at(self._link_round_trip)
+        return now < self.started_at + self.listening_time + timeouts.ENTERING.at(self.link_round_trip)
 
     def _expects_unreadable(self) -> bool:
         """Return whether members with a newer revocation list are about to enter. They connect instead of answering."""
@@ -290,13 +273,8 @@ class Completeness:
         trust = self._connections.config.trust
         return trust is not None and trust.hears_newer_list()
 
-    def _is_shut_out(self) -> bool:
-        """Return whether there may be members that refuse this node, but accept a new one."""
-        trust = self._connections.config.trust
-        return trust is not None and (trust.hears_newer_list() or bool(trust.certificate_problem()))
-
     @cached_property
-    def _listening_time(self) -> float:
+    def listening_time(self) -> float:
         """Seconds of silence that show that a link is empty. Even on a slow one, announcements keep arriving."""
         if self._settle == 0 or self._sources.is_loopback_only:
             return 0.0
@@ -324,10 +302,10 @@ class Completeness:
 
     def start(self) -> None:
         """Start the clock, and ask members for a census. Call this just before the node announces itself."""
-        self._started_at = self._loop.time()
-        self._listed_at = self._started_at
-        self._missing.start(self._started_at)
-        self._census.wanted_until = self._started_at + _MAX_WAIT
+        self.started_at = self._loop.time()
+        self._listed_at = self.started_at
+        self._missing.start(self.started_at)
+        self._census.wanted_until = self.started_at + _MAX_WAIT
 
     def expect_servers(self) -> None:
         """Expect the first round of each backend that has just been started."""
@@ -343,7 +321,7 @@ class Completeness:
                 self._entered_at = now
             round_trip = self._connections.table.round_trip(uuid)
             if event.peer.via == "beacon":
-                self._link_round_trip = max(self._link_round_trip, round_trip)
+                self.link_round_trip = max(self.link_round_trip, round_trip)
             if self._connections.is_connected(uuid):
                 self._services_due = max(self._services_due, now + timeouts.SERVICES.at(round_trip))
         if isinstance(event, Entered | Exited):
@@ -378,8 +356,8 @@ class Completeness:
         gaps = [*self._neighbour_gaps(now), *self._arrival_gaps(now)]
         if not gaps and not expects_list:
             self._has_found_all = True
-            if self._census.senders and now < self._started_at + _MAX_WAIT:
-                self._is_confirmed = True
+            if self._census.senders and now < self.started_at + _MAX_WAIT:
+                self.has_met_census = True
                 self._entered_at = -inf
             if not self._sources.is_pending:  # A slow seed has yet to send its census.
                 self._census.close()
@@ -387,7 +365,7 @@ class Completeness:
 
     def _neighbours_end(self) -> float:
         """Return until when members on the link that do not answer are waited for."""
-        return self._started_at + timeouts.CENSUS.at(max(self._link_round_trip, self._missing.round_trip))
+        return self.started_at + timeouts.CENSUS.at(max(self.link_round_trip, self._missing.round_trip))
 
     def _arrivals_end(self) -> float:
         """Return until when the nodes that are listed by servers, or have answered on the link, are waited for."""
@@ -399,7 +377,7 @@ class Completeness:
 
     def _neighbour_gaps(self, now: float) -> Iterator[_Gap]:
         census = self._census
-        start = self._started_at
+        start = self.started_at
         limit = self._neighbours_end()
         peers = self._connections.table.peers
         are_expected = now < max(limit, census.wanted_until) + _MAX_WAIT or self.is_answer_pending
@@ -437,82 +415,6 @@ class Completeness:
             yield _Gap(f"{_count(len(arrivals.expected()), 'announced node')} not been reached", limit, limit)
         if now < (end := min(self._services_due, limit + timeouts.SERVICES.seconds)):
             yield _Gap("a new peer has not listed its services", end, end)
-
-    # -- for new nodes
-
-    def _may_subscribe(self, uuid: UUID) -> bool:
-        record = self._connections.table.records.get(uuid)
-        return record is None or not record.has_no_subscriptions
-
-    def _is_established(self, asker: UUID, is_publisher: bool) -> bool:  # noqa: FBT001 - a callback
-        """Return whether to send a census. A short publisher gets one if it would learn no more by listening."""
-        age = self._loop.time() - self._started_at
-        # The members beyond the link take longest, because this node first has to connect to a hub.
-        may_find_more = self._census.senders and age < timeouts.SEED_CENSUS.at(self._link_round_trip)
-        if may_find_more and self._census.missing([asker, *self._connections.table.peers]):
-            return False
-        if age >= timeouts.FIRST_PEER.seconds:
-            return True
-        if self._is_confirmed and (is_publisher or not self._census.wants_only_subscribers):
-            return True
-        needed = ESTABLISHED_AFTER
-        if is_publisher and self._listening_time and self._is_wired(asker):
-            listening_time = max(self._listening_time, _UNHEARD_ON_WIRE)
-            needed = min(needed, listening_time + timeouts.ENTERING.at(self._link_round_trip))
-        return age >= needed and not self._is_meeting_others(asker, is_publisher=is_publisher)
-
-    def _is_wired(self, uuid: UUID) -> bool:
-        """Return whether a node is known not to be on Wi-Fi, where it would listen for longer than this one has."""
-        record = self._connections.table.records.get(uuid)
-        return record is not None and not record.announced_wifi
-
-    def _is_meeting_others(self, asker: UUID, *, is_publisher: bool) -> bool:
-        """Return whether a census would omit a neighbour that has been heard. On a slow link, meeting takes seconds."""
-        now = self._loop.time()
-        for uuid, challenge in self._connections.announcer.unverified().items():
-            if uuid == asker or challenge.is_promising:
-                continue
-            claim = challenge.claim
-            if may_lead_to_others(claim, now) or may_matter(claim, to_publisher=is_publisher):
-                return True
-        table = self._connections.table
-        pending = table.records.keys() - table.peers.keys() - {asker}
-        return any(table.records[uuid].via == "beacon" for uuid in pending)
-
-    def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
-        """Return the nodes that a new node at a place should find; None if this node cannot tell."""
-        connections = self._connections
-        now = self._loop.time()
-        if self._is_shut_out():
-            return None
-        peers = connections.table.peers
-        nodes = [uuid for uuid, record in peers.items() if not _is_needless(record, now)]
-        nodes += [uuid for uuid in connections.announcer.being_verified() if uuid not in peers]
-        is_local = uses_several_links and place.relay is None and is_local_address(place.host)
-        if is_local or connections.announcer.links() <= {"", place.interface}:
-            return nodes
-        # Our neighbours on other links, such as this machine's containers, may be out of its reach.
-        expected = []
-        for uuid in nodes:
-            is_on_its_link = connections.announcer.link_of(uuid) in ("", place.interface)
-            # It may share that other link, but would give up on it before a slow neighbour has answered.
-            is_too_slow = uses_several_links and connections.table.round_trip(uuid) > _PROMPT_ROUND_TRIP
-            if is_on_its_link or is_too_slow or self._is_also_on(uuid, place.interface, now):
-                expected.append(uuid)
-        return expected
-
-    def _is_also_on(self, uuid: UUID, interface: str, now: float) -> bool:
-        """Return whether a neighbour on another interface has recently been heard on this one, too."""
-        record = self._connections.table.records.get(uuid)
-        interval = 0.0 if record is None else record.health.interval or 0.0
-        age = now - self._connections.announcer.also_heard_at(uuid, interface)
-        return age < max(_OTHER_LINK_TIME, _OTHER_LINK_INTERVALS * interval)
-
-
-def _is_needless(record: PeerRecord, now: float) -> bool:
-    """Whether a new node need not wait for a peer, because it has stalled and would add nothing to any result."""
-    has_stalled = record.is_evasive and now > record.health.heard_at + _SUSPENDED_AFTER
-    return has_stalled and record.is_idle
 
 
 def _count(number: int, noun: str) -> str:

@@ -1,0 +1,135 @@
+"""Decides whether a member sends a census to a new node, and which nodes it lists there."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Protocol
+from uuid import UUID
+
+from covey import timeouts
+
+from .connections.addresses import is_local_address
+from .missing_members import may_lead_to_others, may_matter
+
+if TYPE_CHECKING:
+    from covey.discovery.sighting import Place
+
+    from .connections.manager import Connections
+    from .peers.record import PeerRecord
+
+ESTABLISHED_AFTER = 2.0
+"""Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
+_UNHEARD_ON_WIRE = 0.5
+"""Seconds after which a node has heard a neighbour, even on a slow link. This is the default of `settle`."""
+_SUSPENDED_AFTER = 5.0
+"""Seconds of silence after which a stalled member is taken for suspended rather than busy."""
+_PROMPT_ROUND_TRIP = 0.1
+"""Seconds within which a neighbour must answer, to be found on a link where no member sends a census."""
+_OTHER_LINK_TIME = 10.0
+_OTHER_LINK_INTERVALS = 2.5
+"""A broadcast shows that a node is on a further link for this many seconds, or of its intervals if that is longer."""
+
+
+class Progress(Protocol):
+    """How far the member's own discovery has come; see `Completeness`."""
+
+    started_at: float
+    link_round_trip: float
+    has_met_census: bool
+
+    @property
+    def listening_time(self) -> float:
+        """Seconds of silence that show that a link is empty."""
+
+
+class CensusResponder:
+    """Supplies the content of the replies that a node's `CensusExchange` sends."""
+
+    def __init__(self, connections: Connections, progress: Progress) -> None:
+        self._connections = connections
+        self._progress = progress
+        self._loop = asyncio.get_running_loop()
+        self._census = connections.announcer.census
+        self._census.is_established = self._is_established
+        self._census.members = self._members_for
+        self._census.may_subscribe = self._may_subscribe
+
+    def _may_subscribe(self, uuid: UUID) -> bool:
+        record = self._connections.table.records.get(uuid)
+        return record is None or not record.has_no_subscriptions
+
+    def _is_established(self, asker: UUID, is_publisher: bool) -> bool:  # noqa: FBT001 - a callback
+        """Return whether to send a census. A short publisher gets one if it would learn no more by listening."""
+        age = self._loop.time() - self._progress.started_at
+        # The members beyond the link take longest, because this node first has to connect to a hub.
+        may_find_more = self._census.senders and age < timeouts.SEED_CENSUS.at(self._progress.link_round_trip)
+        if may_find_more and self._census.missing([asker, *self._connections.table.peers]):
+            return False
+        if age >= timeouts.FIRST_PEER.seconds:
+            return True
+        if self._progress.has_met_census and (is_publisher or not self._census.wants_only_subscribers):
+            return True
+        needed = ESTABLISHED_AFTER
+        if is_publisher and self._progress.listening_time and self._is_wired(asker):
+            listening_time = max(self._progress.listening_time, _UNHEARD_ON_WIRE)
+            needed = min(needed, listening_time + timeouts.ENTERING.at(self._progress.link_round_trip))
+        return age >= needed and not self._is_meeting_others(asker, is_publisher=is_publisher)
+
+    def _is_wired(self, uuid: UUID) -> bool:
+        """Return whether a node is known not to be on Wi-Fi, where it would listen for longer than this one has."""
+        record = self._connections.table.records.get(uuid)
+        return record is not None and not record.announced_wifi
+
+    def _is_meeting_others(self, asker: UUID, *, is_publisher: bool) -> bool:
+        """Return whether a census would omit a neighbour that has been heard. On a slow link, meeting takes seconds."""
+        now = self._loop.time()
+        for uuid, challenge in self._connections.announcer.unverified().items():
+            if uuid == asker or challenge.is_promising:
+                continue
+            claim = challenge.claim
+            if may_lead_to_others(claim, now) or may_matter(claim, to_publisher=is_publisher):
+                return True
+        table = self._connections.table
+        pending = table.records.keys() - table.peers.keys() - {asker}
+        return any(table.records[uuid].via == "beacon" for uuid in pending)
+
+    def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
+        """Return the nodes that a new node at a place should find; None if this node cannot tell."""
+        connections = self._connections
+        now = self._loop.time()
+        if self._is_shut_out():
+            return None
+        peers = connections.table.peers
+        nodes = [uuid for uuid, record in peers.items() if not _is_needless(record, now)]
+        nodes += [uuid for uuid in connections.announcer.being_verified() if uuid not in peers]
+        is_local = uses_several_links and place.relay is None and is_local_address(place.host)
+        if is_local or connections.announcer.links() <= {"", place.interface}:
+            return nodes
+        # Our neighbours on other links, such as this machine's containers, may be out of its reach.
+        expected = []
+        for uuid in nodes:
+            is_on_its_link = connections.announcer.link_of(uuid) in ("", place.interface)
+            # It may share that other link, but would give up on it before a slow neighbour has answered.
+            is_too_slow = uses_several_links and connections.table.round_trip(uuid) > _PROMPT_ROUND_TRIP
+            if is_on_its_link or is_too_slow or self._is_also_on(uuid, place.interface, now):
+                expected.append(uuid)
+        return expected
+
+    def _is_shut_out(self) -> bool:
+        """Return whether there may be members that refuse this node, but accept a new one."""
+        trust = self._connections.config.trust
+        return trust is not None and (trust.hears_newer_list() or bool(trust.certificate_problem()))
+
+    def _is_also_on(self, uuid: UUID, interface: str, now: float) -> bool:
+        """Return whether a neighbour on another interface has recently been heard on this one, too."""
+        record = self._connections.table.records.get(uuid)
+        interval = 0.0 if record is None else record.health.interval or 0.0
+        age = now - self._connections.announcer.also_heard_at(uuid, interface)
+        return age < max(_OTHER_LINK_TIME, _OTHER_LINK_INTERVALS * interval)
+
+
+def _is_needless(record: PeerRecord, now: float) -> bool:
+    """Whether a new node need not wait for a peer, because it has stalled and would add nothing to any result."""
+    has_stalled = record.is_evasive and now > record.health.heard_at + _SUSPENDED_AFTER
+    return has_stalled and record.is_idle
