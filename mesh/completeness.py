@@ -99,7 +99,7 @@ class Completeness:
         self._census = connections.announcer.census
         self._census.on_census = self._wake
         self._responder = CensusResponder(connections, self)
-        self._missing = MissingMembers(connections, sources, self._wake)
+        self.missing_members = MissingMembers(connections, sources, self._wake)
 
     # -- for callers
 
@@ -120,7 +120,7 @@ class Completeness:
     @property
     def is_answer_pending(self) -> bool:
         """Whether the first answer of a seed or a neighbour may still be on its way over a slow link."""
-        has_asked = self._sources.is_pending or self._missing.has_unverified()
+        has_asked = self._sources.is_pending or self.missing_members.has_unverified()
         if not has_asked:
             return False
         now = self._loop.time()
@@ -140,7 +140,7 @@ class Completeness:
             includes_overdue: whether to include listed nodes that have stayed silent, although most of them are dead.
         """
         reasons = [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
-        if not reasons and self._has_given_up and self._missing.has_unverified():
+        if not reasons and self._has_given_up and self.missing_members.has_unverified():
             reasons.append("a node on the link has not answered")
         dialing = self._connections.membership.dialing
         # On a slow path, a connection can outlast all waits.
@@ -152,7 +152,7 @@ class Completeness:
 
     def expect_only_subscribers(self, *topics: str) -> None:
         """Stop waiting for silent members that subscribe neither to these topics, nor to one that was published."""
-        self._missing.expect_only_subscribers(topics)
+        self.missing_members.expect_only_subscribers(topics)
 
     def count_silent_members(self) -> int:
         """Return how many members have not answered this new node, although others list them."""
@@ -185,28 +185,25 @@ class Completeness:
             self._has_warned_of_empty_result = True
             _log.warning("no other node has been found yet, so kept values may be missing")
 
-    async def wait(
-        self, timeout: float | None = None, *, spares_evasive: Callable[[], bool] | None = None
-    ) -> None:
+    async def wait(self, timeout: float | None = None, *, until: Callable[[], bool] = lambda: False) -> None:
         """Wait until discovery is complete, or nothing more is expected soon, or `timeout` seconds have passed.
 
         Args:
-            spares_evasive: given by a caller that needs only publishers. It returns whether that caller can also do
-                without those that others have found to be evasive.
+            until: ends the wait for missing nodes early, once it returns True.
         """
         with suppress(TimeoutError):
             async with timers.timeout(timeout):
                 is_running = self._has_found_all or self._loop.time() > self.started_at + _MAX_WAIT
-                await self._wait(is_strict=False, spares_evasive=spares_evasive)
+                await self._wait(is_strict=False, until=until)
                 if is_running:
                     # A peer that has just started is probably about to publish or serve.
                     if (left := self._entered_at + self._quiet_period - self._loop.time()) > 0:
                         await asyncio.sleep(left)
                     await self._connections.arrivals.wait()
 
-    async def wait_for_anybody(self, *, spares_evasive: Callable[[], bool] | None = None) -> None:
+    async def wait_for_anybody(self, *, until: Callable[[], bool] = lambda: False) -> None:
         """Like `wait`, but allow for a slow link before giving up on a seed or a neighbour."""
-        await self.wait(spares_evasive=spares_evasive)
+        await self.wait(until=until)
         if not self._connections.table.peers or self.is_answer_pending:
             await self.wait_for_known()
             await self.wait()
@@ -226,15 +223,15 @@ class Completeness:
             if not self._expects_answer(now):
                 break
             has_waited = True
-            self._missing.refresh(now)
+            self.missing_members.refresh(now)
             with suppress(TimeoutError):
                 async with timers.timeout(_POLL_INTERVAL):
                     await self._changed.wait()
-        self._has_given_up |= has_waited and self._missing.has_unverified()
+        self._has_given_up |= has_waited and self.missing_members.has_unverified()
 
     def _track_handshakes(self, now: float) -> None:
         """Record the state of the first exchanges with neighbours, whose changes cause no event."""
-        if not self._missing.has_unverified():
+        if not self.missing_members.has_unverified():
             self._unverified_since = inf
         elif now < self._neighbours_end():
             self._unverified_since = min(self._unverified_since, now)
@@ -251,7 +248,7 @@ class Completeness:
         if peers and not missing:
             return self._expects_unlisted(now)
         # Nothing shows yet how slow the path is. A peer on this machine may share a full queue with this node.
-        if self._missing.has_unverified() or self._sources.is_pending:
+        if self.missing_members.has_unverified() or self._sources.is_pending:
             return now < self.started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
         if missing:
             return now < self._neighbours_end()
@@ -282,17 +279,13 @@ class Completeness:
             return _UNHEARD_ON_WIFI
         return min(self._settle, _MAX_WAIT)
 
-    async def _wait(self, *, is_strict: bool, spares_evasive: Callable[[], bool] | None = None) -> None:
+    async def _wait(self, *, is_strict: bool, until: Callable[[], bool] = lambda: False) -> None:
         while not self._is_closed:
             await poll_sockets()  # An announcement may have arrived already.
             gaps = self._check(now := self._loop.time())
             ends = [end for gap in gaps if (end := gap.expires if is_strict else gap.wait_until) > now]
-            if not ends:
+            if not ends or until():
                 return
-            if spares_evasive is not None:
-                self._missing.ask(now)
-                if self._missing.are_spared(spares_evasive=spares_evasive()):
-                    return
             pause = _POLL_INTERVAL if min(ends) < inf else _SLOW_POLL_INTERVAL
             with suppress(TimeoutError):
                 async with timers.timeout_at(min(*ends, now + pause)):
@@ -304,7 +297,7 @@ class Completeness:
         """Start the clock, and ask members for a census. Call this just before the node announces itself."""
         self.started_at = self._loop.time()
         self._listed_at = self.started_at
-        self._missing.start(self.started_at)
+        self.missing_members.start(self.started_at)
         self._census.wanted_until = self.started_at + _MAX_WAIT
 
     def expect_servers(self) -> None:
@@ -330,7 +323,7 @@ class Completeness:
     def close(self) -> None:
         """End all waits."""
         self._is_closed = True
-        self._missing.close()
+        self.missing_members.close()
         self._wake()
 
     def _wake(self) -> None:
@@ -365,14 +358,16 @@ class Completeness:
 
     def _neighbours_end(self) -> float:
         """Return until when members on the link that do not answer are waited for."""
-        return self.started_at + timeouts.CENSUS.at(max(self.link_round_trip, self._missing.round_trip))
+        return self.started_at + timeouts.CENSUS.at(
+            max(self.link_round_trip, self.missing_members.round_trip)
+        )
 
     def _arrivals_end(self) -> float:
         """Return until when the nodes that are listed by servers, or have answered on the link, are waited for."""
         connections = self._connections
         round_trips = map(connections.table.round_trip, connections.arrivals.expected())
         self._arrival_round_trip = max([self._arrival_round_trip, *round_trips])
-        slowest = max(self._sources.round_trip(), self._arrival_round_trip, self._missing.round_trip)
+        slowest = max(self._sources.round_trip(), self._arrival_round_trip, self.missing_members.round_trip)
         return self._listed_at + _MAX_ARRIVAL_STEPS * timeouts.ARRIVAL.at(slowest)
 
     def _neighbour_gaps(self, now: float) -> Iterator[_Gap]:
@@ -384,10 +379,10 @@ class Completeness:
         absent = census.count_missing(peers) if are_expected else 0
         if absent:
             yield _Gap(f"{_count(absent, 'member')} not answered", limit, limit, is_certain=True)
-            self._missing.refresh(now)
+            self.missing_members.refresh(now)
         elif now < limit and (queried := len(self._connections.announcer.being_verified())):
             yield _Gap(f"{_count(queried, 'new node')} not answered", limit, limit)
-        elif now < limit and not peers and self._missing.has_unverified():
+        elif now < limit and not peers and self.missing_members.has_unverified():
             yield _Gap("a new node has not answered", limit, limit)  # The whole link may be slow.
         quiet_at = min(max(start, self._entered_at) + self._quiet_period, limit)
         if not census.senders:

@@ -79,7 +79,7 @@ class MissingMembers:
             self._want_census_for(timeouts.FIRST_PEER)
         if now < self._census.wanted_until:
             self._want_census_for(timeouts.SEED_CENSUS)
-            self.ask(now)
+            self._ask(now)
             self._timer.set(now + _FIRST_QUERY)
 
     def _want_census_for(self, timeout: timeouts.Timeout) -> None:
@@ -96,8 +96,13 @@ class MissingMembers:
         listed = set(map(fingerprint, self._connections.arrivals.expected()))
         return sorted(named) + sorted(listed - named)
 
-    def are_spared(self, *, spares_evasive: bool) -> bool:
-        """Return whether members are missing, but only such that `get` can do without."""
+    def check_dispensable(self, *, spares_evasive: bool) -> bool:
+        """Ask about the missing members; return whether there are some, but only such that `get` can do without.
+
+        Args:
+            spares_evasive: whether that holds for all evasive ones, or only for those that have never published.
+        """
+        self._ask(self._connections.clock())
         peers = self._connections.table.peers
         has_unnamed = self._census.shortfall(len(peers)) > len(self._census.missing(peers))
         if not self._census.senders or has_unnamed or self._connections.announcer.being_verified():
@@ -128,7 +133,7 @@ class MissingMembers:
     def refresh(self, now: float) -> None:
         """Request a new census, because a missing member may have left, or a new peer may have one by now."""
         if self._census.wants_only_subscribers or self._queries.has_pins:
-            self.ask(now)
+            self._ask(now)
         # A publisher's first census may be absent, or may still list the members that subscribe to nothing.
         is_first = self._refreshed_at == self._started_at and self._census.wants_only_subscribers
         due = self._refreshed_at + (_FIRST_QUERY if is_first else self._interval)
@@ -139,7 +144,7 @@ class MissingMembers:
                 announcer.ping(uuid, now)
             announcer.transmit()
 
-    def ask(self, now: float) -> None:
+    def _ask(self, now: float) -> None:
         """Ask what a few missing members subscribe to, and whether they are evasive."""
         if now < max(self._started_at + _FIRST_QUERY, self._asked_at + self._interval):
             return

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -14,6 +14,7 @@ from covey.discovery.announce.topics_listener import TopicsListener
 from covey.discovery.relay.wire import Target
 from covey.unexpected import contained
 
+from .completeness import Completeness
 from .config import SMALL_MESH
 from .connections.manager import Connections
 from .headers import HEADER_PREFIXES, TOPICS_PREFIX
@@ -37,8 +38,8 @@ class NodeTopicHost(TopicHost):
         self,
         connections: Connections,
         *,
+        discovery: Completeness,
         entered_at: Callable[[], float],
-        wait_for_discovery: Callable[..., Awaitable[None]],
         service_counters: Callable[[], list[ServiceCounters]],
         on_tampering: Callable[[str, str], None],
     ) -> None:
@@ -47,7 +48,7 @@ class NodeTopicHost(TopicHost):
         self._loopback = f"tcp://127.0.0.1:{connections.ports.port}"
         self._entered_at = entered_at
         self._prefixes = ""
-        self._wait_for_discovery = wait_for_discovery
+        self._discovery = discovery
         self._service_counters = service_counters
         self._on_tampering = on_tampering
         """Called with the source and a description of forged traffic."""
@@ -67,10 +68,13 @@ class NodeTopicHost(TopicHost):
         return self._entered_at()
 
     async def wait_for_discovery(self) -> None:
-        await self._wait_for_discovery()
+        await self._discovery.wait_for_anybody()
 
     async def wait_for_publishers(self, snapshot: Snapshot) -> None:
-        await self._wait_for_discovery(spares_evasive=lambda: snapshot.spares_evasive)
+        missing = self._discovery.missing_members
+        await self._discovery.wait_for_anybody(
+            until=lambda: missing.check_dispensable(spares_evasive=snapshot.spares_evasive)
+        )
 
     async def wait_for_arrivals(self) -> None:
         await self._connections.arrivals.wait()

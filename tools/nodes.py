@@ -93,13 +93,17 @@ async def wait_until_found(node: Node, wait: float, *, spares_evasive: bool = Fa
     Args:
         spares_evasive: whether to leave it to `Node.get` to wait for the members that have stopped answering.
     """
-    settle = partial(node._running.discovery.wait, spares_evasive=(lambda: True) if spares_evasive else None)
+    discovery = node._running.discovery
+
+    def has_enough() -> bool:
+        return spares_evasive and discovery.missing_members.check_dispensable(spares_evasive=True)
+
     with suppress(TimeoutError):
         async with timers.timeout(wait):
-            await settle()
+            await discovery.wait(until=has_enough)
             if not node.peers():
                 await node.wait_for_peers(1)
-                await settle()
+                await discovery.wait(until=has_enough)
 
 
 async def wait_until_complete(node: Node, wait: float) -> None:
