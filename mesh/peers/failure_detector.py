@@ -11,7 +11,7 @@ independent reporters replaces one of the three probes that must fail (but see `
 members whose datagrams it forwards, on behalf of all that cannot reach them.
 
 Only unanswered pings remove a peer, never elapsed time alone, so a pause in this process causes no false
-positives. Plain ZRE nodes have fixed timeouts instead.
+positives. `grace.py` says which peers get longer. Plain ZRE nodes have fixed timeouts instead.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from covey.unexpected import note
 from ..peer import EVASIVE_AFTER, Timings
 from .actions import Action, Evidence, Probe, SendPing
 from .departures import Departures
+from .grace import GracePeriods
 from .mass_failure import MassFailure
 from .path import Route
 from .ping_schedule import (
@@ -130,9 +131,7 @@ class FailureDetector:
         wake_at: when `handle_timeout` is due.
         has_calls: returns whether service calls to or from a peer are pending.
         has_incoming: returns whether a peer has a connection to this node's mailbox.
-        published_at: returns when a peer's topics last delivered a frame that had not waited for this node.
         hubs: None until this node uses one.
-        own_silence: the seconds for which this node has announced that it may be cut off.
     """
 
     def __init__(
@@ -141,14 +140,13 @@ class FailureDetector:
         self.wake_at = inf
         self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
         self.has_incoming: Callable[[UUID], bool] = lambda _uuid: False
-        self.published_at: Callable[[UUID], float] = lambda _uuid: -inf
         self.hubs: Hubs | None = None
-        self.own_silence = 0.0
         self.ring = Ring(own)
         self._peers = peers
         self._timings = timings
         self._rtt = rtt
         self.schedule = PingSchedule(own, self.ring, timings, intervals)
+        self.grace = GracePeriods(timings, self.schedule, dead_after=SUSPECT_AFTER + _PROBES * PROBE_TIMEOUT)
         self._reporter = FailureReporter(self.ring, self.schedule, peers.records, peers.actions)
         self._pinger = Pinger(self.ring, self.schedule, peers.records, peers.actions)
         self._mass_failure = MassFailure()
@@ -171,7 +169,8 @@ class FailureDetector:
     def advertised(self, record: PeerRecord, advertisement: Advertisement, now: float) -> None:
         """Adopt a node's intervals; one that has a probe interval joins the ring."""
         record.health.interval = advertisement.interval
-        record.health.probe_interval = advertisement.probe_interval or record.health.probe_interval
+        if advertisement.probe_interval:
+            record.health.probe_interval = advertisement.probe_interval
         self._join_ring(record, now)
         if record.is_ready:
             self._plan_by(record, max(now, self.schedule.first_ping_at(record)))
@@ -207,7 +206,10 @@ class FailureDetector:
                 self._reporter.tell_everyone(record.uuid, Suspicion.UNREACHABLE)
 
     def _join_ring(self, record: PeerRecord, now: float) -> None:
-        if record.health.probe_interval and record.is_ready and not record.health.is_on_ring:
+        if record.health.is_on_ring:
+            return
+        supports_ring = record.health.probe_interval > 0
+        if supports_ring and record.is_ready:
             record.health.is_on_ring = True
             self.ring.add(record)
             self._update_neighbours(now)
@@ -231,24 +233,30 @@ class FailureDetector:
     def heard(self, record: PeerRecord, now: float, *, by_connection: bool = False) -> None:
         """Handle a packet that provably came from a peer just now."""
         health = record.health
-        # A hub monitors the peers that it forwards for, and one that is being moved there will stop pinging.
-        is_forwarded = record.path.hub is not None or record.uuid in self._peers.retries.meet
-        is_pinging = record.is_off_link and not record.is_connected and not is_forwarded
-        health.steadiness = self.schedule.steadiness(record, now) if is_pinging else 0
+        if record.is_connected or not record.is_off_link:
+            health.steadiness = 0  # Its packets need not be pings.
+        elif record.path.hub is not None:
+            health.steadiness = 0  # A hub monitors the peers that it forwards for.
+        elif record.uuid in self._peers.retries.meet:
+            health.steadiness = 0  # It is being moved to a hub, and will stop pinging.
+        else:
+            health.steadiness = self.schedule.steadiness(record, now)
         self._reporter.heard_any_at = now
         health.heard_at = now
         health.silent_since = now
         # The packet may be older than the break of its connection, so another one has to follow.
         health.awaited_since = now if record.connection.state is _LOST else inf
         health.is_pinged = False
-        if record.is_routine and not health.needs_ping and not record.is_evasive:
+        if not _is_being_checked(record):
             return
+
         self._peers.departures.answered(record)
         if now < record.silence.broken_at + _OVERTAKING:
-            return
+            return  # This may be the last datagram of a dead peer.
         if by_connection and record.is_broken and record.silence.is_closed:
             return  # The kernel of a killed process keeps retransmitting what that had sent.
-        if record.silence.pings and not record.is_evasive and not record.is_connected:
+        is_timely_reply = record.silence.pings > 0 and not record.is_evasive
+        if is_timely_reply and not record.is_connected:
             # Distance is not overload, and must not slow down the pings that a verdict on any peer needs.
             self._rtt.answered(health.pinged_at + record.path.distance, now)
         if record.silence.reporters:
@@ -262,55 +270,62 @@ class FailureDetector:
         """Move the timer of a peer that was just heard, which saves a needless wake-up."""
         if self._lost_neighbours:
             self._update_neighbours(now)
-        health = record.health
-        left = self._timers.due.get(record, now) - now
-        interval = health.interval or inf
-        step = interval if health.is_neighbour else min(interval, health.probe_interval or inf)
-        if _JUST_HEARD[0] * step < left < _JUST_HEARD[1] * interval and not record.is_off_link:
-            return  # Its next announcement will move the timer in time, or the timer shares the wake-up of a tick.
-        if not record.is_routine or health.needs_ping or record.is_evasive:
-            return  # A check is under way, and keeps its timer.
+        if self._may_keep_timer(record, now):
+            return
+        if _is_being_checked(record):
+            return  # The check needs its timer.
         if self.wake_at > now:
             self._timers.set(record, max(now, self.schedule.first_ping_at(record)))
             self.wake_at = self._next_timeout()
 
-    def sighted(self, record: PeerRecord, endpoint: str, now: float, interval: float | None) -> None:
-        """Handle a sighting of a connected peer. This never changes the connection's endpoint.
-
-        A sighting with the peer's announcement interval always proves that it is alive. Any other may be a replay.
-        If it names a different endpoint, the peer may have moved and its connection may be dead. If the
-        connection is broken, it extends the time allowed for reconnecting, up to a limit.
-        """
-        is_proven = interval is not None and record.speaks_covey
+    def _may_keep_timer(self, record: PeerRecord, now: float) -> bool:
+        """Whether a peer's next announcement will move its timer in time, or that shares the wake-up of a tick."""
+        if record.is_off_link:
+            return False  # No broadcasts arrive from it.
         health = record.health
-        state = record.connection.state
-        if not is_proven and state is not ConnectionState.CONNECTING and endpoint != record.endpoint:
-            return
-        if not is_proven and state is not ConnectionState.UP:
-            health.heard_at = now
-            return
-        if is_proven:
+        interval = health.interval if health.interval else inf
+        step = interval
+        if health.probe_interval and not health.is_neighbour:
+            step = min(step, health.probe_interval)
+        left = self._timers.due.get(record, now) - now
+        return _JUST_HEARD[0] * step < left < _JUST_HEARD[1] * interval
+
+    def sighted(self, record: PeerRecord, endpoint: str, now: float, interval: float | None) -> None:
+        """Handle a sighting of a connected peer. This never changes the connection's endpoint."""
+        health = record.health
+        if interval is not None and record.speaks_covey:
+            # A sighting with the peer's announcement interval proves that it is alive. Any other may be a replay.
             health.interval = interval
-        else:
-            health.estimated_interval = self.schedule.estimate(record, now)
-            health.sighted_at = now
+            self.heard(record, now)
+            return
+        state = record.connection.state
+        if endpoint != record.endpoint and state is not ConnectionState.CONNECTING:
+            return  # The peer may have moved, and its connection may be dead.
+        if state is not ConnectionState.UP:
+            health.heard_at = now  # This extends the time allowed for reconnecting, up to a limit.
+            return
+        health.estimated_interval = self.schedule.estimate(record, now)
+        health.sighted_at = now
         self.heard(record, now)
 
     # -- reasons to check a peer
 
-    def ping_all(self, now: float, *, on_link: bool = False) -> None:
-        """Ping the unconnected peers beyond the link, or also `on_link`, which gives them our advertisement."""
-        self.ping((record for record in self._peers.records.values() if on_link or record.is_off_link), now)
+    def ping_all(self, now: float, *, on_link: bool = False, includes_pending: bool = False) -> None:
+        """Call `ping` for the peers beyond the link, or also `on_link`, which gives them our advertisement."""
+        records = (record for record in self._peers.records.values() if on_link or record.is_off_link)
+        self.ping(records, now, includes_pending=includes_pending)
 
-    def ping(self, records: Iterable[PeerRecord], now: float) -> None:
+    def ping(self, records: Iterable[PeerRecord], now: float, *, includes_pending: bool = False) -> None:
         """Ping those of these peers that are not connected, in batches, until they answer.
 
-        A pending connection counts too, because pings during handshakes add much traffic to a busy start.
+        An established connection has checks of its own. A pending one has none, but is skipped by default, because
+        pings during handshakes add much traffic to a busy start.
         """
-        self._ping_in_batches((record for record in records if not record.is_connected), now)
-
-    def _ping_in_batches(self, records: Iterable[PeerRecord], now: float) -> None:
-        for number, record in enumerate(records):
+        if includes_pending:
+            unconnected = (record for record in records if record.connection.state is not ConnectionState.UP)
+        else:
+            unconnected = (record for record in records if not record.is_connected)
+        for number, record in enumerate(unconnected):
             record.health.needs_ping = True
             self._plan_by(record, now + _BATCH_DELAY * (number // _BATCH_SIZE))
 
@@ -342,13 +357,16 @@ class FailureDetector:
             self._suspect(record, now)
 
     def hung_up(self, record: PeerRecord, now: float) -> None:
-        """Check a member whose connection to this node's hub has ended, unless another one will break, too."""
-        if record in self.ring.hub_clients and not record.is_connected:
-            record.silence.has_hung_up = True
-            record.silence.broken_at = now
-            if not record.is_evasive:  # Otherwise `expired=` would start to count again.
-                record.health.silent_since = now  # That other members heard it earlier is no evidence.
-            self.reported(record.uuid, "hub", Suspicion.UNREACHABLE, now)
+        """Check a member whose connection to this node's hub has ended."""
+        if record not in self.ring.hub_clients:
+            return
+        if record.is_connected:
+            return  # If it is dead, that connection will break, too.
+        record.silence.has_hung_up = True
+        record.silence.broken_at = now
+        if not record.is_evasive:  # Otherwise `expired=` would start to count again.
+            record.health.silent_since = now  # That other members heard it earlier is no evidence.
+        self.reported(record.uuid, "hub", Suspicion.UNREACHABLE, now)
 
     def hung_up_unmet(self, uuid: UUID, now: float) -> None:
         """Report a member that has left this node's hub without being its peer. Others may have met it there."""
@@ -363,46 +381,56 @@ class FailureDetector:
     def reported(self, uuid: UUID, reporter: UUID | str, suspicion: Suspicion, now: float) -> None:
         """Verify a report about a peer. The `reporter` is a member, or the name of a discovery backend."""
         record = self._peers.records.get(uuid)
-        if record is None or has_fixed_times(record) or reporter in record.silence.reporters:
+        if record is None or has_fixed_times(record):
             return
-        is_hub = not isinstance(reporter, UUID) or (self.hubs is not None and self.hubs.is_hub(reporter))
-        if record.is_left_to_hub and not is_hub:
-            return  # A stalled hub would make any such report look true.
-        if record.silence.report is None and not self._start_verification(record, reporter, suspicion, now):
-            return
-        if suspicion is Suspicion.UNREACHABLE and len(record.silence.reporters) < _MAX_REPORTERS:
-            if not record.silence.reporters:
-                record.silence.report = suspicion
-                record.health.reported_at = now
-                self._plan_by(record, now)
-            record.silence.reporters += (reporter,)
-
-    def _start_verification(
-        self, record: PeerRecord, reporter: UUID | str, suspicion: Suspicion, now: float
-    ) -> bool:
-        """Start verifying a report, unless the peer has just refuted one or the reporter sends too many."""
         silence = record.silence
-        if now < record.health.reported_at + self.schedule.interval(record):
-            return False
-        member = self._peers.records.get(reporter) if isinstance(reporter, UUID) else None
-        if member is not None and not member.health.report_limit.take(now):
-            return False
+        if reporter in silence.reporters:
+            return  # Only independent reports count.
+        if record.is_left_to_hub and not self._is_hub_or_backend(reporter):
+            return  # A stalled hub would make any such report look true.
+        if silence.report is None:
+            if now < record.health.reported_at + self.schedule.interval(record):
+                return  # The peer has just refuted a report.
+            member = self._peers.records.get(reporter) if isinstance(reporter, UUID) else None
+            if member is not None and not member.health.report_limit.take(now):
+                return  # The reporter sends too many.
+            _log.debug("%s: reported as %s by %s", uuid, suspicion.name.lower(), reporter)
+            self._start_verification(record, suspicion, now)
+
+        if suspicion is not Suspicion.UNREACHABLE:
+            return  # The report of a stall replaces no probe.
+        if not silence.reporters:
+            silence.report = suspicion
+            record.health.reported_at = now
+            self._plan_by(record, now)
+        if len(silence.reporters) < _MAX_REPORTERS:
+            silence.reporters += (reporter,)
+
+    def _is_hub_or_backend(self, reporter: UUID | str) -> bool:
+        if isinstance(reporter, str):
+            return True
+        return self.hubs is not None and self.hubs.is_hub(reporter)
+
+    def _start_verification(self, record: PeerRecord, suspicion: Suspicion, now: float) -> None:
+        """Ping a reported peer at once, and plan its probe."""
+        silence = record.silence
         silence.report = suspicion
         record.health.reported_at = now
         interval = self.schedule.interval(record)
-        _log.debug("%s: reported as %s by %s", record.uuid, suspicion.name.lower(), reporter)
-        is_excess = suspicion is Suspicion.UNREACHABLE and self._mass_failure.count_report(now)
+        is_excess = False
+        if suspicion is Suspicion.UNREACHABLE:
+            is_excess = self._mass_failure.count_report(now)
         if not record.is_evasive:
             record.health.silent_since = max(record.health.silent_since, now - SUSPECT_AFTER * interval)
             is_mass_report = is_excess and not record.is_watched
             silence.take(Step.MASS_REPORT if is_mass_report else Step.REPORT, record.uuid)
             # A healthy peer answers the first ping before that.
-            silence.probe_at = now + (_BRIEF_CHECK if silence.stage is Stage.BRIEF else RETRY) * interval
+            probe_after = _BRIEF_CHECK if silence.stage is Stage.BRIEF else RETRY
+            silence.probe_at = now + probe_after * interval
         elif record.is_left_to_neighbours:
             # On a slow path the report follows the suspicion, and this node no longer probes to extend that.
-            silence.deadline = max(silence.deadline, record.health.suspected_at + self._stall_time(record))
+            self._allow_for_stall(record)
         self._plan_by(record, now)
-        return True
 
     # -- evidence
 
@@ -410,11 +438,14 @@ class FailureDetector:
         """Handle the result of a probe."""
         _log.debug("%s: probed: %s", uuid, found.value)
         record = self._peers.records.get(uuid)
-        if record is None or self._peers.departures.probed(record, found, now):
+        if record is None:
             return
+        if self._peers.departures.probed(record, found, now):
+            return  # The probe concerns its goodbye.
         silence = record.silence
         if has_fixed_times(record):
-            if found is Evidence.REFUSED and record.is_ready and record.is_broken:
+            has_ended = found is Evidence.REFUSED and record.is_broken
+            if has_ended and record.is_ready:
                 silence.verdict = Verdict.PORT_CLOSED
                 self._peers.departures.failed(record, now)
             return
@@ -435,8 +466,7 @@ class FailureDetector:
     def _port_closed(self, record: PeerRecord, now: float) -> None:
         """Remove a peer. A connected one that was heard recently gets a moment to announce a new address."""
         silence = record.silence
-        recently = (SUSPECT_AFTER - _MOVE_GRACE) * (record.health.interval or 0.0)
-        if not record.is_connected or now - record.health.heard_at >= recently:
+        if not _may_have_moved(record, now):
             self._remove_closed(record, now)
             return
         if not record.is_evasive:
@@ -464,14 +494,7 @@ class FailureDetector:
         if (verdict := self._verdict(record, now)) is not None:
             self._declare_dead(record, verdict, now)
             return
-        # A process that was killed behind NAT refuses no connection; the only sign is the broken connection.
-        has_hung_up = record.is_broken and record.path.hub is None and record in self.ring.hub_clients
-        # The brief checks of other nodes need a second report.
-        is_awaited = bool(silence.reporters) and self._mass_failure.is_ongoing(now)
-        # All nodes make the last probe together.
-        is_last_due = silence.failed_probes == _PROBES - 1
-        is_report_due = has_hung_up or is_awaited or is_last_due
-        if record.health.is_neighbour and is_report_due:
+        if self._is_report_due(record, now):
             self._report(record, now)
         interval = self.schedule.interval(record)
         # The peer may return at the last moment, and without UDP only a probe shows that.
@@ -481,6 +504,18 @@ class FailureDetector:
         else:
             self._probe(record)
         self._plan_by(record, now + REPORTED_RETRY * interval)
+
+    def _is_report_due(self, record: PeerRecord, now: float) -> bool:
+        """Whether to report a peer after a failed probe, ahead of the verdict."""
+        if not record.health.is_neighbour:
+            return False
+        if record.silence.failed_probes == _PROBES - 1:
+            return True  # All nodes make the last probe together.
+        if record.silence.reporters and self._mass_failure.is_ongoing(now):
+            return True  # The brief checks of other nodes need a second report.
+        # A process that was killed behind NAT refuses no connection; the only sign is the broken connection.
+        is_udp_client = record in self.ring.hub_clients and record.path.hub is None
+        return is_udp_client and record.is_broken
 
     def _try_detour(self, record: PeerRecord) -> None:
         if self.hubs is not None and not record.silence.is_open:
@@ -505,15 +540,22 @@ class FailureDetector:
         elif record.health.is_neighbour and record.is_evasive:
             silence.report_stall_at = now + self._reporter.stall_grace(record)
         if record.is_evasive:
-            # A stopped process gets this time only once, however often it is probed.
-            silence.deadline = max(silence.deadline, record.health.suspected_at + self._stall_time(record))
+            self._allow_for_stall(record)
+
+    def _allow_for_stall(self, record: PeerRecord) -> None:
+        """Extend a peer's deadline. A stopped process gets this time only once, however often it is probed."""
+        until = record.health.suspected_at + self.grace.stall_time(record)
+        record.silence.deadline = max(record.silence.deadline, until)
 
     def confirmed_at(self, uuid: UUID, asker: UUID, now: float) -> float | None:
         """Return when a peer was last known to be alive, for an indirect ack; None if it may be dead.
 
         An open port counts, because the backlog of a stopped process may have no room for the asker's probe.
         """
-        if (record := self._peers.records.get(uuid)) is None or record.path.is_only_through(asker):
+        record = self._peers.records.get(uuid)
+        if record is None:
+            return None
+        if record.path.is_only_through(asker):
             return None  # That hub heard the peer first, and a retransmission makes old news look fresh.
         # A failed probe may have led to a report, which older news from the same node must not refute.
         if record.is_evasive or record.silence.failed_probes:
@@ -521,24 +563,31 @@ class FailureDetector:
         return record.health.heard_at if record.is_ready else None
 
     def handle_indirect_ack(self, uuid: UUID, heard_at: float) -> None:
-        """Give an evasive peer more time if another member heard it during its silence; a closed port overrules."""
+        """Give an evasive peer more time if another member heard it during its silence."""
         record = self._peers.records.get(uuid)
-        if record is None or not record.is_evasive or has_fixed_times(record):
+        if record is None or has_fixed_times(record):
+            return
+        if not record.is_evasive:
             return
         silence = record.silence
+        if silence.is_closed:
+            return  # A closed port overrules other members.
+
         health = record.health
         interval = self.schedule.interval(record)
         known_at = max(health.silent_since, silence.indirect_ack_at) + _NEWER * interval
-        if silence.reporters and record.path.is_indirect and record.path.hub is None:
+        has_only_datagrams = record.path.is_indirect and record.path.hub is None
+        if silence.reporters and has_only_datagrams:
             # A hub reports a peer that has hung up after one probe, so older news does not refute that.
             known_at = max(known_at, health.reported_at - PROBE_TIMEOUT * interval)
-        if heard_at <= known_at or silence.is_closed:
+        if heard_at <= known_at:
             return
+
         silence.failed_probes = 0
         silence.reporters = ()
         silence.indirect_ack_at = heard_at
         self._try_detour(record)
-        last = health.silent_since + self._stall_time(record)
+        last = health.silent_since + self.grace.stall_time(record)
         silence.deadline = max(silence.deadline, min(heard_at + self._timings.expired, last))
 
     # -- verdicts
@@ -547,8 +596,8 @@ class FailureDetector:
         interval = self.schedule.interval(record)
         # In a TIPC cluster, the kernel reports when a peer is gone.
         is_in_cluster = record.is_on_tipc and record.connection.state is ConnectionState.UP
-        if record.silence.is_open or record.is_left_to_neighbours or is_in_cluster:
-            timeout = self._stall_time(record)
+        if record.is_stalled or is_in_cluster:
+            timeout = self.grace.stall_time(record)
         elif record.connection.state is _LOST:
             timeout = max(_RECONNECT, interval)
         else:
@@ -568,35 +617,12 @@ class FailureDetector:
         grace = max(self._timings.min_evasive, record.announced_evasive)
         self._peers.suspect(record, is_shown=now >= record.health.silent_since + grace)
 
-    def _allowed_silence(self, record: PeerRecord) -> float:
-        """Return the seconds for which a peer may be silent, because either node may be roaming; 0 by default."""
-        return max(self._timings.min_expired, self.own_silence, record.announced_expired)
-
-    def _stall_time(self, record: PeerRecord) -> float:
-        """Return the seconds for which a stopped or busy peer is kept."""
-        return 2 * max(self._timings.expired, record.announced_expired)
-
     def _kept_until(self, record: PeerRecord) -> float:
         """Return until when only a closed port removes a peer, because roaming, congestion or its hub may hide it."""
         if record.silence.is_closed:
             return -inf
-        silent_since = record.health.silent_since
-        allowed = self._allowed_silence(record)
-        # A peer that another member has heard was not silent, but that keeps it no longer than a stopped one.
-        excused_until = min(record.silence.indirect_ack_at + allowed, silent_since + self._stall_time(record))
-        until = max(silent_since + allowed, excused_until, self._congested_until(record))
+        until = self.grace.ends_at(record)
         return until if self.hubs is None else max(until, self.hubs.kept_until(record))
-
-    def _congested_until(self, record: PeerRecord) -> float:
-        """Return until when a silent peer is kept because its topics arrive, and may crowd out all replies."""
-        silent_since = record.health.silent_since
-        interval = self.schedule.interval(record)
-        published_at = self.published_at(record.uuid)
-        if published_at <= silent_since + SUSPECT_AFTER * interval:
-            return -inf  # A machine that vanishes has usually published since its last datagram, too.
-        usual = (SUSPECT_AFTER + _PROBES * PROBE_TIMEOUT) * interval
-        until = published_at + max(usual, self._allowed_silence(record))
-        return min(until, silent_since + self._stall_time(record))
 
     def _verdict(self, record: PeerRecord, now: float) -> Verdict | None:
         """Return the rule by which enough probes and pings have failed; None if the peer stays for now."""
@@ -610,13 +636,16 @@ class FailureDetector:
 
         if record.is_left_to_hub:
             # This node can seldom probe it, so the hub's word counts once the peer has had time to object.
-            return Verdict.HUB_REPORT if is_verified and silence.pings else None
+            is_settled = is_verified and silence.pings > 0
+            return Verdict.HUB_REPORT if is_settled else None
         if silence.stage is Stage.BRIEF:
             is_settled = self._is_corroborated(record, now) and self.schedule.was_pinged(record, _BRIEF_PINGS)
             return Verdict.MASS_FAILURE if is_settled else None
 
         needed = _PROBES - len(silence.reporters) if is_verified else _PROBES
-        if silence.failed_probes < needed or not self.schedule.was_pinged(record, needed * _PINGS_PER_PROBE):
+        if silence.failed_probes < needed:
+            return None
+        if not self.schedule.was_pinged(record, needed * _PINGS_PER_PROBE):
             return None
         return Verdict.REPORT_VERIFIED if is_verified else Verdict.PROBES_FAILED
 
@@ -628,10 +657,13 @@ class FailureDetector:
     def _handle_deadline(self, record: PeerRecord, now: float) -> None:
         """Remove an evasive peer, unless it may be computing: its port is open, and calls are pending."""
         silence = record.silence
-        if now < (kept_until := self._kept_until(record)):
+        kept_until = self._kept_until(record)
+        # A process that keeps greeting probes is not too busy to answer.
+        may_be_busy = silence.is_open and silence.greetings <= 1
+        if now < kept_until:
             silence.deadline = kept_until
             self._retry(record, now)
-        elif silence.is_open and silence.greetings <= 1 and self.has_calls(record.uuid):
+        elif may_be_busy and self.has_calls(record.uuid):
             silence.take(Step.BUSY, record.uuid)
             silence.deadline = now + min(self._timings.expired, _BUSY_PROBE)
             self._probe(record)
@@ -651,22 +683,21 @@ class FailureDetector:
             self._peers.departures.failed(record, now)
             return
         self._peers.suspect(record)  # Applications see `Evasive` before every failure.
-        is_lost = record.is_broken or record.silence.is_closed
-        # Nobody else may monitor the peers at its site, which may have failed with it.
-        is_unreported = record.is_off_link and not (record.silence.reporters or is_lost)
+        needs_sweep = _may_have_failed_with_site(record)  # The exit resets its path.
         self._report(record, now)
         self._peers.departures.failed(record, now)
-        is_distant = record.health.is_on_ring and not record.health.is_neighbour
-        if is_unreported and is_distant and self._sweep_limit.take(now):
+        if needs_sweep and self._sweep_limit.take(now):
             self.ping_all(now)
         if record.health.is_neighbour:
             self._update_neighbours(now)
 
     def _report(self, record: PeerRecord, now: float) -> None:
-        """Report a failed peer, unless others have done so in a mass failure. A hub's clients rely on it alone."""
-        is_needed = record in self.ring.hub_clients or not self._is_corroborated(record, now)
-        if is_needed and record.health.is_on_ring and not record.silence.was_reported_by_us:
-            record.silence.was_reported_by_us = self._reporter.unreachable(record, now)
+        """Report a failed member of the ring once."""
+        if not record.health.is_on_ring or record.silence.was_reported_by_us:
+            return
+        if self._is_corroborated(record, now) and record not in self.ring.hub_clients:
+            return  # Others have done so in a mass failure. Only a hub's clients rely on this node alone.
+        record.silence.was_reported_by_us = self._reporter.unreachable(record, now)
 
     def _is_corroborated(self, record: PeerRecord, now: float) -> bool:
         return len(record.silence.reporters) == _MAX_REPORTERS and self._mass_failure.is_ongoing(now)
@@ -682,13 +713,18 @@ class FailureDetector:
         if at < self._timers.due.get(record, inf):
             self.plan(record, at)
 
+    def _plan_if_ahead(self, record: PeerRecord, at: float, now: float) -> None:
+        if at > now:
+            self._plan_by(record, at)
+
     def _next_timeout(self) -> float:
         return min(self._timers.next_due(), self._reporter.next_timeout())
 
     def handle_timeout(self, now: float) -> None:
         """Check the peers that are due. Time in which this process was asleep or stopped does not count."""
         self.schedule.delay = self._rtt.delay(now)
-        if (late := now - self.wake_at) > _PAUSED:
+        late = now - self.wake_at
+        if late > _PAUSED:
             for record in self._peers.records.values():
                 record.silence.deadline += min(late, now - record.health.suspected_at)
                 self._peers.departures.paused(record, late, now)
@@ -699,42 +735,47 @@ class FailureDetector:
             except Exception as error:  # An error with one peer must not stop the checks of others.
                 note("the timer of a peer", error)
                 self._peers.departures.abandon(record.uuid)
-        if late > min(self._timings.evasive, EVASIVE_AFTER) and self._sweep_limit.take(now):
-            self._check_after_pause(now)
+        was_long_pause = late > min(self._timings.evasive, EVASIVE_AFTER)
+        if was_long_pause and self._sweep_limit.take(now):
+            # Reports may have been lost, and packets that have waited prove nothing.
+            self.ping_all(now + _PAUSED, includes_pending=True)
         if self._lost_neighbours:
             self._update_neighbours(now)
         self._reporter.handle_timeout(now)
         self.wake_at = self._next_timeout()
 
-    def _check_after_pause(self, now: float) -> None:
-        """Ping the peers beyond the link, because reports may be lost and packets that have waited prove nothing.
-
-        An established connection has checks of its own, but a pending one does not.
-        """
-        off_link = (record for record in self._peers.records.values() if record.is_off_link)
-        unsure = (record for record in off_link if record.connection.state is not ConnectionState.UP)
-        self._ping_in_batches(unsure, now + _PAUSED)
-
     def _advance(self, record: PeerRecord, now: float) -> None:
         """Advance a peer by one step on the way from silence to its exit."""
-        leaving = record.leaving
-        is_routine = record.is_routine and not record.health.needs_ping
-        if leaving.confirm_at < inf:
-            self._peers.departures.advance(record, now)
-            if record.is_ready:  # One PING suffices over a connection.
-                self.plan(record, leaving.confirm_at if leaving.refuting_ping else self._ping(record, now))
-        elif has_fixed_times(record):
+        if record.leaving.is_verifying:
+            self._advance_goodbye(record, now)
+            return
+        if has_fixed_times(record):
             self._advance_fixed(record, now)
-        elif now >= record.silence.deadline:
+            return
+        if now >= record.silence.deadline:
             self._handle_deadline(record, now)
-        elif (verdict := self._verdict(record, now)) is not None:
+            return
+        if (verdict := self._verdict(record, now)) is not None:
             self._declare_dead(record, verdict, now)
-        elif is_routine and now < (due := self.schedule.first_ping_at(record)):
-            self.plan(record, min(due, record.silence.deadline))
-        elif not record.is_evasive and self._is_overdue(record, now):
+            return
+        if record.is_routine and not record.health.needs_ping:
+            ping_at = self.schedule.first_ping_at(record)
+            if now < ping_at:  # It has not been silent for long enough.
+                self.plan(record, min(ping_at, record.silence.deadline))
+                return
+        if not record.is_evasive and self._is_overdue(record, now):
             self._suspect(record, now)
         else:
             self._retry(record, now)
+
+    def _advance_goodbye(self, record: PeerRecord, now: float) -> None:
+        self._peers.departures.advance(record, now)
+        if not record.is_ready:
+            return  # It has exited.
+        if record.leaving.refuting_ping:
+            self.plan(record, record.leaving.confirm_at)  # One PING suffices over a connection.
+        else:
+            self.plan(record, self._ping(record, now))
 
     def _is_overdue(self, record: PeerRecord, now: float) -> bool:
         if record.silence.report is not None:
@@ -743,8 +784,10 @@ class FailureDetector:
         return is_silent and self.schedule.was_pinged(record, _SUSPECT_PINGS)
 
     def _retry(self, record: PeerRecord, now: float) -> None:
+        """Ping a silent peer, take the other steps that are due, and plan the next check."""
         silence = record.silence
-        if not (silence.stage is Stage.BRIEF and self._is_corroborated(record, now)):
+        needs_only_pings = silence.stage is Stage.BRIEF and self._is_corroborated(record, now)
+        if not needs_only_pings:
             if now >= silence.probe_at and not record.is_left_to_neighbours:
                 self._probe(record)
             else:
@@ -758,14 +801,16 @@ class FailureDetector:
         if now >= silence.report_stall_at:
             silence.report_stall_at = inf
             self._reporter.tell_everyone(record.uuid, Suspicion.STALLED)
-        self.plan(record, min(self._ping(record, now), silence.report_stall_at))
-        is_excused = self._allowed_silence(record) > 0 or now < self._congested_until(record)
-        if is_excused and (due := self._kept_until(record)) > now:
-            self._plan_by(record, due)
-        if silence.failed_probes and silence.probe_at > now:
-            self._plan_by(record, silence.probe_at)
-        if record.is_left_to_hub and silence.reporters and (due := self._verified_at(record)) > now:
-            self._plan_by(record, due)  # No probe will end then, and pings through a hub are far apart.
+
+        retry_at = self._ping(record, now)
+        self.plan(record, min(retry_at, silence.report_stall_at))
+        if self.grace.applies_to(record, now):
+            self._plan_if_ahead(record, self._kept_until(record), now)
+        if silence.failed_probes:
+            self._plan_if_ahead(record, silence.probe_at, now)
+        if record.is_left_to_hub and silence.reporters:
+            # No probe will end then, and pings through a hub are far apart.
+            self._plan_if_ahead(record, self._verified_at(record), now)
 
     def _ping(self, record: PeerRecord, now: float) -> float:
         """Ping a peer, and return when to check it again."""
@@ -775,7 +820,8 @@ class FailureDetector:
             # Silence does not count while this process was paused, or expected nothing from the peer.
             grace = PING_AFTER * self.schedule.interval(record)
             health.silent_since = max(health.silent_since, now - grace)
-            due = due if health.needs_ping else max(due, health.silent_since + grace)
+            if not health.needs_ping:
+                due = max(due, health.silent_since + grace)
         record.silence.pings += 1
         record.silence.take(Step.PING, record.uuid)
         health.pinged_at = now
@@ -787,7 +833,7 @@ class FailureDetector:
         # While the hub is asked instead, the probe stays due. The peer may get a connection or a direct path.
         record.silence.probe_at = -inf if record.is_left_to_hub else inf
         # The hub's report does not overrule `expired=`, but a closed port does.
-        may_be_closed = self._allowed_silence(record) > 0 and not record.path.is_indirect
+        may_be_closed = self.grace.allowed_silence(record) > 0 and not record.path.is_indirect
         # A reported peer may have lost only its path to the hub.
         may_be_open = bool(record.silence.reporters) and record.path.connections is Route.DIRECT
         self._pinger.probe(record, needs_port=may_be_closed or may_be_open)
@@ -795,7 +841,8 @@ class FailureDetector:
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)
         if now >= expires_at:
-            if record.early and record.place and not self._peers.departures.is_leaving(record, now):
+            is_proven_sender = bool(record.early) and record.place is not None
+            if is_proven_sender and not self._peers.departures.is_leaving(record, now):
                 self._peers.enter(record, now)  # It has proved its presence, and may only be stopped.
             else:
                 record.silence.verdict = Verdict.FIXED_TIMEOUT
@@ -808,3 +855,27 @@ class FailureDetector:
             self._peers.suspect(record)
             evasive_at = inf
         self.plan(record, min(ping_at, evasive_at, expires_at))
+
+
+def _is_being_checked(record: PeerRecord) -> bool:
+    """Whether a peer is evasive, or a ping, a report or its goodbye awaits an answer."""
+    return record.is_evasive or record.health.needs_ping or not record.is_routine
+
+
+def _may_have_moved(record: PeerRecord, now: float) -> bool:
+    """Whether a peer with a closed port is connected, and recent enough that it may announce a new address."""
+    health = record.health
+    if not record.is_connected or health.interval is None:
+        return False
+    return now - health.heard_at < (SUSPECT_AFTER - _MOVE_GRACE) * health.interval
+
+
+def _may_have_failed_with_site(record: PeerRecord) -> bool:
+    """Whether the neighbours of a dead peer should have reported it. They may have failed too, unnoticed by anyone."""
+    if not record.is_off_link:
+        return False
+    if record.silence.reporters:
+        return False
+    if record.is_link_lost:
+        return False  # It has not just fallen silent.
+    return record.health.is_on_ring and not record.health.is_neighbour

@@ -229,7 +229,7 @@ class Membership(AnnouncementListener):
         """Adopt the intervals and the silence that this node announces."""
         self._intervals.announcement = own.interval
         self._intervals.probe = own.probe_interval
-        _, self._detector.own_silence = silence_in(own.headers)
+        _, self._detector.grace.own_silence = silence_in(own.headers)
 
     def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
         """Handle a node that proved its presence; return False if it is refused."""

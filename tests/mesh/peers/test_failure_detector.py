@@ -222,7 +222,7 @@ def test_a_peer_that_only_greets_is_kept_for_a_minute_and_probed_again(then) -> 
 @pytest.mark.parametrize("allowed", [10.0, 10.7, 11.4, 12.1])
 def test_a_port_that_opens_just_before_the_allowed_silence_ends_keeps_its_peer(allowed: float) -> None:
     watch = Watch()
-    watch.detector.own_silence = allowed
+    watch.detector.grace.own_silence = allowed
     watch.meet(ONE)
     watch.machine = (Evidence.SILENT, 9.0)
     watch.pass_time(allowed - 0.7)
