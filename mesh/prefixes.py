@@ -163,10 +163,10 @@ class PrefixQueries:
             header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
             state = MemberState.EVASIVE * record.is_evasive | MemberState.SILENT * record.is_silent
             state |= MemberState.NO_SUBSCRIPTIONS * record.has_no_subscriptions
-            is_slow = record.path.is_slow
+            is_slow = record.path.timing.is_slow
             is_informative = any((header, record.is_evasive, is_slow, self.has_pins))
             if is_informative and fingerprint(uuid) in wanted:
-                milliseconds = min(round(1000 * record.path.rtt), _MAX_MILLISECONDS) if is_slow else 0
+                milliseconds = min(round(1000 * record.path.timing.rtt), _MAX_MILLISECONDS) if is_slow else 0
                 content = encode_reference(uuid.bytes, milliseconds << _STATE_BITS | state) + header.encode()
                 self._announcer.send(notice.uuid, KIND_PREFIX_ANSWER, content, now)
 

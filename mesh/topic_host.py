@@ -115,7 +115,7 @@ class NodeTopicHost(TopicHost):
 
     def may_be_distant(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)
-        return record is not None and record.path.may_be_slow
+        return record is not None and record.path.timing.may_be_slow
 
     def may_be_leaving(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)

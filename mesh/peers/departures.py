@@ -219,7 +219,7 @@ class Departures:
         """Whether the last messages of a peer that has said goodbye may still arrive on its open connection."""
         if not record.is_connected or not record.speaks_covey:
             return False
-        is_recent = now < record.leaving.said_at + timeouts.LATE_GOODBYE.at(record.path.rtt)
+        is_recent = now < record.leaving.said_at + timeouts.LATE_GOODBYE.at(record.path.timing.rtt)
         return is_recent and self._detector.has_incoming(record.uuid)
 
     def paused(self, record: PeerRecord, seconds: float, now: float) -> None:

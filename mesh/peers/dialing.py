@@ -19,7 +19,8 @@ from covey.values import Value
 from ..headers import HEADER_HUB
 from .host import MembershipHost
 from .meeting import Meeting
-from .path import DISTANT_RTT, MAILBOX, MAX_RTT, Relay, Route
+from .path import MAILBOX, Relay, Route
+from .path_timing import DISTANT_RTT, MAX_RTT
 from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
 
@@ -153,7 +154,7 @@ class Dialing:
             if uuid in self._retries.find and not has_answered:
                 self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
                 self._host.flush()
-            if isinstance(error, TimeoutError) and record.path.recent > SLOW_RTT:
+            if isinstance(error, TimeoutError) and record.path.timing.recent > SLOW_RTT:
                 return  # A timeout proves nothing if the path has turned out to be slow meanwhile.
         self._host.stop_expecting(uuid)
 
@@ -163,7 +164,7 @@ class Dialing:
         if record is not None:
             # Without hubs, the failure says nothing about whether the node is running.
             may_be_running = record.place is not None or not self._host.has_relays()
-            if may_be_running and not record.path.is_known_fast:
+            if may_be_running and not record.path.timing.is_known_fast:
                 return
         self._host.stop_expecting(uuid)
 
@@ -171,7 +172,7 @@ class Dialing:
         """Handle a direct connection that has taken this long. `round_trip` is the kernel's measurement, or 0."""
         if (record := self._table.records.get(uuid)) is None:
             return
-        record.path.accepted_after(seconds)
+        record.path.timing.accepted_after(seconds)
         record.path.timed_by_kernel(round_trip, self._host.clock())
 
     def unreached(self) -> list[PeerRecord]:
@@ -183,7 +184,7 @@ class Dialing:
             if record.state is not PeerState.SIGHTED:
                 continue
             # The first port check allows only for a LAN. Its failure means little until the path has been timed.
-            is_being_timed = record.place is not None and not record.path.is_timed
+            is_being_timed = record.place is not None and not record.path.timing.is_timed
             if is_being_timed and now < record.met_at + MAX_RTT:
                 continue
             if now <= record.met_at + usual.at(self._table.round_trip(record.uuid)):
@@ -203,7 +204,7 @@ class Dialing:
         if not record.path.is_indirect:
             # Every node probes a killed process. Its neighbours ask the hubs before they report it, so others need not.
             is_first = record.is_watched or not record.silence.reporters
-            is_distant = record.path.distance > DISTANT_RTT
+            is_distant = record.path.timing.distance > DISTANT_RTT
             return ProbePlan(
                 asks_hubs=is_first, asks_peers=not self._host.has_relays(), is_distant=is_distant
             )
@@ -227,8 +228,8 @@ class Dialing:
 
     def lookup_timeout(self, record: PeerRecord, foreign_rtts: list[float]) -> float:
         """Return how long a closed port may await the word of the hubs, which may be stopped or out of reach."""
-        rtts = [hub.path.rtt for hub in self._table.peers.values() if HEADER_HUB in hub.headers]
-        return timeouts.HUB_LOOKUP.at(max([record.path.rtt, *rtts, *foreign_rtts]))
+        rtts = [hub.path.timing.rtt for hub in self._table.peers.values() if HEADER_HUB in hub.headers]
+        return timeouts.HUB_LOOKUP.at(max([record.path.timing.rtt, *rtts, *foreign_rtts]))
 
     def is_lookup_conclusive(self, due: float) -> bool:
         """Whether a failed lookup shows that a peer is dead. With stalled hubs it fails too, but only after `due`."""

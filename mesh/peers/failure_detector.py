@@ -258,7 +258,7 @@ class FailureDetector:
         is_timely_reply = record.silence.pings > 0 and not record.is_evasive
         if is_timely_reply and not record.is_connected:
             # Distance is not overload, and must not slow down the pings that a verdict on any peer needs.
-            self._rtt.answered(health.pinged_at + record.path.distance, now)
+            self._rtt.answered(health.pinged_at + record.path.timing.distance, now)
         if record.silence.reporters:
             self._mass_failure.refuted(now)
         record.silence = Silence()
@@ -480,7 +480,7 @@ class FailureDetector:
         last_sign_at = silence.broken_at
         if record.is_broken:
             last_sign_at = max(last_sign_at, record.health.heard_at)
-        is_recent = now < last_sign_at + timeouts.LATE_GOODBYE.at(record.path.rtt)
+        is_recent = now < last_sign_at + timeouts.LATE_GOODBYE.at(record.path.timing.rtt)
         if is_recent and self.has_incoming(record.uuid):
             silence.deadline = now + _CLOSING_POLL
             self._plan_by(record, silence.deadline)

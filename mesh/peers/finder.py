@@ -274,7 +274,7 @@ class Finder:
         source = self._announcer.direct_place(record.uuid)
         is_translated = source is not None and source.port != place.port
         # On the link, the answer to an earlier broadcast can make the first round trip seem too short.
-        is_timed = record.is_off_link and record.path.is_timed
+        is_timed = record.is_off_link and record.path.timing.is_timed
         is_conclusive = is_translated or is_timed
         then = partial(self._new_node_checked, record.uuid, retry_place=None if is_conclusive else place)
         self._check_port(record.path, place, then, asks_owner=is_translated)
@@ -292,12 +292,12 @@ class Finder:
             record.path.change(Cause.PORT_OPEN)
             self._table.enter(record, self._clock())
             return
-        if not record.path.is_timed and record.path.hub is None:  # The path may just be slow.
+        if not record.path.timing.is_timed and record.path.hub is None:  # The path may just be slow.
             self._announcer.time_round_trip(uuid, self._clock())
         if self._use_hub(record):
             return
 
-        may_need_longer = isinstance(failure, TimeoutError) and not record.path.is_known_fast
+        may_need_longer = isinstance(failure, TimeoutError) and not record.path.timing.is_known_fast
         if may_need_longer and retry_place is not None:
             # A connection would show the same, but stay open. On a slow link, all pairs would get one.
             self._second_checks.add(uuid)

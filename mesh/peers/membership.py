@@ -26,7 +26,8 @@ from .departures import FINAL_REASONS
 from .dialing import Dialing
 from .finder import Finder
 from .host import MembershipHost
-from .path import DISTANT_RTT, Cause, Datagrams, Relay
+from .path import Cause, Datagrams, Relay
+from .path_timing import DISTANT_RTT
 from .ping_schedule import OwnIntervals
 from .record import ConnectionState, OwnGroups, PeerRecord, PeerState
 from .suspicion import Stage
@@ -85,8 +86,8 @@ class Membership(AnnouncementListener):
         if (record := self.table.records.get(uuid)) is None:
             return False
         # Without the kernel's round trips, a slow link looks like an overload. Neighbours keep being timed.
-        seems_slow = record.health.is_neighbour and record.path.fastest > SLOW_RTT
-        return seems_slow or record.path.is_slow
+        seems_slow = record.health.is_neighbour and record.path.timing.fastest > SLOW_RTT
+        return seems_slow or record.path.timing.is_slow
 
     def use_hubs(self) -> Forwarding:
         """Start using hubs. A node without any never imports their code."""
@@ -359,12 +360,12 @@ class Membership(AnnouncementListener):
 
     def _time_again(self, record: PeerRecord, now: float) -> None:
         """Measure a slow round trip again, with backoff, because it may have been a passing overload."""
-        count = len(record.path.round_trips)
+        count = len(record.path.timing.round_trips)
         is_neighbour = record.health.is_neighbour
         # A stale round trip delays a verdict, so the pause grows only as far as the number of peers requires.
         limit = _TIMING_PAUSE if is_neighbour else _TIMING_PAUSE * max(1, len(self.table.peers))
         pause = min(2**count, limit, _MAX_TIMING_PAUSE)
-        due = record.path.timed_at + pause
+        due = record.path.timing.timed_at + pause
         if (delay := self.announcer.rtt.delay(now)) > SLOW_RTT:
             # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
             due = max(due, now + delay + 2**count)
@@ -372,7 +373,7 @@ class Membership(AnnouncementListener):
         is_confirmed = count > 1
         if now > due:
             if is_neighbour or is_confirmed or self._may_be_distant(record, now):
-                record.path.timed(None, now)
+                record.path.timing.timed(None, now)
                 self.announcer.time_round_trip(record.uuid, now)
             return
         if is_neighbour or record.health.steadiness > 1:
@@ -382,8 +383,8 @@ class Membership(AnnouncementListener):
 
     def _may_be_distant(self, record: PeerRecord, now: float) -> bool:
         """Whether one slow round trip is worth another. A busy start leaves one for most peers, and then passes."""
-        has_passed = any(0 < one.path.fastest < SLOW_RTT for one in self._detector.ring.neighbours)
-        if has_passed and record.path.timed_at <= self._overloaded_at:
+        has_passed = any(0 < one.path.timing.fastest < SLOW_RTT for one in self._detector.ring.neighbours)
+        if has_passed and record.path.timing.timed_at <= self._overloaded_at:
             return False  # This node's own overload explains the sample.
         return self._timing_limit.take(now)
 
@@ -394,13 +395,15 @@ class Membership(AnnouncementListener):
         is_slow = seconds > SLOW_RTT
         if is_slow and self.announcer.rtt.delay(now) > SLOW_RTT:
             self._overloaded_at = now
-            path.timed(None if path.is_timed else seconds, now)
+            path.timing.timed(None if path.timing.is_timed else seconds, now)
             return
-        if is_slow and not path.is_timed:
+        if is_slow and not path.timing.is_timed:
             to_seed = self.table.seed_round_trip()
             if to_seed > SLOW_RTT:
-                path.timed(to_seed, now)  # This node's own link is slow, which confirms the first sample.
-        path.timed(seconds, now)
+                path.timing.timed(
+                    to_seed, now
+                )  # This node's own link is slow, which confirms the first sample.
+        path.timing.timed(seconds, now)
         self._host.path_timed(uuid)
         self.finder.timed(uuid, seconds)
 
@@ -479,19 +482,19 @@ class Membership(AnnouncementListener):
         """Handle the reply to an indirect probe."""
         _log.debug("%s: heard by %s %.2f s ago", uuid, member, age)
         # The ack was on its way, and so was what the member heard.
-        delay = self.table.path_to(member).typical
+        delay = self.table.path_to(member).timing.typical
         self._detector.handle_indirect_ack(uuid, self._clock() - age - delay)
 
 
 def _has_doubtful_round_trip(record: PeerRecord) -> bool:
     """Whether a peer's round trip is long enough to matter, and may only have been a passing delay."""
     path = record.path
-    if path.fastest > SLOW_RTT:
+    if path.timing.fastest > SLOW_RTT:
         return True
     if not record.health.is_neighbour:
         return False
     # A busy start or a queue can make a neighbour seem distant, which would delay the verdict on it for good.
-    return path.distance > DISTANT_RTT and not path.has_all_samples
+    return path.timing.distance > DISTANT_RTT and not path.timing.has_all_samples
 
 
 def _as_sighting(uuid: UUID, advertisement: Advertisement, place: Place, via: str) -> Sighting:

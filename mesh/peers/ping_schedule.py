@@ -75,7 +75,7 @@ class PingSchedule:
             interval = self._scale * max(record.health.probe_interval, self._own.probe)
         else:
             interval = self._announcement_interval(record)
-        return max(interval, record.path.rtt / SLOW_RTT) if record.path.is_slow else interval
+        return max(interval, record.path.timing.rtt / SLOW_RTT) if record.path.timing.is_slow else interval
 
     def steadiness(self, record: PeerRecord, now: float) -> int:
         """Return how regularly an unconnected off-link peer is heard, now that it has been heard again."""
@@ -185,7 +185,7 @@ def fixed_times(record: PeerRecord, timings: Timings) -> tuple[float, float, flo
     unreached = min(2 * timings.evasive, timings.expired)
     if not record.is_ready:
         expires_at = record.met_at + unreached if record.hello_size else heard_at + timings.expired
-        return inf, inf, expires_at + timeouts.ENTERING.at(record.path.recent)
+        return inf, inf, expires_at + timeouts.ENTERING.at(record.path.timing.recent)
     ping_at = inf if record.health.is_pinged else heard_at + timings.ping
     evasive_at = heard_at + timings.evasive if record.state is PeerState.ALIVE else inf
     if record.connection.state is ConnectionState.UP:

@@ -66,10 +66,10 @@ class Pinger:
         delay = _retry_delay(record) * interval
         if record.silence.pings > 1:
             retry_at = self._schedule.retry_at(now, delay)
-        elif record.is_suspect or record.path.is_slow:
+        elif record.is_suspect or record.path.timing.is_slow:
             retry_at = now + delay
         else:  # Otherwise each routine ping to a distant peer would be repeated before its reply can arrive.
-            retry_at = now + max(delay, record.path.distance + self._schedule.delay + RETRY * interval)
+            retry_at = now + max(delay, record.path.timing.distance + self._schedule.delay + RETRY * interval)
         return min(max(due, retry_at), record.silence.deadline)
 
     def probe(self, record: PeerRecord, *, needs_port: bool) -> None:

@@ -173,8 +173,8 @@ class PeerTable:
         if path is None:
             return self.seed_round_trip()
         if path.datagrams is Datagrams.LINK:
-            return path.recent
-        return max(path.recent, self.seed_round_trip())
+            return path.timing.recent
+        return max(path.timing.recent, self.seed_round_trip())
 
     def longest_round_trip(self) -> float:
         """Return the seconds of a round trip to the most distant seed or node, which need not be a peer yet."""

@@ -165,8 +165,8 @@ class Connector:
         """Handle the reply to a PING. A new session counts as the reply to all of them."""
         connection = record.connection
         # A connected peer may send no more datagrams that would correct a slow round trip.
-        if ping == connection.ping and (seconds := now - connection.checked_at) < record.path.rtt:
-            record.path.timed(seconds, now)
+        if ping == connection.ping and (seconds := now - connection.checked_at) < record.path.timing.rtt:
+            record.path.timing.timed(seconds, now)
         if ping >= connection.ping:
             connection.answer_by = inf
             connection.had_outage = False

@@ -17,6 +17,7 @@ WRITERS = {
     ("peers.record", "Connection"): "zre.connector",
     ("peers.record", "Endpoints"): None,
     ("peers.path", "Path"): None,
+    ("peers.path_timing", "PathTiming"): None,
     ("peers.session", "PeerSession"): None,
 }
 """The module that may write the fields of each class; None if only its own methods do."""

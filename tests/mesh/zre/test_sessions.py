@@ -86,7 +86,7 @@ def test_a_multihomed_peer_stays_connected_at_the_address_that_responds() -> Non
 def test_proof_of_the_same_address_lets_a_slow_attempt_finish(round_trip: float, starts_over: bool) -> None:
     a, b, net = met()
     record = a.core.table.records[b.uuid]
-    record.path.timed(round_trip, net.now)
+    record.path.timing.timed(round_trip, net.now)
     a.core.connector.lost(b.uuid, net.now)
     a.core.connector.moved(b.uuid, b.endpoint, net.now + 1)
     assert (record.connection.since > net.now) is starts_over

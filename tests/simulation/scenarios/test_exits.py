@@ -566,7 +566,7 @@ async def test_nodes_that_start_together_on_a_slow_link_do_not_take_it_for_an_ov
     await asyncio.sleep(8)
     for member in mesh.members:
         peers = member.node._running.connections.table.peers.values()
-        assert [record.path.rtt for record in peers] == pytest.approx([1.0] * 17, abs=0.1)
+        assert [record.path.timing.rtt for record in peers] == pytest.approx([1.0] * 17, abs=0.1)
     assert not mesh.suspicions
 
 

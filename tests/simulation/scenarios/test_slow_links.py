@@ -519,7 +519,7 @@ async def test_a_connection_shows_that_a_path_is_slow_when_datagrams_cannot(worl
     robot = await world.host("robot", far).start_node(relay=False)
     robot.run(robot.node.connect(base.call(lambda: base.node.endpoint), uuid=base.node.uuid))
     await asyncio.sleep(6)
-    assert robot.node._running.connections.table.records[base.node.uuid].path.rtt > 1.9
+    assert robot.node._running.connections.table.records[base.node.uuid].path.timing.rtt > 1.9
 
 
 @pytest.mark.parametrize("layout", ["seed", "public", "both behind NAT"])

@@ -1,0 +1,108 @@
+"""Estimates the round-trip time to one node from datagrams, connections and the kernel. No I/O.
+
+Timeouts use `recent`, which errs on the long side. The failure detector uses `rtt` and `distance`, which err on the
+short side, so that one late reply does not delay a verdict.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from covey.timeouts import SLOW_RTT
+
+DISTANT_RTT = 0.1
+"""Seconds of a round trip above which it noticeably delays the verdict on a peer."""
+_RTT_SAMPLES = 8
+"""Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
+MAX_RTT = 4.0
+
+
+class PathTiming:
+    """The measurements of one path, in seconds."""
+
+    round_trips: tuple[float, ...] = ()
+    connect_time = 0.0
+    """The seconds that its last direct connection took, which is the only measurement where no datagram passes."""
+    _kernel_rtt = 0.0
+    """The kernel's round trip of the last connection that was not slow. Queries that cross give no sample, and the
+    reply to an earlier datagram gives one that is too short."""
+    timed_at = -inf
+    """When a round trip was last measured, or asked for."""
+    fastest = 0.0
+    """Its fastest recent round trip."""
+    rtt = 0.0
+    """The same once there are two, since the first query is often lost or meets an overload."""
+
+    @property
+    def recent(self) -> float:
+        """Its current round trip, for timeouts. The slowest sample never counts, as a lost query prolongs one."""
+        latest = min(self.round_trips[:2], default=self.connect_time)
+        if latest < SLOW_RTT or len(self.round_trips) < 2:
+            return max(latest, self._kernel_rtt)
+        # A full queue drains whenever TCP backs off, and fills again within one handshake.
+        return sorted(self.round_trips)[-2]
+
+    @property
+    def typical(self) -> float:
+        """Its median round trip, once there are two. A reply to an earlier broadcast can make one seem too short."""
+        if len(self.round_trips) < 2:
+            return 0.0
+        return sorted(self.round_trips)[(len(self.round_trips) - 1) // 2]
+
+    @property
+    def is_timed(self) -> bool:
+        """Whether a round trip has been measured."""
+        return bool(self.round_trips)
+
+    @property
+    def is_known_fast(self) -> bool:
+        """Whether a LAN's timeouts are known to suffice, so that their expiry is evidence."""
+        return self.is_timed and self.recent <= SLOW_RTT
+
+    @property
+    def may_be_slow(self) -> bool:
+        """Whether its only measurement is slow. The failure detector then still uses a LAN's times."""
+        return not self.rtt and self.recent > SLOW_RTT
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether it is confirmed to be slow."""
+        return self.rtt > SLOW_RTT
+
+    @property
+    def distance(self) -> float:
+        """The seconds of a reply that the path explains. A single slow sample explains none, as it may be overload."""
+        if self.fastest > SLOW_RTT:
+            return self.rtt
+        return max(self.fastest, self._kernel_rtt)
+
+    @property
+    def has_all_samples(self) -> bool:
+        """Whether a further round trip would replace an earlier one."""
+        return len(self.round_trips) == _RTT_SAMPLES
+
+    def accepted_after(self, seconds: float) -> None:
+        """Record how long its port has taken to accept a connection."""
+        self.connect_time = min(seconds, MAX_RTT)
+
+    def timed(self, seconds: float | None, now: float) -> None:
+        """Record a round trip, or with None that one is being measured."""
+        self.timed_at = now
+        if seconds is not None:
+            if self.is_timed:  # The kernel may have measured a queue, but a first sample may be too short.
+                self._kernel_rtt = min(self._kernel_rtt, seconds)
+            self.round_trips = (min(seconds, MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
+            self.fastest = min(self.round_trips)
+            self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0
+
+    def timed_by_kernel(self, seconds: float, now: float, *, is_on_link: bool = False) -> None:
+        """Record the kernel's round trip. No busy process prolongs that, so one sample confirms a slow path."""
+        if seconds <= SLOW_RTT:
+            self._kernel_rtt = seconds
+            return
+        if self.rtt:
+            return
+        if self.may_be_slow and is_on_link:
+            self.round_trips = ()  # That sample is too short if it was the reply to an earlier broadcast.
+        self.timed(seconds, now)
+        self.rtt = self.fastest
