@@ -22,6 +22,7 @@ from contextlib import suppress
 from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 from covey import timeouts, timers
 from covey.system.readers import poll_sockets
@@ -29,6 +30,7 @@ from covey.values import Value
 
 from .census_responder import ESTABLISHED_AFTER, CensusResponder
 from .events import Entered, Event, Exited
+from .headers import HEADER_HUB
 from .missing_members import MissingMembers
 from .wifi import is_on_wifi
 
@@ -81,6 +83,8 @@ class Completeness:
         self._services_due = -inf
         self.link_round_trip = 0.0
         """The slowest round trip to a neighbour, when it entered."""
+        self._gateway: UUID | None = None
+        """The first neighbour that is a hub. A node without a server meets the members beyond the link through it."""
         self._arrival_round_trip = 0.0
         """The slowest round trip to a node while it was about to enter."""
         self._has_found_all = False
@@ -251,8 +255,12 @@ class Completeness:
         if self.missing_members.has_unverified() or self._sources.is_pending:
             return now < self.started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
         if missing:
-            return now < self._neighbours_end()
+            return now < self._neighbours_end() or self._is_informant_entering()
         return now < self.started_at + self.listening_time
+
+    def _is_informant_entering(self) -> bool:
+        """Return whether the sender of a census is about to enter. Only then does its round trip prolong the waits."""
+        return any(uuid in self._census.senders for uuid in self._connections.arrivals.expected())
 
     def _expects_unlisted(self, now: float) -> bool:
         """Return whether to keep listening because no peer knows the mesh. They may all be new, or revoked."""
@@ -315,6 +323,8 @@ class Completeness:
             round_trip = self._connections.table.round_trip(uuid)
             if event.peer.via == "beacon":
                 self.link_round_trip = max(self.link_round_trip, round_trip)
+                if self._gateway is None and HEADER_HUB in event.peer.headers:
+                    self._gateway = uuid
             if self._connections.is_connected(uuid):
                 self._services_due = max(self._services_due, now + timeouts.SERVICES.at(round_trip))
         if isinstance(event, Entered | Exited):
@@ -357,10 +367,12 @@ class Completeness:
         return servers + gaps
 
     def _neighbours_end(self) -> float:
-        """Return until when members on the link that do not answer are waited for."""
-        return self.started_at + timeouts.CENSUS.at(
-            max(self.link_round_trip, self.missing_members.round_trip)
-        )
+        """Return until when the neighbours, and the members that they list, are waited for."""
+        seconds = timeouts.CENSUS.at(max(self.link_round_trip, self.missing_members.round_trip))
+        if self._gateway is not None and not self._sources.has_list:
+            round_trip = self._connections.table.round_trip(self._gateway)
+            seconds = max(seconds, timeouts.SEED_CENSUS.at(round_trip))
+        return self.started_at + seconds
 
     def _arrivals_end(self) -> float:
         """Return until when the nodes that are listed by servers, or have answered on the link, are waited for."""

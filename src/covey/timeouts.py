@@ -90,7 +90,7 @@ RELAYED_WITHIN = Timeout(2.5, 8)
 CENSUS = Timeout(3.0, 3)
 """The answers of the members on the link, from the start of a node."""
 SEED_CENSUS = Timeout(3.0, 16)
-"""The same for a short-lived publisher with a seed, which first has to connect to it and become a peer."""
+"""The same with a seed, or a neighbour's seed, to which the node first has to connect and become a peer."""
 SERVICES = Timeout(0.3, 1)
 """The services of a peer that entered by a connection, which follow its HELLO."""
 FIRST_MESSAGE = Timeout(10.0, 24)

@@ -251,3 +251,21 @@ async def test_a_new_member_does_not_hide_a_subscriber_behind_the_seed_of_a_neig
     await asyncio.sleep(2.5)
     await report(host)
     assert values == [21.5]
+
+
+async def behind_a_slow_gateway(world):
+    """Return a seed, a member that uses it, and a further host on that member's link, whose round trip is 2 s."""
+    seed = await world.host("seed", world.backbone).start_node(gossip_bind=SEED)
+    link = world.link(routed=True, latency=1, jitter=0.005)
+    host = world.host("sensor", link)
+    return seed, await world.host("gateway", link).start_node(seeds="seed"), host
+
+
+@pytest.mark.parametrize("age", [30, 30.4, 30.8])
+@simulated
+async def test_a_subscriber_is_reached_through_the_seed_of_a_slow_neighbour(world, age):
+    seed, _, host = await behind_a_slow_gateway(world)
+    values = await subscribe(seed)
+    await asyncio.sleep(age)
+    await report(host, settle=3)
+    assert values == [21.5]
