@@ -164,12 +164,16 @@ class Catalog:
             found = await self._probed(name, partial(self.index.named, name, tags, lost=unhealthy), deadline)
             usable = healthy(found)
             # A seed may never come back, and only a caller that set a timeout expects TimeoutError.
-            if gives_up := timeout is None and self._is_overdue:
+            gives_up = timeout is None and self._is_overdue
+            if gives_up:
                 self._warn_if_incomplete()
-            if len(usable) >= count and (gives_up or self.can_answer(is_empty=not usable)):
-                if not gives_up:
+            if len(usable) >= count:
+                result = found if unhealthy else usable
+                if gives_up:
+                    return result
+                if self.can_answer(is_empty=not usable):
                     self._discovery.warn_of_missing()
-                return found if unhealthy else usable
+                    return result
             if not await self._wait_change_until(name, deadline):
                 reasons = [f"{len(usable)} of {count} are healthy"] if len(usable) < count else []
                 raise TimeoutError("; ".join((*reasons, *self._discovery.missing())) or _STILL_STARTING)
@@ -236,7 +240,8 @@ class Catalog:
 
     def _wake(self, names: Collection[str] | None = None) -> None:
         for waiter, name in self._waiters.items():
-            if not waiter.done() and (names is None or name in names):
+            is_affected = names is None or name in names
+            if is_affected and not waiter.done():
                 waiter.set_result(None)
 
     # -- updates
@@ -412,7 +417,8 @@ class InstanceWatch:
                 found = [instance for instance in named if instance.state in ("up", "silent")]
                 summary = [(instance.machine, str(instance), instance.tags) for instance in found]
                 # Once an instance has been reported, its end is news even if discovery is incomplete.
-                if summary != self._reported and (not is_first or catalog.can_answer(is_empty=not found)):
+                may_report = not is_first or catalog.can_answer(is_empty=not found)
+                if may_report and summary != self._reported:
                     self._reported = summary
                     return found
                 await catalog.wait_change(self._name)

@@ -153,9 +153,11 @@ def _as_failure(subject: object, timeout: float) -> Iterator[None]:
 
 def _without_listener(found: Collection[str], hosts: Sequence[str], port: int) -> dict[str, CheckFailed]:
     """Return a failure for each address that none of a port's listening sockets serves."""
-    unserved = [
-        host for host in hosts if host not in found and ("::" if ":" in host else "0.0.0.0") not in found
-    ]
+    unserved = []
+    for host in hosts:
+        wildcard = "::" if ":" in host else "0.0.0.0"
+        if host not in found and wildcard not in found:
+            unserved.append(host)
     if not unserved:
         return {}
     reason = f"nothing is listening on port {port}"

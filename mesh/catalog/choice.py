@@ -54,8 +54,11 @@ def choose(
     ranks: dict[str, int] = {}
     for host in passing:
         rank = _rank(host, details, route, networks)
-        if rank is not None and (not is_translated or ip_address(host).is_global):
-            ranks[host] = rank
+        if rank is None:
+            continue
+        if is_translated and not ip_address(host).is_global:
+            continue  # From here, a private address behind NAT may lead to another machine.
+        ranks[host] = rank
     is_reached_at_other_address = route.port and route.seen and route.seen not in hosts
     if is_reached_at_other_address and hosts[0] in passing:
         ranks[route.seen] = _TRANSLATED  # Such as the public address of a machine in a cloud.
@@ -112,7 +115,9 @@ def _is_behind_nat(details: Details, route: Route) -> bool:
     if details.direct or route.is_on_link:
         return False
     # A seed may pass on the private address of a node, so only an address that packets come from is evidence.
-    return not route.is_heard or (bool(route.seen) and route.seen not in details.hosts)
+    if not route.is_heard:
+        return True
+    return bool(route.seen) and route.seen not in details.hosts
 
 
 def _rank(host: str, details: Details, route: Route, networks: Networks) -> int | None:

@@ -162,8 +162,10 @@ class Dialer:
             found = await at_port()
             if found is not Evidence.REFUSED:
                 return found
-            lookup = self._look_up(record) if early_lookup is None else early_lookup
-            is_registered = await lookup
+            if early_lookup is None:
+                is_registered = await self._look_up(record)
+            else:
+                is_registered = await early_lookup
         finally:
             if early_lookup is not None:
                 early_lookup.cancel()

@@ -30,6 +30,7 @@ from ..events import AnyEvent, Event
 from ..headers import HEADER_SILENCE, MAX_GROUPS
 from ..peer import ExitReason, Peer
 from ..peers.actions import Action, Evidence, Introduce, Probe
+from ..peers.path import MAILBOX
 from ..peers.ping_schedule import OwnIntervals
 from ..peers.table import entry_events
 from ..wifi import LINK_HEADERS, link_headers
@@ -135,14 +136,16 @@ class Connections(PeerDriver):
             except BaseException:
                 self.is_open = False
                 raise
-            self.restart_settling()  # give peers that entered during loading the usual time to subscribe
+            self.restart_settling()  # Peers that entered during loading get the usual time to subscribe.
             self.publishers.start(self.topics)
         return self
 
     @property
     def settled_at(self) -> float:
         """Loop time at which the `settle` period ends. It may be extended, so read it again then."""
-        return max(self._settled_at, self.clock() + _ARRIVAL_POLL_INTERVAL if self.arrivals else 0.0)
+        if self.arrivals:
+            return max(self._settled_at, self.clock() + _ARRIVAL_POLL_INTERVAL)
+        return self._settled_at
 
     def restart_settling(self) -> None:
         """Restart the `settle` period, in which new peers may still connect, subscribe or offer services."""
@@ -178,13 +181,18 @@ class Connections(PeerDriver):
         if not self.is_open and answer_owner_query(sock, self.config.uuid):
             return
         listener = self.open().listener
-        (listener.publisher if target else listener.router).adopt(sock, address)
+        if target == MAILBOX:
+            listener.router.adopt(sock, address)
+        else:
+            listener.publisher.adopt(sock, address)
 
     def unreached(self) -> dict[str, str]:
         """Return why nodes that were announced cannot be reached, by endpoint."""
+        if not self.is_open:
+            return {}
         return {
             record.endpoint: why_unreached(record.endpoint, record.path.failure, has_hub=self.has_relays())
-            for record in (self.membership.dialing.unreached() if self.is_open else ())
+            for record in self.membership.dialing.unreached()
         }
 
     # -- messages
@@ -359,7 +367,10 @@ class Connections(PeerDriver):
         self._prober.probe(probe.uuid, probe.endpoint, probe.timeout)
 
     def _handle_probe_result(self, uuid: UUID, found: Evidence) -> None:
-        (self.core if self.is_open else self.table.detector).evidence(uuid, found, self.clock())
+        if self.is_open:
+            self.core.evidence(uuid, found, self.clock())
+        else:
+            self.table.detector.evidence(uuid, found, self.clock())
         self.process_actions()
         self.membership.probed(uuid)
 

@@ -59,7 +59,8 @@ class Ports:
         try:
             self.mailbox = self.range.bind(partial(_listen_for_mailbox, addresses), parity=0)
             is_full = self.mailbox[0].getsockname()[1] not in self.range
-            self.topics = (ANY_PORT if is_full else self.range).bind(partial(_listen_together, addresses))
+            topics_range = ANY_PORT if is_full else self.range
+            self.topics = topics_range.bind(partial(_listen_together, addresses))
         except OSError as error:
             self.close()
             raise _resource_error(addresses, error) from error

@@ -400,9 +400,8 @@ class Membership(AnnouncementListener):
         if is_slow and not path.timing.is_timed:
             to_seed = self.table.seed_round_trip()
             if to_seed > SLOW_RTT:
-                path.timing.timed(
-                    to_seed, now
-                )  # This node's own link is slow, which confirms the first sample.
+                # This node's own link is slow, which confirms the first sample.
+                path.timing.timed(to_seed, now)
         path.timing.timed(seconds, now)
         self._host.path_timed(uuid)
         self.finder.timed(uuid, seconds)

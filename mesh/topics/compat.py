@@ -14,7 +14,8 @@ def for_legacy(frame: Message) -> list[Message]:
     end = HEAD.size + HEAD.unpack_from(head)[1]
     if head[0] == Kind.MESSAGE:
         time, encoding = STAMP.unpack_from(head, end)
-        encoding, data, *_ = split(encoding, head[end + STAMP.size :] if body is None else body)
+        content = head[end + STAMP.size :] if body is None else body
+        encoding, data, *_ = split(encoding, content)
         start = head[:end] + STAMP.pack(time, encoding)
         return [start + data if body is None else [start, data]]
     block = read_block(head, end)

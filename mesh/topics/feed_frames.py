@@ -68,4 +68,5 @@ def messages_in(frame: Message) -> int:
 
 def kind_of(frame: Message) -> int:
     """Return the first byte of a frame."""
-    return (frame if isinstance(frame, bytes) else frame[0])[0]
+    head = frame if isinstance(frame, bytes) else frame[0]
+    return head[0]

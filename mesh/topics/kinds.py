@@ -75,7 +75,8 @@ def pydantic_validator(kind: Any) -> Any:
 
 def _names_pydantic(kind: Any) -> bool:
     """Return whether a type is or contains a model, or a type or constraint that msgspec would ignore."""
-    package = (kind if isinstance(kind, type) else type(kind)).__module__.partition(".")[0]
+    cls = kind if isinstance(kind, type) else type(kind)
+    package = cls.__module__.partition(".")[0]
     if is_pydantic(origin_of(kind)) or package in _PYDANTIC_PACKAGES:
         return True
     return any(_names_pydantic(argument) for argument in get_args(kind))

@@ -62,7 +62,10 @@ class LatestSubscription(Subscription[T]):
         self._waiting = len(self._newest)
         try:
             if self._readers:
-                (self._readers.resume if at_once else self._readers.wake)(1)
+                if at_once:
+                    self._readers.resume(1)
+                else:
+                    self._readers.wake(1)
         except Exception as error:
             self._wake_later(error)
 

@@ -129,7 +129,9 @@ class RevocationExchange:
         theirs = self._known.get(uuid, 0)
         ours = self._trust.list_number
         is_current = theirs >= ours if self._trust.has_ordered_numbers else ours in (0, theirs)
-        if is_current or (rotation and uuid in self._legacy_peers):
+        if is_current:
+            return
+        if rotation and uuid in self._legacy_peers:
             return
         self._known[uuid] = self._trust.list_number
         data = self._trust.list_data

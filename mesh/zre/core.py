@@ -149,7 +149,9 @@ class ZreCore:
             self.malformed += 1
         elif record is None:
             self._handle_new_node(sighting, endpoint, now)
-        elif record.is_connected and (not self._own.secret or sighting.public_key == record.public_key):
+        elif self._own.secret and sighting.public_key != record.public_key:
+            return  # Another key may not add endpoints to this node.
+        elif record.is_connected:
             is_unanswered = not record.is_ready and now >= record.connection.since + self._patience(sighting)
             if record.connection.state is ConnectionState.UP and is_unanswered:
                 record = self._greet_again(record, record.met_at, now)  # `Node.unreached` keeps listing it.
@@ -306,7 +308,8 @@ class ZreCore:
         is_first = not _is_starting_over(record, hello)
         self.table.detector.heard(record, now)
         self._store_hello(record, hello, now, size)
-        if not is_first or (hello.heard and record.session.pings_sent):  # An earlier answer may be lost.
+        may_have_lost_answer = hello.heard and record.session.pings_sent
+        if not is_first or may_have_lost_answer:
             # The peer has dropped its record of us, and skips our retransmitted offers and PINGs as duplicates.
             if hello.heard:
                 self.outbound.send_subscription_flag(record)
@@ -329,7 +332,9 @@ class ZreCore:
         if not self._own.secret:
             return None
         record = self.table.records.get(uuid)
-        key = (record.public_key if record is not None else None) or self._claims.get(uuid)
+        key = None if record is None else record.public_key
+        if not key:
+            key = self._claims.get(uuid)
         if key is None or hello.headers.get(HEADER_KEY, "") != encode_z85(key):
             raise ProtocolError("ZRE HELLO lacks the key with which its connection was authenticated")
         if not self._own.admits(key):
@@ -451,7 +456,7 @@ def _can_resume(record: PeerRecord, hello: Hello, now: float) -> bool:
     a restarted covey node has a new UUID. Our services are sent as whispers, so only a peer that receives our
     announcements still knows them.
     """
-    if not record.speaks_covey or not (record.is_ready or record.hello_size):
+    if not record.speaks_covey or not record.is_introduced:
         return False
     is_up_to_date = record.session.is_confirmed and record.via == "beacon"
     return hello.heard > 0 or is_up_to_date or now < record.met_at + _HELLO_GRACE

@@ -67,7 +67,9 @@ class OwnNode(Value):
 
     def can_connect_to(self, endpoint: str) -> bool:
         """Whether this node can connect to `endpoint`: to TIPC only if it is in a cluster."""
-        return is_valid_endpoint(endpoint) and (self.cluster is not None or not endpoint.startswith(TIPC))
+        if endpoint.startswith(TIPC) and self.cluster is None:
+            return False
+        return is_valid_endpoint(endpoint)
 
     def endpoint_towards(self, endpoint: str) -> str:
         """Return the endpoint of our mailbox for the peer at `endpoint`."""

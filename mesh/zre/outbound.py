@@ -113,7 +113,8 @@ class Outbound:
         """State whether this node subscribes to any topic, in future HELLOs and to connected covey nodes."""
         self._has_no_subscriptions = not subscribes
         for record in self.table.records.values():
-            if record.is_connected and (record.speaks_covey or not record.hello_size):
+            may_speak_covey = record.speaks_covey or not record.hello_size
+            if record.is_connected and may_speak_covey:
                 self.send_subscription_flag(record)
 
     def send_subscription_flag(self, record: PeerRecord) -> None:

@@ -126,7 +126,8 @@ class Journal:
     def add(self, entry: Entry, signer: Signer) -> None:
         """Append an entry and sync it to disk. On failure, raise KeyFileError and leave the journal unchanged."""
         text = entry.encode()
-        signature = signer.sign(_PURPOSE, (self.signatures or [_INITIAL_SIGNATURE])[-1] + text)
+        previous = self.signatures[-1] if self.signatures else _INITIAL_SIGNATURE
+        signature = signer.sign(_PURPOSE, previous + text)
         line = text + b"\t" + signature.hex().encode("ascii") + b"\n"
         flags = os.O_WRONLY | os.O_CREAT
         try:

@@ -99,12 +99,16 @@ def command(
                 await player.play(node)
                 while loop:
                     await player.play(node)
-            why = "" if player.deliveries else no_peers_text(node) or "no node has subscribed to these topics"
+            notices = []
+            if not player.deliveries:
+                notices.append(no_peers_text(node) or "no node has subscribed to these topics")
         write_line(f"{count_text(player.messages, 'message')} published")
-        too_large = f"{player.too_large} messages are larger than nodes accept" if player.too_large else ""
-        for text in (why, too_large, player.problem if has_view else ""):  # the view has hidden the log
-            if text:
-                write_notice(printable(text))
+        if player.too_large:
+            notices.append(f"{player.too_large} messages are larger than nodes accept")
+        if player.problem and has_view:  # The view has hidden the log.
+            notices.append(player.problem)
+        for text in notices:
+            write_notice(printable(text))
         has_failed = player.too_large or player.problem or not player.deliveries
         return 1 if has_failed else 0
 
@@ -141,7 +145,10 @@ def _make_renamer(given: tuple[str, ...]) -> Callable[[str], str]:
             raise click.BadParameter(
                 f"{rule!r} does not have the form old/topic=new/topic or old/=new/", param_hint="--rename"
             )
-        (prefixes if old.endswith("/") else exact)[old] = new
+        if old.endswith("/"):
+            prefixes[old] = new
+        else:
+            exact[old] = new
 
     def rename(topic: str) -> str:
         if topic in exact:

@@ -208,7 +208,8 @@ def _echo_request(cookie: bytes, position: int, size: int) -> bytes:
     body = _ECHO_LAYOUT.pack(_ECHO_REQUEST, 0, 0, os.getpid() & 0xFFFF, position, cookie, position)
     body = body.ljust(size + 8, b"\0")
     total = sum(struct.unpack(f"!{len(body) // 2}H", body[: len(body) & ~1]))
-    total += body[-1] << 8 if len(body) % 2 else 0
+    if len(body) % 2:
+        total += body[-1] << 8
     while total >> 16:
         total = (total & 0xFFFF) + (total >> 16)
     return b"".join((body[:2], (~total & 0xFFFF).to_bytes(2, "big"), body[4:]))
@@ -238,7 +239,6 @@ def _collect_echoes(
             found[source].setdefault(position, time.monotonic() - sent[source, position])
 
 
-_IPV4 = 0x0800
 _SOURCE = slice(12, 16)
 """Source address in an IPv4 header."""
 _ATTACH_FILTER = 26
@@ -360,7 +360,9 @@ def sniffed_groups(link: socket.socket) -> Counter[str]:
         for _ in range(_MAX_SNIFFED):
             packet, (_, ether_type, kind, *_) = link.recvfrom(64)
             if kind == _MULTICAST_FRAME:
-                groups[str(ip_address(packet[_IP_LAYOUTS[4 if ether_type == _IPV4 else 6].destination]))] += 1
+                version = 4 if ether_type == _IPV4 else 6
+                group = ip_address(packet[_IP_LAYOUTS[version].destination])
+                groups[str(group)] += 1
     return groups
 
 

@@ -139,7 +139,14 @@ def probe() -> Availability:
         links = [_read_link(link) for link in _objects(LINK_GET, LINK) if LINK_BROADCAST not in link]
         own = next(iter(_objects(NET_GET, NET)), {})
         identity = identity_text(b"".join(own.get(part, b"") for part in NET_IDENTITY))
-        return Availability(True, "", True, identity, node, tuple(bearers), tuple(links))
+        return Availability(
+            available=True,
+            module_installed=True,
+            identity=identity,
+            node=node,
+            bearers=tuple(bearers),
+            links=tuple(links),
+        )
     except (OSError, ProtocolError, KeyError):  # sockets work even if this kernel's netlink differs
         return Availability(available=True, module_installed=True, node=node)
 

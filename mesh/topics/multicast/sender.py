@@ -120,14 +120,18 @@ class FeedSender:
         self._sent_at_tick = 1
         """Its value at the last tick."""
         self._limit = 0
+        """The datagram number up to which all started members have room."""
         self._window = 0
         self._announced_messages = 0
         self._ask_until = 0
+        """The frame number up to which `request_reports` wants reports."""
         self._ticks = 0
         self._idle_ticks = 0
         self._ask_at = 0
+        """The tick at which the next request for reports is due."""
         self._key_ticks = 0
         self._key_end = 0
+        """The tick and the datagram number at which the epoch ends. The number is set to 0 to end it early."""
         self._wants_heartbeat = False
         self._wants_probe = False
         self._has_new_reports = False
@@ -198,7 +202,10 @@ class FeedSender:
             had_joined = member.has_joined
             for begin, end in member.handle_report(report, self._next):
                 self._repair(member, begin, end)
-            self._wants_probe |= not (had_joined or member.is_reached)
+            if not had_joined and not member.is_reached:
+                self._wants_probe = (
+                    True  # It is listening now, so a probe can show whether multicast reaches it.
+                )
         if member.is_started and member.failure is None and report.received > self._answered:
             self._answered = report.received
             self._fastest.append((report.received, self._ticks))
@@ -219,12 +226,11 @@ class FeedSender:
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held = self._held
         size = self.size
-        for index in range(
-            bisect_right(held, begin, key=_END_OF), bisect_right(held, end - 1, key=_FIRST_OF)
-        ):
-            first = held[index].first
-            datagrams = held[index].datagrams
-            missing = datagrams[max(0, begin - first) * size : (end - first) * size]
+        first_index = bisect_right(held, begin, key=_END_OF)
+        end_index = bisect_right(held, end - 1, key=_FIRST_OF)
+        for record in held[first_index:end_index]:
+            skipped = max(0, begin - record.first)
+            missing = record.datagrams[skipped * size : (end - record.first) * size]
             self._send_urgent(member, bytes((Kind.REPAIR,)) + missing)
 
     def _release(self) -> None:
@@ -257,8 +263,10 @@ class FeedSender:
 
     def before_direct(self, member: Member) -> None:
         """Keep both streams in order: a frame is about to be written to a member's connection."""
-        if member.first_frame is None or member in self._fenced or member not in self.members:
-            return
+        if member.first_frame is None or member not in self.members:
+            return  # It gets no frames from the feed.
+        if member in self._fenced:
+            return  # The feed has had no frame since its previous direct one.
         self._fenced[member] = None
         if member.after < self.queue.frames:
             member.after = self.queue.frames
@@ -324,7 +332,9 @@ class FeedSender:
         remaining = max(0, queue.size - queue.offset) + _MAX_FRAMING * len(queue)
         end = self._next + min(MAX_PIECES, remaining // self.size + 3)
         # A small record in flight would otherwise leave half of the smallest window unused.
-        return self._limit if self._next + _MIN_CUT_RECORD <= self._limit < end else end
+        if self._next + _MIN_CUT_RECORD <= self._limit < end:
+            return self._limit
+        return end
 
     def _is_request_due(self, completed: list[Entry]) -> bool:
         """Return whether the newest record, in which these frames end, must ask for reports.
@@ -365,16 +375,22 @@ class FeedSender:
         first = self._next
         taken = self.queue.taken
         piece = self.size - DATAGRAM.size
-        room = pieces * piece - EPOCH_SIZE - RECORD.size - (0 if sealer is None else sealer.overhead)
+        room = pieces * piece - EPOCH_SIZE - RECORD.size
+        if sealer is not None:
+            room -= sealer.overhead
         parts, entries = queue.take(room, self._newcomer_frame)
         content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
-        record = self._epoch + content if sealer is None else sealer.seal(first, content, self._epoch)
-        if sealer is not None and sealer.wants_rotation:
-            self._key_end = 0
+        if sealer is None:
+            record = self._epoch + content
+        else:
+            record = sealer.seal(first, content, self._epoch)
+            if sealer.wants_rotation:
+                self._key_end = 0
         self._next = first + -(-len(record) // piece)
         self._announced_messages = queue.published
         flags = LAST
-        if (taken < self._ask_until and entries) or self._is_request_due(entries):
+        ends_requested_frame = taken < self._ask_until and bool(entries)
+        if ends_requested_frame or self._is_request_due(entries):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
             self._announced = self._next
             self._asked = self._next
@@ -390,7 +406,10 @@ class FeedSender:
         self._wants_heartbeat = False
         self._announced = self._next
         self._asked = self._ack_mark
-        proof = self._sealer.prove_count(published) if self._sealer is not None and self._key_ticks else b""
+        proof = b""
+        has_epoch = self._key_ticks > 0
+        if self._sealer is not None and has_epoch:
+            proof = self._sealer.prove_count(published)
         head = DATAGRAM.pack(self.feed, self._next, HEARTBEAT)
         return head + wire.HEARTBEAT_BODY.pack(self._ack_mark, published, self._epoch) + proof
 
@@ -446,7 +465,10 @@ class FeedSender:
 
     def _check_idle(self, elapsed: int) -> None:
         """Send a heartbeat after the last datagrams, and eventually request reports for them."""
-        self._idle_ticks = self._idle_ticks + elapsed if self._next == self._sent_at_tick else 0
+        if self._next == self._sent_at_tick:
+            self._idle_ticks += elapsed
+        else:
+            self._idle_ticks = 0
         self._sent_at_tick = self._next
         if self._idle_ticks < tuning.TAIL_TICKS:
             return

@@ -17,6 +17,7 @@ from typing import Protocol
 
 from covey.transports.link import Message
 
+from ..feed_frames import kind_of
 from ..wire import DETACHED, Kind
 from .lane import scope_of
 from .lanes import Lanes
@@ -106,7 +107,7 @@ class FeedBypass:
     def send_control(self, frame: Message) -> None:
         """Write a frame that is not a message to the detached subscriptions, to the others, or to both."""
         scope = scope_of(frame)
-        kind = (frame if isinstance(frame, bytes) else frame[0])[0]
+        kind = kind_of(frame)
         if kind == Kind.LEAVING:
             self.attach_all()
             self._member.send_in_order(frame)

@@ -127,8 +127,11 @@ def _prepare(database: sqlite3.Connection, path: str) -> None:
     execute("PRAGMA journal_size_limit = 16777216")  # The journal grows with large messages.
     execute("BEGIN IMMEDIATE")
     (version,) = execute("PRAGMA user_version").fetchone()
-    # SQLite before 3.7.17 has no application_id.
-    (application,) = execute("PRAGMA application_id").fetchone() or (_APPLICATION if version else 0,)
+    row = execute("PRAGMA application_id").fetchone()
+    if row is not None:
+        (application,) = row
+    else:  # SQLite before 3.7.17 has no application_id.
+        application = _APPLICATION if version else 0
     is_empty = not application and not execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if not is_empty and application != _APPLICATION:
         raise ResourceError(path, "is a database of another program")

@@ -42,9 +42,11 @@ async def serve_websocket(request: web.Request, broker: Broker) -> web.StreamRes
     def charge(size: int) -> bool:
         nonlocal received
         received += size
-        return connection.is_authenticated or (
-            received <= _MAX_BEFORE_CONNECT and broker.admission.charge(connection, size)
-        )
+        if connection.is_authenticated:
+            return True
+        if received > _MAX_BEFORE_CONNECT:
+            return False
+        return broker.admission.charge(connection, size)
 
     if (http := HttpConnection.of(request)) is not None:
         # aiohttp buffers whole frames, so an unauthenticated client's bytes must be counted before that.

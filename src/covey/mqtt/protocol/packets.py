@@ -284,11 +284,13 @@ def encode_property(number: int, value: Any) -> bytes:
 
 def encode_properties(values: dict[int, Any]) -> bytes:
     """Encode properties with their length; a list holds repeated properties of one kind."""
-    encoded = b"".join(
-        encode_property(number, item)
-        for number, value in values.items()
-        for item in (value if isinstance(value, list) else (value,))
-    )
+    parts = []
+    for number, value in values.items():
+        if isinstance(value, list):
+            parts += [encode_property(number, item) for item in value]
+        else:
+            parts.append(encode_property(number, value))
+    encoded = b"".join(parts)
     return varint(len(encoded)) + encoded
 
 

@@ -92,7 +92,8 @@ class Gate:
                 BAD_FILTER, f"the name of a service must have at most {MAX_SERVICE_NAME} bytes"
             )
         is_local = name.startswith((ANSWER, ERROR, STATUS))
-        if not (guest.may_subscribe(name) and (is_local or Guest("", self.own).may_subscribe(name))):
+        broker_may_subscribe = is_local or Guest("", self.own).may_subscribe(name)
+        if not (broker_may_subscribe and guest.may_subscribe(name)):
             action = "offering" if name.startswith(SERVE) else "subscribing to"
             self._deny(guest, f"{action} {name[:80]!r} is not permitted")
 
