@@ -45,6 +45,8 @@ _ESTABLISHED_WITH_SERVER = 1.0
 _UNHEARD_ON_WIFI = 2.1
 """Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there."""
 _MAX_WAIT = timeouts.CENSUS.seconds
+_SHORT_PROGRAM = 60.0
+"""Seconds of running up to which a leaving node reports members that never answered. A stopped one exits by then."""
 _MAX_ARRIVAL_STEPS = 2
 """Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
 _QUIET_REDUCTION = 0.3
@@ -96,6 +98,9 @@ class Completeness:
         self._has_warned_of_empty_result = False
         self._has_given_up = False
         """Whether `wait_for_known` has ended although a neighbour had not answered."""
+        self._insists = False
+        self._recount_until = -inf
+        """Until when a leaving node waits for a new census; see `insist_on_members`."""
         self._unverified_since = inf
         self._was_outdated = False
         self._silent_servers = 0
@@ -157,6 +162,20 @@ class Completeness:
     def expect_only_subscribers(self, *topics: str) -> None:
         """Stop waiting for silent members that subscribe neither to these topics, nor to one that was published."""
         self.missing_members.expect_only_subscribers(topics)
+
+    def insist_on_members(self) -> None:
+        """Keep reporting the missing members from now on, because they may lack messages with `wait=True`."""
+        if self._insists:
+            return
+        now = self._loop.time()
+        if now < self._neighbours_end():
+            self._insists = True
+        elif now < self.started_at + _SHORT_PROGRAM and self.missing_members.can_recount():
+            # They may have left since, or may subscribe only to other topics.
+            self._insists = True
+            round_trip = max(self.link_round_trip, self._sources.round_trip())
+            self._recount_until = now + timeouts.RECOUNT.at(round_trip)
+            self._census.wanted_until = max(self._census.wanted_until, self._recount_until)
 
     def count_silent_members(self) -> int:
         """Return how many members have not answered this new node, although others list them."""
@@ -255,7 +274,7 @@ class Completeness:
         if self.missing_members.has_unverified() or self._sources.is_pending:
             return now < self.started_at + timeouts.FIRST_PEER.at(self._sources.round_trip())
         if missing:
-            return now < self._neighbours_end() or self._is_informant_entering()
+            return now < max(self._neighbours_end(), self._recount_until) or self._is_informant_entering()
         return now < self.started_at + self.listening_time
 
     def _is_informant_entering(self) -> bool:
@@ -387,7 +406,8 @@ class Completeness:
         start = self.started_at
         limit = self._neighbours_end()
         peers = self._connections.table.peers
-        are_expected = now < max(limit, census.wanted_until) + _MAX_WAIT or self.is_answer_pending
+        is_recent = now < max(limit, census.wanted_until) + _MAX_WAIT
+        are_expected = is_recent or self._insists or self.is_answer_pending
         absent = census.count_missing(peers) if are_expected else 0
         if absent:
             yield _Gap(f"{_count(absent, 'member')} not answered", limit, limit, is_certain=True)

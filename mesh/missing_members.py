@@ -130,6 +130,10 @@ class MissingMembers:
         prefixes = claim.advertisement.headers.get(HEADER_PREFIXES, "")
         return may_matter(claim, to_publisher=True) and self._may_subscribe(prefixes)
 
+    def can_recount(self) -> bool:
+        """Return whether members are missing, and a sender of a census can still be asked about them."""
+        return bool(self._census.count_missing(self._connections.table.peers) and self._informants())
+
     def refresh(self, now: float) -> None:
         """Request a new census, because a missing member may have left, or a new peer may have one by now."""
         if self._census.wants_only_subscribers or self._queries.has_pins:

@@ -5,6 +5,7 @@
     a leaving node waits for         if                                      at most
     seeds and the nodes they list    it has published                        ARRIVAL for each step
     nodes on its link                it has published with `wait=True`       CENSUS after its start
+    a new census                     the same, and a member never answered   RECOUNT
     further nodes to be heard        the same, and it has no census or list  `settle` plus ENTERING after its start
     a seed, or a neighbour it hears  the same, and it has no peer            FIRST_PEER after its start
     subscribers to connect           the same, or if distant or invited      SUBSCRIBE
@@ -147,6 +148,8 @@ class Shutdown:
         """
         table = connections.table
         discovery.expect_only_subscribers()
+        if is_reliable:
+            discovery.insist_on_members()
         await connections.arrivals.wait()
         if is_reliable:
             await discovery.wait_for_known()

@@ -106,6 +106,8 @@ ETCD_GOODBYE = Timeout(0.0, 3)
 
 FIRST_PEER = Timeout(8.0, 6)
 """The first answer of a neighbour or seed, for a node that has no peer. Its link's queue may be full."""
+RECOUNT = Timeout(0.6, 2)
+"""A new census, which shows whether the members that have never answered still matter."""
 SUBSCRIBE = Timeout(3.0, 16)
 """A subscriber's connection and its subscriptions, through a hub if necessary."""
 FIRST_SUBSCRIBERS = Timeout(5.0, 16)

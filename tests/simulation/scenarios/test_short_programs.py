@@ -253,19 +253,54 @@ async def test_a_new_member_does_not_hide_a_subscriber_behind_the_seed_of_a_neig
     assert values == [21.5]
 
 
-async def behind_a_slow_gateway(world):
-    """Return a seed, a member that uses it, and a further host on that member's link, whose round trip is 2 s."""
-    seed = await world.host("seed", world.backbone).start_node(gossip_bind=SEED)
-    link = world.link(routed=True, latency=1, jitter=0.005)
-    host = world.host("sensor", link)
-    return seed, await world.host("gateway", link).start_node(seeds="seed"), host
-
-
 @pytest.mark.parametrize("age", [30, 30.4, 30.8])
 @simulated
 async def test_a_subscriber_is_reached_through_the_seed_of_a_slow_neighbour(world, age):
-    seed, _, host = await behind_a_slow_gateway(world)
-    values = await subscribe(seed)
+    values = await subscribe(await world.host("seed", world.backbone).start_node(gossip_bind=SEED))
+    link = world.link(routed=True, latency=1, jitter=0.005)
+    host = world.host("sensor", link)
+    await world.host("gateway", link).start_node(seeds="seed")
     await asyncio.sleep(age)
     await report(host, settle=3)
     assert values == [21.5]
+
+
+@simulated
+async def test_a_silent_subscriber_is_still_reported_after_waiting_for_a_slow_one(world, caplog):
+    link = world.link(latency=1, jitter=0.005)
+    host = world.host("sensor", link)
+    values = await subscribe(await world.host("slow", link).start_node())
+    stopped = await world.host("stopped", link).start_node()
+    await subscribe(stopped)
+    await asyncio.sleep(30)
+    stopped.stop()
+    await asyncio.sleep(3)
+    with world.delay(0.7, lambda packet, _: packet.protocol is TCP):
+        await report(host, settle=3)
+    assert values == [21.5]
+    assert "1 member has not answered" in caplog.text
+
+
+@pytest.mark.parametrize("lifetime", [4, 20])
+@pytest.mark.parametrize("other", ["subscribes", "has another topic", "is idle", "is killed"])
+@simulated
+async def test_a_program_that_has_run_for_seconds_reports_a_silent_subscriber(world, caplog, other, lifetime):
+    link = world.link()
+    values = await subscribe(await world.host("base", link).start_node())
+    member = await world.host("other", link).start_node()
+    if other != "is idle":
+        subscription = member.call(
+            member.node.subscribe, "news" if other == "has another topic" else "reading"
+        )
+        await member.enter(subscription)
+    await asyncio.sleep(5)
+    if other == "is killed":
+        member.kill()
+    else:
+        member.stop()
+    sensor = await world.host("sensor", link).start_node()
+    await asyncio.sleep(lifetime)
+    await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
+    await sensor.exit()
+    assert values == [21.5]
+    assert ("1 member has not answered" in caplog.text) == (other == "subscribes")
