@@ -27,6 +27,9 @@ OPTIONS = frozenset(
 """The frames that set an option of the next SUBSCRIBE."""
 _MAX_CHECKPOINTS = 16
 """Maximum number of unconfirmed checkpoints per subscriber."""
+_FIRST_AGE_LIMIT = 10_000
+"""The milliseconds that they state on a first connection as the age of any older subscription."""
+_UNLIMITED_AGE = (1 << 32) - 1
 
 
 def read_option(subscriber: TopicSubscriber, frame: bytes) -> None:
@@ -54,6 +57,8 @@ def read_subscribe(subscriber: TopicSubscriber, content: bytes) -> SubscribeRequ
     request = subscriber.legacy.next_request
     subscriber.legacy.next_request = SubscribeRequest()
     request.number, request.flags, request.since, request.age = SUBSCRIBE.unpack_from(content)
+    if request.age == _FIRST_AGE_LIMIT:
+        request.full_age = _UNLIMITED_AGE  # On a slow path, connecting takes longer than that limit.
     request.pattern = content[SUBSCRIBE.size :].decode()
     request.resumes = subscriber.is_resuming
     return request

@@ -3,8 +3,10 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from covey.mesh.events import Whisper
+from covey.mesh.topics.subscribing import legacy
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.meshes import SEED, Mesh
 
@@ -304,3 +306,15 @@ async def test_a_program_that_has_run_for_seconds_reports_a_silent_subscriber(wo
     await sensor.exit()
     assert values == [21.5]
     assert ("1 member has not answered" in caplog.text) == (other == "subscribes")
+
+
+@simulated
+async def test_a_subscriber_of_an_earlier_release_gets_a_reading_after_a_slow_start(world, monkeypatch):
+    for module in ("source", "requests"):
+        monkeypatch.setattr(f"covey.mesh.topics.subscribing.{module}.NUMBERS_PROPERTY", "X-Unknown")
+    frames = legacy.subscribe_frames
+    monkeypatch.setattr(legacy, "subscribe_frames", lambda request: frames(replace(request, age=10_000)))
+    values = await subscribe(await world.host("seed", world.backbone).start_node(gossip_bind=SEED))
+    await asyncio.sleep(20)
+    await report(world.host("sensor", world.link(nat="cone", latency=1, jitter=0.005)), seeds="seed")
+    assert values == [21.5]
