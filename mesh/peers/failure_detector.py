@@ -35,7 +35,7 @@ from .actions import Action, Evidence, Probe, SendPing
 from .departures import Departures
 from .grace import GracePeriods
 from .mass_failure import MassFailure
-from .path import Route
+from .path import Datagrams, Route
 from .ping_schedule import (
     PING_AFTER,
     RETRY,
@@ -547,7 +547,7 @@ class FailureDetector:
         until = record.health.suspected_at + self.grace.stall_time(record)
         record.silence.deadline = max(record.silence.deadline, until)
 
-    def confirmed_at(self, uuid: UUID, asker: UUID, now: float) -> float | None:
+    def handle_indirect_probe(self, uuid: UUID, asker: UUID, now: float) -> float | None:
         """Return when a peer was last known to be alive, for an indirect ack; None if it may be dead.
 
         An open port counts, because the backlog of a stopped process may have no room for the asker's probe.
@@ -560,7 +560,12 @@ class FailureDetector:
         # A failed probe may have led to a report, which older news from the same node must not refute.
         if record.is_evasive or record.silence.failed_probes:
             return now if record.silence.is_open else None
-        return record.health.heard_at if record.is_ready else None
+        if not record.is_ready:
+            return None
+        if record.path.datagrams is Datagrams.NONE:
+            # Routine PINGs are further apart than the asker waits, so its next probe would get the same answer.
+            self._peers.actions.append(SendPing(uuid))
+        return record.health.heard_at
 
     def handle_indirect_ack(self, uuid: UUID, heard_at: float) -> None:
         """Give an evasive peer more time if another member heard it during its silence."""

@@ -472,7 +472,7 @@ class Membership(AnnouncementListener):
     def handle_indirect_probe(self, member: UUID, uuid: UUID) -> None:
         """Answer an indirect probe with the time at which this node last heard the peer."""
         now = self._clock()
-        heard_at = self._detector.confirmed_at(uuid, member, now)
+        heard_at = self._detector.handle_indirect_probe(uuid, member, now)
         if heard_at is not None:
             self.announcer.send_indirect_ack(member, uuid, max(0.0, now - heard_at), now)
             self._host.flush()

@@ -374,7 +374,7 @@ class ZreCore:
             case PingOk():
                 self.connector.answered(record, record.session.answered(), now)
             case IndirectProbe(uuid=uuid):
-                if (heard_at := table.detector.confirmed_at(uuid, record.uuid, now)) is not None:
+                if (heard_at := table.detector.handle_indirect_probe(uuid, record.uuid, now)) is not None:
                     self.outbound.send(record, IndirectAck(uuid, max(0.0, now - heard_at)))
             case IndirectAck(uuid=uuid, age=age):
                 table.detector.handle_indirect_ack(uuid, now - age)

@@ -236,7 +236,7 @@ def test_a_node_does_not_vouch_for_a_peer_after_a_failed_probe() -> None:
     watch.meet(ONE)
     watch.detector.reported(ONE, "hub", Suspicion.UNREACHABLE, watch.now)
     watch.detector.evidence(ONE, Evidence.SILENT, watch.now)
-    assert watch.detector.confirmed_at(ONE, TWO, watch.now) is None
+    assert watch.detector.handle_indirect_probe(ONE, TWO, watch.now) is None
 
 
 def test_a_vouch_no_newer_than_our_own_evidence_is_ignored() -> None:

@@ -599,3 +599,18 @@ async def test_a_retransmission_does_not_revive_a_peer_whose_port_is_closed(worl
         victim.kill()
         await asyncio.sleep(1)
     await mesh.loses(victim, 1)
+
+
+@simulated
+async def test_a_witness_without_udp_keeps_neighbours_that_hear_each_other_only_one_way(world):
+    mesh = Mesh(world, "routed")
+    [server] = mesh.seed_hosts
+    world.drop(lambda packet, to: packet.protocol is UDP and server in (packet.sender, to))
+    await mesh.start_seed(server)
+    link = mesh.new_link()
+    first, second = [await mesh.add(world.host(name, link)) for name in ("first", "second")]
+    await asyncio.sleep(10)
+
+    with world.cut(first.host, second.host, one_way=True):
+        await asyncio.sleep(20)
+    assert not mesh.exits
