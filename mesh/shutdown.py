@@ -10,6 +10,7 @@
     a seed, or a neighbour it hears  the same, and it has no peer            FIRST_PEER after its start
     subscribers to connect           the same, or if distant or invited      SUBSCRIBE
     distant peers to be connected    whispers or shouts wait for them        LAST_WHISPERS
+    peers to be reconnected          no datagram can carry its goodbye       ATTEMPT
     all that is still missing        always                                  `Timings.leaving` plus CLOSING
     acknowledgements                 it has published with `wait=True`       while they make progress
 
@@ -30,6 +31,8 @@ from covey import timeouts, timers
 
 from .completeness import Completeness
 from .connections.manager import Connections
+from .peers.path import Datagrams
+from .peers.record import ConnectionState
 
 _log = logging.getLogger(__name__)
 _QUIET_PERIOD = 0.1
@@ -106,6 +109,8 @@ class Shutdown:
             closing = timeouts.CLOSING.at(_slowest(connections, connections.table.peers))
             self._reserve += closing
             self._deadline += closing + self._loop.time() - started_at
+            attempt = timeouts.ATTEMPT.at(_slowest(connections, _would_miss_goodbye(connections)))
+            await self.wait_while(lambda: bool(_would_miss_goodbye(connections)), attempt)
 
         with suppress(TimeoutError):
             async with timers.timeout_at(self._deadline - self._reserve - farewell()):
@@ -209,6 +214,21 @@ async def _wait_for_distant_peers(connections: Connections, since: float) -> Non
     with suppress(TimeoutError):
         async with timers.timeout_at(since + timeouts.LAST_WHISPERS.at(_slowest(connections, distant))):
             await connections.outgoing.wait_reached(lambda uuid: uuid in distant and table.is_alive(uuid))
+
+
+def _would_miss_goodbye(connections: Connections) -> list[UUID]:
+    """Return the peers that depend on a connection, to them or to a hub, that is being restored."""
+    table = connections.table
+    forwarding = connections.membership.forwarding
+    is_at_hub = forwarding is not None and bool(forwarding.datagrams.hubs)
+    peers = []
+    for uuid, record in table.peers.items():
+        if record.connection.state is ConnectionState.UP:
+            continue
+        lacks_hub = record.path.hub not in (None, table.own) and not is_at_hub
+        if lacks_hub or record.path.datagrams is Datagrams.NONE:
+            peers.append(uuid)
+    return peers
 
 
 def _is_distant(connections: Connections, uuid: UUID) -> bool:

@@ -614,3 +614,18 @@ async def test_a_witness_without_udp_keeps_neighbours_that_hear_each_other_only_
     with world.cut(first.host, second.host, one_way=True):
         await asyncio.sleep(20)
     assert not mesh.exits
+
+
+@pytest.mark.parametrize("relay", [False, True])
+@simulated
+async def test_a_goodbye_without_udp_waits_for_a_slow_reconnection(world, relay):
+    world.drop(lambda packet, _: packet.protocol is UDP)
+    mesh = await Mesh(world, "routed", relay=relay).start(1)
+    leaver = await mesh.add(world.host("far", world.link(routed=True, latency=1.0)))
+    await asyncio.sleep(60)
+
+    leaver.host.reset_connections()
+    await asyncio.sleep(0.1)
+    await leaver.exit()
+    await asyncio.sleep(30)
+    assert [report.reason for report in mesh.exits_among_members()] == ["goodbye"]
