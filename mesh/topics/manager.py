@@ -115,6 +115,7 @@ class Topics:
         )
         self.publisher.round_trip = self._round_trip
         self._audience = Audience(self.publisher, host)
+        self.publisher.table.recent.is_awaited = self.lacks_subscribers
         self.will_waiter = WillWaiter(self.publisher, self._audience, host)
         self._reader = TopicReader(tasks, host, access, tombstones)
         self._closing: dict[asyncio.Future[None], Subscription[Any]] = {}

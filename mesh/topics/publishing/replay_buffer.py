@@ -55,6 +55,7 @@ class ReplayBuffer:
 
     Attributes:
         on_evict: gets each entry that leaves the buffer; None unless an invited subscriber may need them.
+        is_awaited: returns whether a subscriber has yet to connect. Frames do not expire meanwhile.
     """
 
     def __init__(self, now: Callable[[], int]) -> None:
@@ -63,6 +64,7 @@ class ReplayBuffer:
         """The number of messages in bundles, minus the number of bundles."""
         self._now = now
         self.on_evict: Callable[[ReplayEntry], None] | None = None
+        self.is_awaited: Callable[[], bool] = lambda: False
         self._held_at = inf
         self._loop = asyncio.get_running_loop()
         self._release: asyncio.TimerHandle | None = None
@@ -158,7 +160,7 @@ class ReplayBuffer:
             return
         self._max_bytes = _MAX_BYTES
         held = self.frames
-        old = self._now() - int(_MAX_AGE * 1e9)
+        old = 0 if self.is_awaited() else self._now() - int(_MAX_AGE * 1e9)
         while held and (_time_of(held[0]) < old or self._bytes > self._max_bytes):
             self._evict_oldest()
         self._release = self._loop.call_later(_MAX_AGE, self._release_old) if held else None

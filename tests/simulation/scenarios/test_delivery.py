@@ -716,3 +716,22 @@ async def test_an_outage_that_delays_the_first_connection_is_replayed(world):
             await asyncio.sleep(1)
     await asyncio.sleep(15)
     assert received == list(range(18))
+
+
+@pytest.mark.parametrize("size", [8, 100_000], ids=["fits", "overflows"])
+@simulated
+async def test_messages_before_a_delayed_first_connection_arrive_or_are_counted(world, size):
+    link = world.link()
+    publisher, reader = [await world.host(name, link).start_node() for name in ("publisher", "reader")]
+    received = []
+    subscription = reader.call(reader.node.subscribe, "level")
+    await reader.enter(reader.call(subscription.on_message, received.append))
+    await asyncio.sleep(3)
+
+    with world.drop(lambda packet, _: packet.protocol is TCP):
+        for _ in range(70):
+            await publisher.run(publisher.node.publish("level", bytes(size)))
+            await asyncio.sleep(1)
+    await asyncio.sleep(15)
+    assert len(received) + subscription.missed == 70
+    assert bool(subscription.missed) == (size > 8)
