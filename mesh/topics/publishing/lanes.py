@@ -47,6 +47,10 @@ _PIECES_PER_WINDOW = 8
 _IDLE_PROBES_PER_WINDOW = 2
 _MAX_UNMEASURED_BYTES = 2 << 20
 """Until the link has proved slow, new messages may exceed the window up to this many bytes in flight."""
+_LONG_PATH = 0.005
+_FIRST_UNMEASURED_BYTES = 128 << 10
+"""From this round trip on, in seconds, that limit starts at this size and grows like TCP's slow start. A larger
+burst overflows a slow link's queue, and the repair takes many round trips."""
 _FLUSH_BYTES = 128 << 10
 """After this many bytes, the lanes find out whether the kernel takes more."""
 _MAX_CACHED_TOPICS = 10_000
@@ -87,6 +91,7 @@ class Lanes:
         max_frames: the length at which a lane is full.
         now: returns the current timestamp.
         on_room: called when a lane has become empty, or is no longer full.
+        round_trip: the seconds of a round trip to the subscriber.
 
     Attributes:
         messages: the live messages that are waiting.
@@ -101,6 +106,8 @@ class Lanes:
         max_frames: int,
         now: Callable[[], int],
         on_room: Callable[[], None],
+        *,
+        round_trip: float,
     ) -> None:
         self._connection = connection
         self._pipe = pipe
@@ -109,6 +116,7 @@ class Lanes:
         self._on_room = on_room
         self._clock = asyncio.get_running_loop().time
         self._is_local = pipe.endpoint.startswith("ipc:")
+        self._is_path_long = round_trip >= _LONG_PATH
         self._lanes: dict[int, Lane] = {}
         self._by_topic: dict[bytes, tuple[Lane, ...]] = {}
         self._generation = 0
@@ -477,6 +485,13 @@ class Lanes:
         """Whether the window is a strict limit, because the link has proved slow or the frames are not live."""
         return self.window.has_seen_queue or self._has_history
 
+    @property
+    def _max_unmeasured(self) -> int:
+        """The limit of the bytes in flight until the link has proved slow."""
+        if not self._is_path_long:
+            return _MAX_UNMEASURED_BYTES
+        return min(_FIRST_UNMEASURED_BYTES + self.window.delivered, _MAX_UNMEASURED_BYTES)
+
     def _look_for_queue(self) -> None:
         """Tell the window if TCP is still sending overdue bytes.
 
@@ -503,7 +518,7 @@ class Lanes:
             return False
         if in_flight < self.window.size and not self._ignores_window:
             return self._connection.has_room()
-        may_be_fast = not self._is_paced and in_flight < _MAX_UNMEASURED_BYTES
+        may_be_fast = not self._is_paced and in_flight < self._max_unmeasured
         # Only the kernel goes on sending if the program blocks its event loop next, so it gets what it takes.
         if self._ignores_window or may_be_fast:
             return not self._pipe.unsent and self._connection.has_room()

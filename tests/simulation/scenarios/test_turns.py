@@ -143,6 +143,20 @@ async def test_a_slow_link_is_noticed_before_its_first_receipt(world):
     assert max(alarms.delays[15:]) < 0.35
 
 
+@simulated
+async def test_an_alarm_passes_the_first_frame_on_a_long_path(world):
+    link = world.link(latency=0.03)
+    robot, station = [await world.host(name, link).start_node() for name in ("robot", "station")]
+    station.host.interface.bandwidth = 500_000
+    alarms, _ = [await Listener.start(station, topic) for topic in ("alarm", "cam/")]
+    await robot.run(robot.node.wait_subscribed("cam/0"))
+    await asyncio.sleep(3)
+    robot.run(film(robot.node, 900_000, frames=3))
+    await robot.run(raise_alarms(robot.node))
+    assert len(alarms.messages) == 20
+    assert max(alarms.delays) < 0.6
+
+
 @pytest.mark.parametrize("is_behind_first", [False, True])
 @simulated
 async def test_an_alarm_passes_a_backlog_or_catch_up_that_precedes_its_subscription(world, is_behind_first):
