@@ -735,3 +735,25 @@ async def test_messages_before_a_delayed_first_connection_arrive_or_are_counted(
     await asyncio.sleep(15)
     assert len(received) + subscription.missed == 70
     assert bool(subscription.missed) == (size > 8)
+
+
+@simulated
+async def test_a_delayed_first_connection_counts_the_losses_of_a_topic_without_a_replay(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MAX_FRAMES", 3)
+    link = world.link()
+    publisher, reader = [await world.host(name, link).start_node() for name in ("publisher", "reader")]
+    received = []
+    subscription = reader.call(reader.node.subscribe, "alarm")
+    await reader.enter(reader.call(subscription.on_message, received.append))
+    await asyncio.sleep(3)
+
+    with world.drop(lambda packet, _: packet.protocol is TCP):
+        for topic in ["alarm"] * 2 + ["level"] * 3:
+            await publisher.run(publisher.node.publish(topic, 1))
+            await asyncio.sleep(0.1)
+    for _ in range(2):
+        await asyncio.sleep(10)
+        await publisher.run(publisher.node.publish("alarm", 1))
+        await asyncio.sleep(1)
+        reader.host.reset_connections()
+    assert [message.missed for message in received] == [2, 0]
