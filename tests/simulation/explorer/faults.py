@@ -117,9 +117,13 @@ class Faults:
         recent = self._recent(first, second)
         for fault in recent:
             is_direct = fault.is_between(first.host, second.host)
-            # A seed matters on its own only to a pair that needs it, and only if there is no other.
+            # A seed matters on its own only to a pair that needs it, and only if no other is in reach.
             needs_seed = self._scenario.layout.needs_seed(first.host, second.host)
-            is_vital = is_direct or (needs_seed and len(self._scenario.layout.seeds) == 1)
+            seeds = self._scenario.layout.seeds
+            cuts_all_seeds = all(
+                fault.is_between(first.host, seed) or fault.is_between(second.host, seed) for seed in seeds
+            )
+            is_vital = is_direct or (needs_seed and cuts_all_seeds)
             if fault.harm is Harm.SEVERE and is_vital:
                 return True
             others = [other for other in recent if other is not fault and _overlap(fault, other)]
