@@ -61,6 +61,8 @@ class PeerSession:
         self._last_content = 0
         self.pings_sent = 0
         self._replies = 0
+        self._unanswered: list[int] = []
+        """The sequences of the PINGs that have no reply yet."""
         self._awaited = (0, 0, 0)
         self._app_sent = 0
         self._app_acked = 0
@@ -143,17 +145,24 @@ class PeerSession:
     def pinged(self) -> int:
         """Count a sent PING and return its number. Its reply acknowledges all earlier messages."""
         self.pings_sent += 1
+        self._unanswered.append(self._sent)
         if self._awaited[0] <= self._replies:
             self._awaited = (self.pings_sent, self._count, self._app_sent)
         return self.pings_sent
 
-    def answered(self) -> int:
-        """Count a reply and return the number of its PING; replies arrive in order."""
-        self._replies += 1
+    def answered(self, echo: int | None) -> int:
+        """Count a reply and return the number of its PING. `echo` is the sequence of that, if the peer states it."""
+        # Replies arrive in order, but a peer that drops its record of this node loses those that it had queued.
+        covered = 1
+        if echo is not None and echo in self._unanswered:
+            covered += self._unanswered.index(echo)
+        del self._unanswered[:covered]
+        before = self._replies
+        self._replies += covered
         if self._replies == self._retained_until:
             self.retained = None
         ping, count, app_sent = self._awaited
-        if self._replies == ping:
+        if before < ping <= self._replies:
             self._app_acked = app_sent
             self._confirmed = count
             if count >= self._last_content:

@@ -362,17 +362,17 @@ class ZreCore:
             case Join(group=group, status=status) | Leave(group=group, status=status):
                 table.change_group(record, group, status, is_member=isinstance(message, Join))
             case _:
-                self._handle_control(record, message, now)
+                self._handle_control(record, message, sequence, now)
 
-    def _handle_control(self, record: PeerRecord, message: Message, now: float) -> None:
+    def _handle_control(self, record: PeerRecord, message: Message, sequence: int, now: float) -> None:
         table = self.table
         match message:
             case Ping(has_no_subscriptions=flag):
                 table.set_subscription_flag(record, flag)
-                self.outbound.send(record, PingOk())
+                self.outbound.send(record, PingOk(sequence if record.speaks_covey else None))
                 self.connector.pinged(record, now)
-            case PingOk():
-                self.connector.answered(record, record.session.answered(), now)
+            case PingOk(echo=echo):
+                self.connector.answered(record, record.session.answered(echo), now)
             case IndirectProbe(uuid=uuid):
                 if (heard_at := table.detector.handle_indirect_probe(uuid, record.uuid, now)) is not None:
                     self.outbound.send(record, IndirectAck(uuid, max(0.0, now - heard_at)))

@@ -121,6 +121,8 @@ class PingOk(Value):
     """The reply to PING."""
 
     id: ClassVar[int] = 7
+    echo: int | None = None
+    """The sequence of that PING. Plain ZRE nodes and earlier releases omit it."""
 
 
 class Election(Value):
@@ -207,6 +209,8 @@ def _encode_fields(message: Message) -> bytes:
             return _string(group) + _string(uuid)
         case Ping(has_no_subscriptions=flag) if flag is not None:
             return bytes((flag,))
+        case PingOk(echo=echo) if echo is not None:
+            return echo.to_bytes(2)
         case IndirectProbe(uuid=node):
             return node.bytes
         case IndirectAck(uuid=node, age=age):
@@ -239,13 +243,17 @@ def _decode_ping(fields: Fields) -> Ping:
     return Ping(fields.number(1) == 1 if fields.left in (1, 1 + _U32.size) else None)
 
 
+def _decode_ping_ok(fields: Fields) -> PingOk:
+    return PingOk(fields.number(2) if fields.left in (2, 2 + _U32.size) else None)
+
+
 _DECODERS: dict[int, Callable[[Fields, tuple[bytes, ...]], Message]] = {
     Hello.id: lambda fields, content: _decode_hello(fields),
     ShoutMessage.id: lambda fields, content: ShoutMessage(fields.text(), content),
     Join.id: lambda fields, content: Join(fields.text(), fields.number(1)),
     Leave.id: lambda fields, content: Leave(fields.text(), fields.number(1)),
     Ping.id: lambda fields, content: _decode_ping(fields),
-    PingOk.id: lambda fields, content: PingOk(),
+    PingOk.id: lambda fields, content: _decode_ping_ok(fields),
     ELECT: lambda fields, content: Election(ELECT, fields.text(), fields.text()),
     LEADER: lambda fields, content: Election(LEADER, fields.text(), fields.text()),
     Goodbye.id: lambda fields, content: Goodbye(),

@@ -189,7 +189,7 @@ def test_ping_is_answered() -> None:
     a.core.receive([b"\x01" + b.uuid.bytes, *encode(Ping(), 2)], net.now)
     (answer,) = drain(a)
     assert isinstance(answer, Send)
-    assert decode(answer.frames) == (PingOk(), 2)
+    assert decode(answer.frames) == (PingOk(echo=2), 2)
 
 
 def test_a_sequence_gap_drops_a_peer_until_its_next_sighting() -> None:

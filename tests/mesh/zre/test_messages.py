@@ -38,6 +38,7 @@ EVERY_MESSAGE: list[Message] = [
     Leave("g" * 255, 255),
     Ping(),
     PingOk(),
+    PingOk(0),
     Election(8, "g", "F" * 32),
     Election(9, "g", "0" * 32),
     Goodbye(),
