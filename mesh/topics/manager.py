@@ -449,7 +449,7 @@ class Topics:
 
     def mesh_grew(self, uuid: UUID) -> None:
         """Handle any peer that has entered, whether it publishes or not."""
-        self.publisher.invitations.handle_entered(uuid)
+        self.publisher.handle_entered(uuid)
         self._reader.schedule_review()
 
     def peer_entered(self, peer: Peer, endpoint: str) -> None:

@@ -141,7 +141,11 @@ class Invitations:
             ProtocolError: a pattern is invalid.
         """
         uuid = subscriber.uuid
-        if interest.version < self._versions.get(uuid, 0) or not self._host.knows(uuid):
+        if not self._host.knows(uuid):
+            subscriber.early_interest = interest
+            return None
+        subscriber.early_interest = None
+        if interest.version < self._versions.get(uuid, 0):
             return None
         if self._table.has_evicted and subscriber.had_topics:  # Its queue may hold the messages of any.
             return None

@@ -792,3 +792,20 @@ async def test_a_subscriber_that_vanishes_before_it_enters_is_not_waited_for_lon
     assert publisher.node._running.topics.publisher.invitations.pending
 
     await publisher.run(publisher.node.wait_for_listeners(timeout=4))
+
+
+@simulated
+async def test_a_connection_is_closed_although_its_interest_came_while_it_was_no_peer(world, monkeypatch):
+    first, second = await mesh(world, 2, small_mesh=2)
+    with monkeypatch.context() as patch:
+        patch.setattr(first.node._running.topics._host, "knows", lambda _: False)
+        await start(neighbour(world, first, "n2"))
+        await asyncio.sleep(15)
+    assert connections(world) == 1
+
+    first.call(first.node._running.topics.mesh_grew, second.node.uuid)
+    await asyncio.sleep(1)
+    assert connections(world) == 0
+    await publish(first, "to/n1/x")
+    await asyncio.sleep(1)
+    assert second.values == [1]
