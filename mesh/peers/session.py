@@ -152,10 +152,11 @@ class PeerSession:
 
     def answered(self, echo: int | None) -> int:
         """Count a reply and return the number of its PING. `echo` is the sequence of that, if the peer states it."""
+        is_expected = bool(self._unanswered) if echo is None else echo in self._unanswered
+        if not is_expected:
+            return self._replies  # It answers a PING of an earlier session.
         # Replies arrive in order, but a peer that drops its record of this node loses those that it had queued.
-        covered = 1
-        if echo is not None and echo in self._unanswered:
-            covered += self._unanswered.index(echo)
+        covered = 1 if echo is None else 1 + self._unanswered.index(echo)
         del self._unanswered[:covered]
         before = self._replies
         self._replies += covered

@@ -5,7 +5,7 @@ import pytest
 from covey.mesh.peers.session import PeerSession
 
 
-@pytest.mark.parametrize(("echo", "expected"), [(None, 1), (2, 1), (4, 3), (999, 1)])
+@pytest.mark.parametrize(("echo", "expected"), [(None, 1), (2, 1), (4, 3), (999, 0)])
 def test_a_reply_that_names_its_ping_makes_up_for_lost_ones(echo, expected):
     session = PeerSession()
     session.next_sequence(is_content=True)
@@ -14,6 +14,7 @@ def test_a_reply_that_names_its_ping_makes_up_for_lost_ones(echo, expected):
         session.pinged()
 
     assert session.answered(echo) == expected
-    assert session.is_confirmed
+    assert session.is_confirmed == (expected > 0)
     assert not session.has_answered(expected + 1)
     assert session.answered(5) == 4
+    assert session.answered(None) == 4
