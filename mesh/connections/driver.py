@@ -259,7 +259,7 @@ class PeerDriver(MembershipHost, ABC):
     def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
         def timed(round_trip: float) -> None:
             if (record := self.table.record_at(place.endpoint(place.port))) is not None:
-                record.path.timed_by_kernel(round_trip, self.clock())
+                record.path.timing.timed_by_kernel(round_trip, self.clock())
 
         async def check() -> None:
             async with self._port_checks:

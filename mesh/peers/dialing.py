@@ -173,7 +173,7 @@ class Dialing:
         if (record := self._table.records.get(uuid)) is None:
             return
         record.path.timing.accepted_after(seconds)
-        record.path.timed_by_kernel(round_trip, self._host.clock())
+        record.path.timing.timed_by_kernel(round_trip, self._host.clock())
 
     def unreached(self) -> list[PeerRecord]:
         """Return the nodes that were announced some time ago, and cannot be reached or do not connect back."""

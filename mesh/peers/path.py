@@ -219,7 +219,3 @@ class Path:
     def dialed_back(self, now: float) -> None:
         """Record that it has answered a dial-back for its mailbox."""
         self.dialed_back_at = now
-
-    def timed_by_kernel(self, seconds: float, now: float) -> None:
-        """Record the kernel's round trip of a connection to it."""
-        self.timing.timed_by_kernel(seconds, now, is_on_link=self.datagrams is Datagrams.LINK)

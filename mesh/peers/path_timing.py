@@ -95,14 +95,15 @@ class PathTiming:
             self.fastest = min(self.round_trips)
             self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0
 
-    def timed_by_kernel(self, seconds: float, now: float, *, is_on_link: bool = False) -> None:
+    def timed_by_kernel(self, seconds: float, now: float) -> None:
         """Record the kernel's round trip. No busy process prolongs that, so one sample confirms a slow path."""
         if seconds <= SLOW_RTT:
             self._kernel_rtt = seconds
             return
         if self.rtt:
             return
-        if self.may_be_slow and is_on_link:
-            self.round_trips = ()  # That sample is too short if it was the reply to an earlier broadcast.
+        if self.fastest > DISTANT_RTT:
+            # The only sample is too short if it was the reply to a broadcast, or to a query for the port's last owner.
+            self.round_trips = ()
         self.timed(seconds, now)
         self.rtt = self.fastest

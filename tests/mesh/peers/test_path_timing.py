@@ -32,3 +32,11 @@ def test_only_a_second_sample_corrects_the_kernel():
     assert (timing.distance, timing.recent) == (0.3, 0.3)
     timing.timed(0.04, 2)
     assert (timing.distance, timing.recent) == (0.04, 0.04)
+
+
+@pytest.mark.parametrize(("sample", "expected"), [(0.001, 0.001), (0.37, 1.3), (0.6, 1.3)])
+def test_the_kernel_confirms_a_slow_path_unless_a_sample_shows_a_lan(sample, expected):
+    timing = PathTiming()
+    timing.timed(sample, 0)
+    timing.timed_by_kernel(1.3, 1)
+    assert timing.rtt == expected
