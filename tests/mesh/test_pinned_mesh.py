@@ -226,5 +226,6 @@ async def test_a_removed_member_logs_that_members_do_not_respond(
     shutil.copytree(pins.pinned, tmp_path / "its own")  # where the others still are
     late = await enter("removed", Pinned(tmp_path / "its own", removed.keys))
     await until(lambda: late.statistics().members_heard >= 2)
-    await until(lambda: "do not answer this machine: its key was probably revoked" in caplog.text)
+    # The warning comes only once, and may precede the second member's announcement.
+    await until(lambda: "its key was probably revoked, or removed from the pinned keys" in caplog.text)
     assert late.peers() == ()

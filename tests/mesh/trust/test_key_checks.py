@@ -1,4 +1,4 @@
-"""Keys that were copied to another machine."""
+"""Keys that were copied to another machine, or removed from the mesh."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
-from covey.mesh.trust.key_checks import HEADER_MACHINE, DuplicateKeyCheck
+from covey.mesh.trust.key_checks import HEADER_MACHINE, DuplicateKeyCheck, ExclusionCheck
 
 OURS, THEIRS = b"o" * 32, b"t" * 32
 
@@ -47,3 +47,13 @@ def test_processes_on_one_machine_and_restarts_are_not_copies(
             peers.append(peer(5, THEIRS, "b"))
         duplicates.check()
     assert caplog.text == ""
+
+
+@pytest.mark.parametrize(("heard", "subject"), [(1, "1 member nearby does"), (2, "2 members nearby do")])
+def test_unresponsive_members_are_counted_in_one_warning(heard, subject, caplog):
+    exclusion = ExclusionCheck(OURS, lambda: heard, lambda: [peer(1, OURS, "c")])
+    exclusion.check()
+    assert caplog.text == ""
+    for _ in range(5):
+        exclusion.check()
+    assert caplog.text.count(f"{subject} not answer this machine") == 1
