@@ -11,12 +11,12 @@ from covey import timeouts
 
 from .connections.addresses import is_local_address
 from .missing_members import may_lead_to_others, may_matter
+from .peers.record import PeerRecord, is_idle
 
 if TYPE_CHECKING:
     from covey.discovery.sighting import Place
 
     from .connections.manager import Connections
-    from .peers.record import PeerRecord
 
 ESTABLISHED_AFTER = 2.0
 """Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
@@ -84,7 +84,7 @@ class CensusResponder:
     def _is_meeting_others(self, asker: UUID, *, is_publisher: bool) -> bool:
         """Return whether a census would omit a neighbour that has been heard. On a slow link, meeting takes seconds."""
         now = self._loop.time()
-        for uuid, challenge in self._connections.announcer.unverified().items():
+        for uuid, challenge in self._connections.announcer.unverified():
             if uuid == asker or challenge.is_promising:
                 continue
             claim = challenge.claim
@@ -132,4 +132,4 @@ class CensusResponder:
 def _is_needless(record: PeerRecord, now: float) -> bool:
     """Whether a new node need not wait for a peer, because it has stalled and would add nothing to any result."""
     has_stalled = record.is_evasive and now > record.health.heard_at + _SUSPENDED_AFTER
-    return has_stalled and record.is_idle
+    return has_stalled and is_idle(record, record.details)

@@ -12,7 +12,8 @@ from covey import timeouts
 from covey.discovery.announce.census import fingerprint
 from covey.timers import EarliestTimer
 
-from .headers import HEADER_DETAILS, HEADER_HOST, HEADER_HUB, HEADER_PREFIXES
+from .headers import HEADER_DETAILS, HEADER_HUB, HEADER_PREFIXES
+from .peers.record import is_idle
 from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
 
 if TYPE_CHECKING:
@@ -105,8 +106,10 @@ class MissingMembers:
         self._ask(self._connections.clock())
         peers = self._connections.table.peers
         has_unnamed = self._census.shortfall(len(peers)) > len(self._census.missing(peers))
-        if not self._census.senders or has_unnamed or self._connections.announcer.being_verified():
-            return False
+        if not self._census.senders or has_unnamed:
+            return False  # It is not known who is missing.
+        if self._connections.announcer.being_verified():
+            return False  # A node is about to enter.
         missing = self._fingerprints()
         spared = self._evasive if spares_evasive else self._silent
         return bool(missing) and spared.issuperset(missing)
@@ -116,12 +119,14 @@ class MissingMembers:
 
         One that drops all inbound packets looks like one on a slow path, so only its announcement can rule it out.
         """
-        return any(map(self._is_needed, self._connections.announcer.unverified().values()))
+        return any(self._is_needed(challenge) for _, challenge in self._connections.announcer.unverified())
 
     def _is_needed(self, challenge: Challenge) -> bool:
         claim = challenge.claim
-        if claim.advertisement is None or challenge.is_off_link or not self._connections.table.peers:
-            return True
+        if claim.advertisement is None:
+            return True  # Nothing is known that could rule it out.
+        if challenge.is_off_link or not self._connections.table.peers:
+            return True  # It may be the only way to further members.
         has_census = challenge.place.interface in self._census.links
         if not has_census and may_lead_to_others(claim, self._connections.clock()):
             return True
@@ -220,9 +225,8 @@ def may_lead_to_others(claim: Claim, now: float) -> bool:
 def may_matter(claim: Claim, *, to_publisher: bool) -> bool:
     """Return whether a node may add to a new node's results, or may subscribe if that one only publishes."""
     advertisement = claim.advertisement
-    if advertisement is None or not advertisement.has_no_subscriptions:
+    if advertisement is None:
         return True
     if to_publisher:
-        return False
-    is_in_catalog = HEADER_DETAILS in advertisement.headers or HEADER_HOST in advertisement.headers
-    return any((not advertisement.is_silent, advertisement.services, advertisement.groups, is_in_catalog))
+        return not advertisement.has_no_subscriptions
+    return not is_idle(advertisement, advertisement.headers.get(HEADER_DETAILS, ""))

@@ -6,7 +6,6 @@ import asyncio
 import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
-from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -119,7 +118,7 @@ class NodeTopicHost(TopicHost):
 
     def may_be_leaving(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)
-        return record is not None and record.leaving.confirm_at < inf
+        return record is not None and record.leaving.is_verifying
 
     def public_key_of(self, uuid: UUID) -> bytes | None:
         record = self._connections.table.records.get(uuid)
@@ -127,11 +126,12 @@ class NodeTopicHost(TopicHost):
 
     def is_mesh_large(self) -> bool:
         connections = self._connections
-        size = 1 + max(len(connections.table.peers), connections.announcer.heard)
+        limit = connections.config.small_mesh
+        if connections.membership.size > limit:
+            return True
         # A new node must not connect to the first publishers that it meets, only because it has not met the others.
-        if connections.clock() < connections.announcer.large_mesh_until:
-            size = max(size, SMALL_MESH + 1)
-        return size > connections.config.small_mesh
+        # A member's report shows only that the usual limit is exceeded.
+        return limit <= SMALL_MESH and connections.announcer.is_mesh_reported_large(connections.clock())
 
     def answers_interests(self, uuid: UUID) -> bool:
         return self._connections.announcer.answers_interests(uuid)

@@ -4,13 +4,13 @@ A node counts as present only after it has echoed a recent token ("Proof of pres
 No datagram is accepted twice: sequence numbers increase, and those of departed nodes are remembered, so a replay has
 no effect. The work spent on unknown nodes is bounded: queries are rate-limited, and so is the number outstanding.
 
-`receive` decodes a datagram and `_handle_notice` dispatches it: `_challenge` queries an unknown node, `_meet`
-reports a verified one to the `AnnouncementListener`, and `_handle_known` handles a known one.
+`receive` decodes a datagram and `_handle_notice` dispatches it. `_handle_unknown` challenges an unknown node, and
+reports it to the `AnnouncementListener` once it is verified. `_handle_known` handles a known one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from uuid import UUID
 
@@ -71,7 +71,6 @@ class Announcer:
         forward: sends a datagram through hubs, given its recipient and the preferred hub.
         is_slow: returns whether the path to a node is slow.
         topics: supplies and receives the frames about topics.
-        large_mesh_until: until when the mesh counts as large, because a member has said so.
         handlers: receive further kinds of notices from known nodes, with the time. They may raise ProtocolError.
     """
 
@@ -100,7 +99,7 @@ class Announcer:
         self._meeting: UUID | None = None
         self._unsent_answer = b""
         """The node whose proof of presence is being handled, and the answer to the frames that came with it."""
-        self.large_mesh_until = -inf
+        self._large_mesh_until = -inf
         self._rejoin_limit = TokenBucket(*_REJOIN_LIMIT)
         self._off_ring: set[UUID] = set()
         self.reports: list[tuple[UUID, Suspicion]] = []
@@ -134,7 +133,8 @@ class Announcer:
 
     def transmit(self) -> None:
         """Send the datagrams that other methods have queued."""
-        if (self._outgoing or self.reports) and self._transmit is not None:
+        has_queued = self._outgoing or self.reports
+        if has_queued and self._transmit is not None:
             self._transmit()
 
     def repeat(self) -> None:
@@ -162,6 +162,10 @@ class Announcer:
     def is_all_on_ring(self) -> bool:
         """Whether this node and all known ones are on the ring, so that none relies on frequent announcements."""
         return not self._off_ring and self.advertisement is not None and self.advertisement.probe_interval > 0
+
+    def is_mesh_reported_large(self, now: float) -> bool:
+        """Whether a member has just said that the mesh is large."""
+        return now < self._large_mesh_until
 
     def is_present(self, uuid: UUID) -> bool:
         """Whether a node has proved its presence, and has not been forgotten since."""
@@ -196,7 +200,9 @@ class Announcer:
     def link_of(self, uuid: UUID) -> str:
         """Return the interface on which a node is a neighbour; empty if it is none."""
         node = self._known.get(uuid) or self._challenges.get(uuid)
-        return "" if node is None or node.is_off_link else node.place.interface
+        if node is None or node.is_off_link:
+            return ""
+        return node.place.interface
 
     def also_heard_at(self, uuid: UUID, interface: str) -> float:
         """Return when a neighbour on another interface was last heard on this one, too."""
@@ -225,9 +231,11 @@ class Announcer:
         """Return the nodes that have just announced themselves, and are about to prove their presence."""
         return [uuid for uuid, challenge in self._challenges.items() if challenge.is_promising]
 
-    def unverified(self) -> dict[UUID, Challenge]:
-        """Return the queries to the nodes that have announced themselves, even if their answers are overdue."""
-        return {uuid: challenge for uuid, challenge in self._challenges.items() if challenge.echo != NO_TOKEN}
+    def unverified(self) -> Iterator[tuple[UUID, Challenge]]:
+        """Yield the queries to the nodes that have announced themselves, even if their answers are overdue."""
+        for uuid, challenge in self._challenges.items():
+            if challenge.was_heard:
+                yield uuid, challenge
 
     def is_outdated(self, uuid: UUID) -> bool:
         """Whether a known node has not yet replied to a datagram that was sent after the last `repeat`."""
@@ -401,13 +409,16 @@ class Announcer:
         if place.interface:
             self._off_link.pop(uuid, None)
         challenge = self._challenges.get(uuid)
-        # A lost node may be back on its direct path long before a query through a hub times out.
-        is_stalled = challenge is not None and (challenge.has_failed or challenge.is_left_to_hub)
-        if challenge is None or (is_stalled and self.has_met(uuid)):
+        if challenge is None:
+            self._send_challenge(uuid, place, NO_TOKEN, now)
+            return True
+        is_stalled = challenge.has_failed or challenge.is_left_to_hub
+        if is_stalled and self.has_met(uuid):
+            # A lost node may be back on its direct path long before a query through a hub times out.
             self._send_challenge(uuid, place, NO_TOKEN, now)
             return True
         # A node whose announcements arrive will receive ours sooner or later; connecting does not help.
-        return not challenge.has_failed or challenge.echo != NO_TOKEN
+        return not challenge.has_failed or challenge.was_heard
 
     def receive(self, datagram: bytes, place: Place, now: float) -> None:
         """Handle a datagram that begins with `MAGIC`. Never raises."""
@@ -424,14 +435,18 @@ class Announcer:
     def _is_repetition(self, body: bytes, place: Place, now: float) -> bool:
         """Fast path for a known node's unchanged announcement or ping; return False for anything else."""
         known = self._raw_known.get(body[wire.UUID_AT])
-        if known is None or (sequence := wire.repetition(body, known.content)) <= known.highest:
+        if known is None:
             return False
+        sequence = wire.repetition(body, known.content)
+        if sequence <= known.highest:
+            return False  # It has changed, or is stale.
         if place.relay is not None or place.host != known.place.host or place.port != known.place.port:
-            return False
+            return False  # Its path may have changed.
         known.accept(sequence, now)
-        is_ping = body[1] == WANTS_REPLY
         known.seen_at = now
-        known.is_off_link = known.is_off_link and is_ping
+        is_ping = body[1] == WANTS_REPLY
+        if not is_ping:
+            known.is_off_link = False  # Its broadcasts arrive.
         self.listener.heard(known.uuid, None, partial=False)
         if is_ping and self._reply_limit.take(now):
             self.census.drop_request(known.uuid)
@@ -441,46 +456,59 @@ class Announcer:
     def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
         uuid = notice.uuid
         known = self._known.get(uuid)
-        # The same broadcast arrives on each shared link, so the later copy looks stale.
-        if known is not None and notice.is_for_all:
-            known.note_broadcast(place, now)
-        if known is not None and self._intercept(known, notice, place, now):
-            return
-        if known is not None and notice.kind == wire.KIND_REPORT and notice.flags & wire.BRIEF:
-            self._handle_broadcast_report(known, notice)
-            return
+        if known is not None:
+            if notice.is_for_all:
+                # This comes first, because the copy that arrives on a second shared link looks stale.
+                known.note_broadcast(place, now)
+            if self._intercept(known, notice, place, now):
+                return
+            if notice.kind == wire.KIND_REPORT and notice.flags & wire.BRIEF:
+                self._handle_broadcast_report(known, notice)
+                return
         if notice.kind == wire.KIND_TOPICS:
             self._handle_topics_frame(known, notice)
             return
-        if notice.sequence <= (known.highest if known else self._departed.sequence(uuid)):
+        highest = self._departed.sequence(uuid) if known is None else known.highest
+        if notice.sequence <= highest:
             self._handle_stale(known, notice, place, now)
             return
+
         is_proven = self._tokens.is_recent(notice.echo, now)
         if is_proven and (seconds := self._round_trips.stop(notice, place, now)) is not None:
             self.listener.timed(uuid, seconds)
         if notice.kind == wire.KIND_ADVERTISEMENT:
             self.census.handle_request(notice)
-        if known is not None:
-            known.accept(notice.sequence, now)
-            known.is_off_link = known.is_off_link and not notice.is_for_all
-            if is_proven:
-                known.acked_version = max(known.acked_version, self._tokens.version_of(notice.echo))
-                self.census.handle_census(notice, self.link_of(uuid), now, is_relayed=place.relay is not None)
-            self._follow(known, notice, place, now, is_proven=is_proven)
-            if is_proven and notice.flags & WANTS_REPLY:
-                self._challenged_again(known, place, now)
-            self._handle_known(known, notice, now)
-        elif notice.kind == wire.KIND_ADVERTISEMENT and not self._departed.is_ignored(uuid, now):
-            if is_proven and not self._may_answer_challenge(notice, now) and self._is_taken(place):
-                self._challenge_successor(notice, place, now)
-            elif is_proven:
-                self._meet_and_answer(notice, place, now)
-            else:
-                self._challenge(notice, place, now)
+        if known is None:
+            self._handle_unknown(notice, place, now, is_proven=is_proven)
+            return
+
+        known.accept(notice.sequence, now)
+        if notice.is_for_all:
+            known.is_off_link = False
+        if is_proven:
+            known.acked_version = max(known.acked_version, self._tokens.version_of(notice.echo))
+            self.census.handle_census(notice, self.link_of(uuid), now, is_relayed=place.relay is not None)
+        self._follow(known, notice, place, now, is_proven=is_proven)
+        if is_proven and notice.wants_reply:
+            self._challenged_again(known, place, now)
+        self._handle_known(known, notice, now)
 
     def _intercept(self, _known: ProvenNode, _notice: Notice, _place: Place, _now: float, /) -> bool:
         """Handle a known node's notice that may be forged; return whether that is all. Sealed ones are authentic."""
         return False
+
+    def _handle_unknown(self, notice: Notice, place: Place, now: float, *, is_proven: bool) -> None:
+        """Meet the sender if it has proved its presence, and otherwise ask it to."""
+        if notice.kind != wire.KIND_ADVERTISEMENT:
+            return
+        if self._departed.is_ignored(notice.uuid, now):
+            return
+        if not is_proven:
+            self._challenge(notice, place, now)
+        elif self._answers_for_known_node(notice, place, now):
+            self._challenge_successor(notice, place, now)
+        else:
+            self._meet_and_answer(notice, place, now)
 
     def _meet_and_answer(self, notice: Notice, place: Place, now: float) -> None:
         """Meet a node. The answer to its frames about topics needs a datagram only if no reply takes it along."""
@@ -493,37 +521,44 @@ class Announcer:
             self._meeting = None
             self._unsent_answer = b""
 
-    def _may_answer_challenge(self, notice: Notice, now: float) -> bool:
-        """Whether we have challenged the sender, and this is not a query that has crossed ours."""
+    def _answers_for_known_node(self, notice: Notice, place: Place, now: float) -> bool:
+        """Whether a new node echoes what we sent to its port's previous owner, whose goodbye it may have overtaken."""
+        if place.relay is not None:
+            return False  # A hub forwards by uuid, not by port.
         challenge = self._challenges.get(notice.uuid)
-        return challenge is not None and not (
-            notice.flags & WANTS_REPLY and challenge.was_just_sent(notice, now)
-        )
+        if challenge is not None:
+            has_crossed_challenge = notice.wants_reply and challenge.was_just_sent(notice, now)
+            if not has_crossed_challenge:
+                return False  # It answers its own challenge.
+        return bool(_nodes_at(place, self._known.values()))
 
     def _challenge_successor(self, notice: Notice, place: Place, now: float) -> None:
         """Answer first, or the node takes our query for one that has crossed its own, and does not reply."""
-        is_answered = bool(notice.flags & WANTS_REPLY) and self._reply_limit.take(now)
+        is_answered = notice.wants_reply and self._reply_limit.take(now)
         if is_answered:
             self._send_advertisement(notice.uuid, place, 0, notice.token, now)
         self._challenge(notice, place, now, at_once=is_answered)
 
-    def _is_taken(self, place: Place) -> bool:
-        """Whether a known node has this source. A successor that answers in its stead may overtake its goodbye."""
-        others = (known.place for known in self._known.values() if known.place.host == place.host)
-        return place.relay is None and any(other.port == place.port for other in others)
-
     def _handle_stale(self, known: ProvenNode | None, notice: Notice, place: Place, now: float) -> None:
         """Discard a replayed or reordered datagram, except a goodbye, or a recent one that opens the path by a hub."""
         uuid = notice.uuid
-        is_past = known.is_past(notice.sequence) if known else not self._departed.is_ignored(uuid, now)
-        is_opening = notice.flags & WANTS_REPLY or uuid in self.retries.meet
-        if is_past and place.relay is None and self.replayed is not None:
+        if known is None:
+            is_past = not self._departed.is_ignored(uuid, now)
+        else:
+            is_past = known.is_past(notice.sequence)
+        is_replay = is_past and place.relay is None  # A hub may delay a datagram for any time.
+        if is_replay and self.replayed is not None:
             self.replayed(place)
-        elif known is None:
             return
-        elif notice.kind == wire.KIND_GOODBYE:  # It is final, so its order does not matter.
+        if known is None:
+            return
+        if notice.kind == wire.KIND_GOODBYE:  # It is final, so its order does not matter.
             self.listener.said_goodbye(uuid)
-        elif is_opening and not is_past and self._is_new_hub_path(known, place):
+            return
+        if is_past:
+            return
+        is_opening = notice.wants_reply or uuid in self.retries.meet
+        if is_opening and self._is_new_hub_path(known, place):
             # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded ones may look stale.
             known.forwarded_at = now
             self._reroute(known, place)
@@ -541,8 +576,11 @@ class Announcer:
 
     def _handle_topics_frame(self, known: ProvenNode | None, notice: Notice) -> None:
         """Accept each frame once. They are ordered separately, because they race the broadcast of the same change."""
-        is_for_us = notice.echo == self._raw[: wire.TOKEN_SIZE]
-        if known is not None and is_for_us and notice.sequence > known.last_topics_frame:
+        if known is None:
+            return
+        if notice.echo != self._raw[: wire.TOKEN_SIZE]:
+            return  # It was meant for our port's previous owner.
+        if notice.sequence > known.last_topics_frame:
             known.last_topics_frame = notice.sequence
             self.topics.received(notice.uuid, notice.content)
 
@@ -550,7 +588,8 @@ class Announcer:
         """Handle a challenge from a known node. It has dropped us, unless the two are still settling on a path."""
         uuid = known.uuid
         uses_hub = place.relay or known.forwarded_at > known.met_at or uuid in self.retries.meet
-        if now <= known.met_at + (_HUB_HANDSHAKE_TIME if uses_hub else _HANDSHAKE_TIME):
+        handshake_time = _HUB_HANDSHAKE_TIME if uses_hub else _HANDSHAKE_TIME
+        if now <= known.met_at + handshake_time:
             return
         self.returned(uuid, now)
         self.listener.dropped_by(uuid)
@@ -558,16 +597,19 @@ class Announcer:
             self.listener.rejoined()
 
     def _challenge(self, notice: Notice, place: Place, now: float, *, at_once: bool = False) -> None:
-        challenge = self._challenges.get(notice.uuid)
-        claim = Claim() if challenge is None else challenge.claim
+        """Ask the sender to prove its presence; `at_once` even if it has just been asked."""
+        previous = self._challenges.get(notice.uuid)
+        claim = Claim() if previous is None else previous.claim
         claim.update(notice, now)
-        is_early = not at_once and challenge is not None and challenge.was_just_sent(notice, now)
-        if is_early or self._is_foreign(notice, now):
+        was_just_asked = previous is not None and previous.was_just_sent(notice, now)
+        if was_just_asked and not at_once:
+            return
+        if self._is_foreign(notice, now):
             return
         if notice.is_for_all:
             self._off_link.pop(notice.uuid, None)
-        # Any other datagram may come from beyond the link, even a reply that was meant for our port's previous owner.
-        has_failed = challenge is not None and challenge.has_failed
+        has_failed = previous is not None and previous.has_failed
+        # Only a broadcast surely comes from the link. Even a reply may be meant for our port's previous owner.
         self._send_challenge(notice.uuid, place, notice.token, now, is_off_link=not notice.is_for_all)
         if (challenge := self._challenges.get(notice.uuid)) is not None:
             challenge.claim = claim
@@ -576,7 +618,9 @@ class Announcer:
     def _is_foreign(self, notice: Notice, now: float) -> bool:
         """Whether a node belongs to another open mesh; if so, it is ignored for a while."""
         ours = self.advertisement
-        if not self.is_open or ours is None or wire.decode_advertisement(notice.content).mesh == ours.mesh:
+        if not self.is_open or ours is None:
+            return False
+        if wire.decode_advertisement(notice.content).mesh == ours.mesh:
             return False
         self._departed.add(notice.uuid, -1, now + _FOREIGN)
         return True
@@ -588,14 +632,16 @@ class Announcer:
             return
         challenge = self._challenges.pop(uuid, None)
         known = ProvenNode(uuid, place, notice.sequence, notice.content, now)
-        if challenge is None and self._is_queried_off_link(place):
-            # It has answered the query for its port's previous owner, not a broadcast.
-            self._off_link[uuid] = None
+        if challenge is None:
+            # It may have answered the query for its port's previous owner, and not a broadcast.
+            predecessors = _nodes_at(place, self._challenges.values())
+            if any(predecessor.is_off_link for predecessor in predecessors):
+                self._off_link[uuid] = None
         known.is_off_link = uuid in self._off_link or place.relay is not None
         known.acked_version = self._tokens.version_of(notice.echo)
         known.answers_interests = advertisement.answers_interests
         if notice.flags & wire.HAS_TOPICS:
-            self.large_mesh_until = now + _LARGE_MESH_TIME
+            self._large_mesh_until = now + _LARGE_MESH_TIME
         if challenge is not None:
             self.rtt.answered(challenge.sent_at, now)
             self.retries.challenge.cancel(uuid)
@@ -611,41 +657,56 @@ class Announcer:
         self._unsent_answer = self.topics.met(uuid, notice.frames, is_silent=advertisement.is_silent)
         if self.has_met(uuid):
             self.returned(uuid, now)
-        if notice.flags & WANTS_REPLY and (challenge is None or challenge.echo == NO_TOKEN):
+        was_answered = challenge is not None and challenge.was_heard  # Our challenge has echoed its token.
+        if notice.wants_reply and not was_answered:
             self._send_advertisement(uuid, place, 0, notice.token, now)
-
-    def _is_queried_off_link(self, place: Place) -> bool:
-        queried = (challenge.place for challenge in self._challenges.values() if challenge.is_off_link)
-        return any((other.host, other.port) == (place.host, place.port) for other in queried)
 
     def _follow(
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
     ) -> None:
         """Switch to a node's new address, if it has proved that address and gone silent at the old one."""
+        is_forwarded = place.relay is not None
+        is_silent = now - known.seen_at > _MOVED
         # A hub and its client ping each other every second, so waiting for silence would keep them off UDP.
-        may_move = now - known.seen_at > _MOVED or known.place.relay in (self._uuid, known.uuid)
-        if place.relay is not None and may_move:
+        may_move = is_silent or known.place.relay in (self._uuid, known.uuid)
+        if is_forwarded and may_move:
             # Its link no longer carries its datagrams, for example with client isolation.
             known.is_off_link = True
-        # Other pairs may ping through a hub just as often. Once they have settled there, a UDP datagram is a new try.
-        may_move |= known.place.relay is not None and now > known.forwarded_at + _HANDSHAKE_TIME
         if known.is_at(place):
-            known.seen_at = now
-            if place.relay is not None and known.place.relay is None:
+            self._follow_expected_path(known, notice, place, now, is_proven=is_proven)
+            return
+
+        if is_forwarded or notice.kind != wire.KIND_ADVERTISEMENT:
+            return  # Only an advertisement by UDP can establish a new address.
+        # Other pairs may ping through a hub just as often. Once they have settled there, a UDP datagram is a new try.
+        has_settled_at_hub = known.place.relay is not None and now > known.forwarded_at + _HANDSHAKE_TIME
+        if not (may_move or has_settled_at_hub):
+            return
+        if not is_proven:
+            self._ask_for_proof(known, notice, place, now)
+            return
+        known.seen_at = now
+        known.moved_at = now
+        self._reroute(known, place)
+        self.listener.moved(notice.uuid, wire.decode_advertisement(notice.content), place)
+
+    def _follow_expected_path(
+        self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
+    ) -> None:
+        """Switch to the hub that has forwarded a datagram, or to its source port at the node's known address."""
+        known.seen_at = now
+        if place.relay is not None:
+            if known.place.relay is None:
                 known.forwarded_at = now
-            may_reroute = is_proven if place.relay is None else now > known.moved_at + _MOVED
-            if may_reroute:
+            if now > known.moved_at + _MOVED:  # Otherwise the datagram may predate the node's return to UDP.
                 self._reroute(known, place)
-            elif known.is_off_link and place.port not in (0, known.place.port) and notice.flags & WANTS_REPLY:
-                self._ask_for_proof(known, notice, place, now)  # Its NAT has assigned another port.
-        elif place.relay is None and may_move and notice.kind == wire.KIND_ADVERTISEMENT:
-            if is_proven:
-                known.seen_at = now
-                known.moved_at = now
-                self._reroute(known, place)
-                self.listener.moved(notice.uuid, wire.decode_advertisement(notice.content), place)
-            else:
-                self._ask_for_proof(known, notice, place, now)
+            return
+        if is_proven:
+            self._reroute(known, place)
+            return
+        has_new_nat_mapping = known.is_off_link and place.port not in (0, known.place.port)
+        if has_new_nat_mapping and notice.wants_reply:
+            self._ask_for_proof(known, notice, place, now)
 
     def _ask_for_proof(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
         if self._query_limit.take(now):
@@ -672,7 +733,7 @@ class Announcer:
             listener.heard(uuid, advertisement, partial=bool(notice.flags & wire.PARTIAL))
             for frame in notice.frames:
                 self.topics.received(uuid, frame)
-            if notice.flags & WANTS_REPLY and self._reply_limit.take(now):
+            if notice.wants_reply and self._reply_limit.take(now):
                 self._send_advertisement(uuid, known.place, 0, notice.token, now)
         elif notice.kind == wire.KIND_DIAL_BACK and notice.echo in (NO_TOKEN, self._raw[: wire.TOKEN_SIZE]):
             listener.dial_back_requested(uuid, *wire.decode_reference(notice.content, maximum=1))
@@ -741,12 +802,14 @@ class Announcer:
         content = self._content
         if flags & WANTS_REPLY:
             self._round_trips.start(uuid, self._tokens.current(now), now)
-        if echo != NO_TOKEN and (frames := self._handshake_frames(uuid)):
-            flags |= wire.HAS_TOPICS
-            content += frames
-        if echo != NO_TOKEN and (census := self.census.census_for(uuid, place, self._census_room, now)):
-            flags |= wire.HAS_CENSUS
-            content += wire.encode_census(census)
+        is_reply = echo != NO_TOKEN
+        if is_reply:
+            if frames := self._handshake_frames(uuid):
+                flags |= wire.HAS_TOPICS
+                content += frames
+            if census := self.census.census_for(uuid, place, self._census_room, now):
+                flags |= wire.HAS_CENSUS
+                content += wire.encode_census(census)
         self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))
 
     def _handshake_frames(self, uuid: UUID) -> bytes:
@@ -754,7 +817,10 @@ class Announcer:
         if uuid in self._known and uuid != self._meeting:
             return b""
         room = wire.frames_room(self._content, self._room) - len(self._unsent_answer)
-        if room < 0 or (offer := self.topics.offer(uuid, room)) is None:
+        if room < 0:
+            return b""
+        offer = self.topics.offer(uuid, room)
+        if offer is None:
             return b""
         answer = self._unsent_answer
         self._unsent_answer = b""
@@ -777,3 +843,8 @@ class Announcer:
             flags |= self.census.request_flags(now)
         tokens = (self._tokens.current(now), echo)
         return wire.encode_notice((kind, flags), self._raw, self._sequence, tokens, content)
+
+
+def _nodes_at(place: Place, nodes: Iterable[ProvenNode | Challenge]) -> list[ProvenNode | Challenge]:
+    """Return the nodes that were last heard or queried at a UDP address."""
+    return [node for node in nodes if node.place.host == place.host and node.place.port == place.port]

@@ -119,8 +119,11 @@ class MemberAnnouncer(Announcer):
 
     def is_redundant_beacon(self, beacon: bytes) -> bool:
         """Whether a datagram is a known node's beacon and not a goodbye, at a time when CPU time is scarce."""
-        body = self._members.peek_beacon(beacon) if self._is_overloaded else b""
-        return body[_BEACON_UUID_AT] in self._raw_known and any(body[_BEACON_PORT_AT])
+        if not self._is_overloaded:
+            return False
+        body = self._members.peek_beacon(beacon)
+        is_goodbye = not any(body[_BEACON_PORT_AT])
+        return body[_BEACON_UUID_AT] in self._raw_known and not is_goodbye
 
     def beacon_heard(self, uuid: UUID, place: Place, now: float, key: bytes | None = None) -> bool:
         """Handle a signed beacon; return False if we must connect to its sender.
@@ -132,7 +135,8 @@ class MemberAnnouncer(Announcer):
         self._keys[uuid] = key
         challenge = self._challenges.get(uuid)
         is_new = uuid not in self._known and not self.has_met(uuid)
-        if is_new and challenge is not None and challenge.has_failed:
+        is_unresponsive = challenge is not None and challenge.has_failed
+        if is_new and is_unresponsive:
             return False
         super().beacon_heard(uuid, place, now, key)
         return True
@@ -148,10 +152,11 @@ class MemberAnnouncer(Announcer):
         body, sender, certificate = opened
         try:
             notice = wire.decode_notice(body)
-            if notice.uuid != self._uuid:
-                if notice.uuid not in self._known and self._members.is_behind(datagram):
-                    notice.flags |= wire.BEHIND
-                self._examine(notice, sender, certificate, place, now)
+            if notice.uuid == self._uuid:
+                return
+            if notice.uuid not in self._known and self._members.is_behind(datagram):
+                notice.flags |= wire.BEHIND
+            self._examine(notice, sender, certificate, place, now)
         except ProtocolError:
             return
 
@@ -162,18 +167,20 @@ class MemberAnnouncer(Announcer):
         if (known := self._raw_known.get(body[wire.UUID_AT])) is None:
             return self._is_answer_queued(UUID(bytes=body[wire.UUID_AT]), now)
         if known.is_off_link:
-            return False
+            return False  # The broadcast shows that it is on the link after all.
         if int.from_bytes(body[wire.SEQUENCE_AT], "big") <= known.highest:
             return True  # A unicast has overtaken it.
-        return (
-            now < known.seen_at + _REDUNDANT_FOR
-            and place.host == known.place.host
-            and int.from_bytes(body[wire.CONTENT_AT :][_STATUS_AT], "big") == _digest(known.content)
-        )
+        if now >= known.seen_at + _REDUNDANT_FOR:
+            return False  # It is needed as a heartbeat.
+        if place.host != known.place.host:
+            return False  # The node may have moved.
+        digest = int.from_bytes(body[wire.CONTENT_AT :][_STATUS_AT], "big")
+        return digest == _digest(known.content)
 
     def _examine(
         self, notice: Notice, sender: bytes | None, certificate: bytes | None, place: Place, now: float
     ) -> None:
+        """Handle a notice if its sender's key is a member's. Raises ProtocolError if it contradicts that key."""
         key = sender
         if notice.kind == KIND_ADVERTISEMENT:
             key = wire.decode_advertisement(notice.content).public_key
@@ -190,7 +197,7 @@ class MemberAnnouncer(Announcer):
         self._keys[notice.uuid] = key
         if sender is not None:
             self._handle_notice(notice, place, now)
-        elif notice.uuid not in self._known and not self._departed.is_ignored(notice.uuid, now):
+        elif not self.knows(notice.uuid, now):
             # Its signature cannot be checked, so its sequence does not count.
             self._challenge(notice, place, now)
 
@@ -211,7 +218,7 @@ class MemberAnnouncer(Announcer):
     def _is_answer_queued(self, uuid: UUID, now: float) -> bool:
         """Whether a node was queried with its own token, and its answer is probably just late."""
         challenge = self._challenges.get(uuid)
-        return challenge is not None and challenge.echo != NO_TOKEN and self._is_queued(challenge, now)
+        return challenge is not None and challenge.was_heard and self._is_queued(challenge, now)
 
     def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
         if challenge.place.relay is None and not challenge.has_failed and self._is_queued(challenge, now):
@@ -223,18 +230,21 @@ class MemberAnnouncer(Announcer):
         uuid = notice.uuid
         challenge = self._challenges.get(uuid)
         is_overloaded = self._is_overloaded or len(self._challenges) >= _MANY_QUERIES
-        if is_overloaded and challenge is not None and now > challenge.sent_at + _SLOW_ANSWER:
+        is_slow_answer = challenge is not None and now > challenge.sent_at + _SLOW_ANSWER
+        if is_overloaded and is_slow_answer:
             self._progress_at = now
         if notice.flags & BRIEF:
-            # It is present, but did not yet know that we are a member. Our answer may already be on its way.
-            if challenge is None or not challenge.is_introduced or not self._is_queued(challenge, now):
-                self._send_challenge(uuid, place, notice.token, now)
-                if uuid in self._challenges:
-                    self._challenges[uuid].is_introduced = True
+            # It is present, but did not yet know that we are a member.
+            if challenge is not None and challenge.is_introduced and self._is_queued(challenge, now):
+                return  # Our answer is probably still on its way.
+            self._send_challenge(uuid, place, notice.token, now)
+            if uuid in self._challenges:
+                self._challenges[uuid].is_introduced = True
             return
         super()._meet(notice, place, now)
-        was_answered = challenge is not None and challenge.echo != NO_TOKEN
-        if notice.flags & WANTS_REPLY and was_answered and uuid in self._known:
+        # The base class counts our challenge as the reply, but that may have had only the brief advertisement.
+        was_answered = challenge is not None and challenge.was_heard
+        if notice.wants_reply and was_answered and uuid in self._known:
             self._send_advertisement(uuid, place, 0, notice.token, now)
 
     def _follow(
@@ -248,12 +258,15 @@ class MemberAnnouncer(Announcer):
             return
         uuid = notice.uuid
         self.listener.heard(uuid, None, partial=False)
-        if notice.flags & WANTS_REPLY and now > known.met_at + _SETTLED_AFTER:
+        if notice.wants_reply and now > known.met_at + _SETTLED_AFTER:
             self.listener.distrusted_by(uuid)  # A query to a member has the whole advertisement.
         has_changed = wire.decode_advertisement(notice.content).status != _digest(known.content)
-        if (has_changed or notice.flags & WANTS_REPLY) and self._query_limit.take(now):
-            echo = notice.token if notice.flags & WANTS_REPLY else NO_TOKEN
-            self._send_advertisement(uuid, known.place, WANTS_REPLY if has_changed else 0, echo, now)
+        if not (has_changed or notice.wants_reply):
+            return
+        if self._query_limit.take(now):
+            flags = WANTS_REPLY if has_changed else 0  # Its reply will have the whole advertisement.
+            echo = notice.token if notice.wants_reply else NO_TOKEN
+            self._send_advertisement(uuid, known.place, flags, echo, now)
 
 
 def _digest(content: bytes) -> int:

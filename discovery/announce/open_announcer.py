@@ -5,7 +5,7 @@ from __future__ import annotations
 from ..sighting import Place
 from .announcer import Announcer
 from .precautions import ProvenNode
-from .wire import KIND_ADVERTISEMENT, KIND_REPORT, WANTS_REPLY, Notice
+from .wire import KIND_ADVERTISEMENT, KIND_REPORT, Notice
 
 _REORDER_WINDOW = 256
 """The reordering window: how many of a node's datagrams may still be in flight when a newer one arrives."""
@@ -21,24 +21,29 @@ class OpenAnnouncer(Announcer):
 
     def _intercept(self, known: ProvenNode, notice: Notice, place: Place, now: float, /) -> bool:
         is_proven = self._tokens.is_recent(notice.echo, now)
+        # Someone may have forged a datagram with a sequence far in the future.
+        is_far_behind = known.highest - notice.sequence > _REORDER_WINDOW
         if is_proven:
-            known.last_report = min(known.last_report, notice.sequence)  # It may have been forged.
-        elif (notice.kind == KIND_REPORT or notice.kind in self.handlers) and not known.is_at(place):
-            return True
-        if known.highest - notice.sequence > _REORDER_WINDOW:
-            # Someone may have forged a datagram with a sequence far in the future.
-            if is_proven:
+            known.last_report = min(known.last_report, notice.sequence)  # That may have been forged, too.
+            if is_far_behind:
                 known.highest = notice.sequence - 1
-            else:
-                self._answer(known, notice, place, now)
-        elif notice.sequence > known.highest and not known.is_at(place) and not is_proven:
+            return False
+        if known.is_at(place):
+            if is_far_behind:
+                self._answer(known, notice, now)
+            return False
+
+        # Anybody may have sent this datagram.
+        if notice.kind == KIND_REPORT or notice.kind in self.handlers:
+            return True
+        if notice.sequence > known.highest:
             self._handle_unverified(known, notice, place, now)
             return True
         return False
 
-    def _answer(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
+    def _answer(self, known: ProvenNode, notice: Notice, now: float) -> None:
         """Answer a query that looks stale, because its sender needs the reply to prove that it is not."""
-        if notice.flags & WANTS_REPLY and known.is_at(place) and self._reply_limit.take(now):
+        if notice.wants_reply and self._reply_limit.take(now):
             self._send_advertisement(notice.uuid, known.place, 0, notice.token, now)
 
     def _handle_unverified(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:

@@ -9,7 +9,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 
 from ..sighting import Place
-from .wire import NO_TOKEN, PARTIAL, TOKEN_SIZE, WANTS_REPLY, Advertisement, Notice, decode_advertisement
+from .wire import NO_TOKEN, PARTIAL, TOKEN_SIZE, Advertisement, Notice, decode_advertisement
 
 RETRIES = (0.25, 0.5, 0.75, 1.0, 1.25)
 """Timeout in seconds for each successive query; after the last one, covey connects to the node."""
@@ -185,26 +185,32 @@ class Challenge:
         self.is_off_link = is_off_link
 
     @property
+    def was_heard(self) -> bool:
+        """Whether the node's own datagram has prompted it, rather than a beacon or a backend's report."""
+        return self.echo != NO_TOKEN
+
+    @property
     def is_exhausted(self) -> bool:
         """Whether all retries have been used."""
-        if self.echo != NO_TOKEN:
+        if self.was_heard:
             return self.tries >= _ANNOUNCED
         return self.tries >= (_REFERRED if self.is_off_link else len(RETRIES))
 
     @property
     def is_left_to_hub(self) -> bool:
         """Whether it was sent through a hub to a node that has not been heard."""
-        return self.place.relay is not None and self.echo == NO_TOKEN
+        return self.place.relay is not None and not self.was_heard
 
     @property
     def is_promising(self) -> bool:
         """Whether the node itself was heard, and its answer is not overdue."""
-        return self.echo != NO_TOKEN and self.tries < _PROMPT_TRIES and not self.has_failed
+        return self.was_heard and self.tries < _PROMPT_TRIES and not self.has_failed
 
     def retry(self, now: float, delay: float) -> bool:
         """Count a timeout and return whether to retry; `delay` is the current extra wait for slow replies."""
         self.tries += 1
-        self.has_failed = self.has_failed or self.is_exhausted or self.tries >= len(RETRIES)
+        if self.is_exhausted or self.tries >= len(RETRIES):
+            self.has_failed = True
         if self.is_exhausted:
             return False
         self.sent_at = now
@@ -213,8 +219,8 @@ class Challenge:
 
     def was_just_sent(self, notice: Notice, now: float) -> bool:
         """Whether it is too early to retry. If the node queries us itself, it has missed our earlier query."""
-        earliest = self.sent_at + _CROSSING_TIME if notice.flags & WANTS_REPLY else self.due
-        return self.echo != NO_TOKEN and now < earliest
+        earliest = self.sent_at + _CROSSING_TIME if notice.wants_reply else self.due
+        return self.was_heard and now < earliest
 
 
 class Quorum:
@@ -226,7 +232,8 @@ class Quorum:
     def is_reached(self, uuid: UUID, now: float) -> bool:
         """Count an event; return True, and start over, if it completes the quorum."""
         self._events[uuid] = now
-        if len(self._events) < _QUORUM or now - next(iter(self._events.values())) > _QUORUM_WINDOW:
+        oldest = next(iter(self._events.values()))
+        if len(self._events) < _QUORUM or now - oldest > _QUORUM_WINDOW:
             return False
         self._events.clear()
         return True

@@ -57,10 +57,11 @@ class Referrals:
         delay = self._phase * max(0, self._announcer.met - _STAGGER_ABOVE) * _STAGGER
         if uuid in self._queried:  # It may have a new address, or a hub may know it by now.
             self._plan_check(referral, now)
-        elif not delay and self._waiting.wake_at == inf and self._waiting.budget.take(now):
+            return True
+        is_next = not delay and self._waiting.wake_at == inf
+        if is_next and self._waiting.budget.take(now):
             return self._query(referral, now)
-        else:
-            self._waiting.add(uuid, now, delay, referral)
+        self._waiting.add(uuid, now, delay, referral)
         return True
 
     def reported_by(self, uuid: UUID) -> str | None:
@@ -86,7 +87,8 @@ class Referrals:
 
     def is_open(self, sighting: Sighting) -> bool:
         """Whether the TCP port at this endpoint has been found open since the node was queried."""
-        return (one := self._queried.subject(sighting.uuid)) is not None and one.open_at == sighting.endpoint
+        referral = self._queried.subject(sighting.uuid)
+        return referral is not None and referral.open_at == sighting.endpoint
 
     def doubts_owner(self, sighting: Sighting) -> bool:
         """Whether a check also asks who owns the port. For a new node, that is left to a second check."""
@@ -97,19 +99,21 @@ class Referrals:
         silent = []
         for uuid, rounds in self._queried.pop_due(now):
             referral = self._queried.subject(uuid)
-            is_known = self._announcer.knows(uuid, now)
+            is_new = not self._announcer.has_met(uuid)
             # After a network failure, every node that replied before is silent. Only an open TCP port shows
-            # that this one is alive. If it misses a second round, too, it is not just busy: UDP is blocked.
-            may_live = referral.open_at is not None or not self._announcer.has_met(uuid)
-            may_answer = may_live and (rounds == 1 or not self._announcer.has_met(uuid))
+            # that this one is alive.
+            may_be_alive = is_new or referral.open_at is not None
+            if self._announcer.knows(uuid, now) or not may_be_alive:
+                self._queried.cancel(uuid)
+                continue
             is_at_hub = uuid in self._announcer.retries.meet  # Connections would swamp a hub that is slow.
-            if may_answer and not is_known:
+            # If a lost node misses a second round, too, it is not just busy: UDP is blocked.
+            if is_new or rounds == 1:
                 was_queried = self._query(referral, now)
                 if was_queried or is_at_hub:
                     continue
             self._queried.cancel(uuid)
-            if may_live and not is_known:
-                silent.append(referral.sighting)
+            silent.append(referral.sighting)
         waiting = self._waiting.finish_due(now)
         return silent + [referral.sighting for referral in waiting if not self._query(referral, now)]
 
@@ -129,6 +133,7 @@ class Referrals:
         return True
 
     def _plan_check(self, referral: _Referral, now: float) -> None:
-        is_healing = self._announcer.retries.is_healing(now)
-        delay = self._unchecked.first + max(self._announcer.rtt.delay(now), is_healing * _HEALING_DELAY)
-        self._unchecked.add(referral.sighting.uuid, now, delay, referral)
+        extra = self._announcer.rtt.delay(now)
+        if self._announcer.retries.is_healing(now):
+            extra = max(extra, _HEALING_DELAY)
+        self._unchecked.add(referral.sighting.uuid, now, self._unchecked.first + extra, referral)

@@ -13,10 +13,9 @@ from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
 
 _MAX_NODES = 20_000
-_SCAN_INTERVAL = 0.05
+_SCAN_INTERVAL = 0.25
 """Minimum seconds between scans for due attempts."""
-_SLOW_SCAN_INTERVAL = 0.25
-"""The same for the kinds that wait over a second anyway."""
+_URGENT_SCAN_INTERVAL = 0.05
 _SPREAD = 2.0
 """Seconds in which `retry_all` makes all attempts of a kind."""
 _BATCHES = 4
@@ -27,11 +26,11 @@ class RetrySchedule:
     """A node's attempts, by kind. Its announcer and its membership share this schedule."""
 
     def __init__(self) -> None:
-        self.challenge = Retries(inf)
+        self.challenge = Retries(inf, is_urgent=True)
         """Repeat the announcer's query to a node that has yet to prove its presence. `Challenge` has the delays."""
-        self.referral = Retries(0.0, budget=(200.0, 100.0))
+        self.referral = Retries(0.0, budget=(200.0, 100.0), is_urgent=True)
         """Query a reported node. Thousands may be reported at once, and the announcer has other work."""
-        self.referral_port = Retries(0.1)
+        self.referral_port = Retries(0.1, is_urgent=True)
         """Check the TCP port of a reported node that has not answered yet, to detect NAT early."""
         self.referral_reply = Retries(1.6)
         """Connect to a reported node that has stayed silent, unless the announcer is still challenging it."""
@@ -39,13 +38,13 @@ class RetrySchedule:
         """Query a lost node. After a partition, any one that answers shows that it has healed."""
         self.query_lost = Retries(5.0, budget=(20.0, 20.0))
         """Send only a datagram to a lost node whose `find` is overdue, if no hub would report its return."""
-        self.find_all = Retries(1.0)
+        self.find_all = Retries(1.0, is_urgent=True)
         """Query all lost nodes once no more return on the link. Until then, their announcements are cheaper."""
         self.meet = Retries(4.0, budget=(0.5, 4.0))
         """Repeat a query through a hub. TCP seldom loses one, so many unanswered ones mean an overloaded hub."""
         self.check_port = Retries(5.0, budget=(0.2, 1.0), needs_record=True)
         """Check whether a peer's port is still unreachable. The peers take turns, which keeps idle traffic constant."""
-        self.query_udp = Retries(1.0, 5.0, backoff=5.0, budget=(0.4, 8.0), needs_record=True)
+        self.query_udp = Retries(1.0, 5.0, backoff=5.0, budget=(0.4, 8.0), needs_record=True, is_urgent=True)
         """Query a peer by UDP. Its reply moves the pings of both ends away from the hub or the connection."""
         self.query_client = Retries(5.0, needs_record=True)
         """Query a client of this node's hub over TCP, because its UDP is blocked."""
@@ -91,6 +90,7 @@ class Retries:
         first: the first delay. It is multiplied by `backoff` after each attempt, up to `longest`.
         budget: the rate per second and the burst of the planned attempts for all nodes together.
         needs_record: whether the attempts end when the node exits, or is given up.
+        is_urgent: whether punctual attempts are worth more wake-ups of the timer.
 
     Attributes:
         wake_at: when to call `pop_due`; infinite for never.
@@ -104,6 +104,7 @@ class Retries:
         backoff: float = 1.0,
         budget: tuple[float, float] = (1e6, 1e6),
         needs_record: bool = False,
+        is_urgent: bool = False,
     ) -> None:
         self.needs_record = needs_record
         self.first = first
@@ -113,8 +114,7 @@ class Retries:
         self._entries: BoundedTable[UUID, _Entry] = BoundedTable(_MAX_NODES)
         self._rate = budget[0]
         self.budget = TokenBucket(*budget)
-        is_slow = 1 < first < inf
-        self._scan_interval = _SLOW_SCAN_INTERVAL if is_slow else _SCAN_INTERVAL
+        self._scan_interval = _URGENT_SCAN_INTERVAL if is_urgent else _SCAN_INTERVAL
         self._scanned_at = -inf
         self._unlimited_until = -inf
 
@@ -202,13 +202,17 @@ class Retries:
         entries = self._entries
         ready = []
         overdue = sorted((entry.due, uuid) for uuid, entry in entries.items() if entry.due <= now)
+        is_limited = self._scanned_at >= self._unlimited_until
         for _, uuid in overdue:
-            if self._scanned_at >= self._unlimited_until and not self.budget.take(now):
+            if is_limited and not self.budget.take(now):
                 break
             self._advance(entries[uuid], now)
             ready.append((uuid, entries[uuid].count))
-        pause = max(self._scan_interval, 0.0 if len(ready) == len(overdue) else 1 / self._rate)
-        self.wake_at = max(min((entry.due for entry in entries.values()), default=inf), now + pause)
+        pause = self._scan_interval
+        if len(ready) < len(overdue):
+            pause = max(pause, 1 / self._rate)  # The others have to wait for the budget.
+        next_due = min((entry.due for entry in entries.values()), default=inf)
+        self.wake_at = max(next_due, now + pause)
         self._scanned_at = now
         return ready
 

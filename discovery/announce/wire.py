@@ -161,10 +161,18 @@ class Notice:
     def __init__(self, head: tuple[int, int, bytes, int, bytes, bytes], content: bytes) -> None:
         self.kind, self.flags, raw, self.sequence, self.token, self.echo = head
         self.uuid = uuid_of(raw)
-        self.content, self.census = _split_census(content) if self.flags & HAS_CENSUS else (content, None)
+        self.content = content
+        self.census: Census | None = None
+        if self.flags & HAS_CENSUS:
+            self.content, self.census = _split_census(content)
         self.frames: Sequence[bytes] = ()
         if self.flags & HAS_TOPICS:
             self.content, self.frames = _split_frames(self.content)
+
+    @property
+    def wants_reply(self) -> bool:
+        """Whether it is a query or a ping."""
+        return self.flags & WANTS_REPLY != 0
 
     @property
     def is_for_all(self) -> bool:
@@ -355,7 +363,8 @@ class OpenSealing:
     def open(self, datagram: bytes) -> bytes | None:
         """Return the body, or None if the datagram is damaged or not an announcement."""
         body = datagram[len(MAGIC) : -_CHECKSUM]
-        return body if len(body) <= MAX_BODY and self.seal(body) == datagram else None
+        is_intact = len(body) <= MAX_BODY and self.seal(body) == datagram
+        return body if is_intact else None
 
 
 AnnouncementSealing: TypeAlias = "OpenSealing | AnnouncementSealer | MemberAnnouncements"

@@ -99,6 +99,12 @@ class Membership(AnnouncementListener):
 
     # -- for applications
 
+    @property
+    def size(self) -> int:
+        """A lower bound on the number of nodes, with this one and those that have yet to prove their presence."""
+        # Peers without UDP are only in the table, and unverified nodes are only known to the announcer.
+        return 1 + max(len(self.table.peers), self.announcer.heard)
+
     def peers(self) -> tuple[Peer, ...]:
         """Return all peers, in the order in which they entered."""
         return tuple(map(self._with_relay, self.table.peers.values()))

@@ -11,7 +11,7 @@ from uuid import UUID
 
 from msgspec import Struct, field
 
-from covey.discovery.announce.wire import Suspicion
+from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.rate_limits import TokenBucket
 
 from ..headers import HEADER_HOST, HEADER_MESH
@@ -256,16 +256,6 @@ class PeerRecord:
         return HEADER_MESH in self.headers
 
     @property
-    def is_idle(self) -> bool:
-        """Whether it has announced that it neither publishes nor subscribes, and offers nothing."""
-        if not (self.is_silent and self.has_no_subscriptions):
-            return False
-        if self.services or self.groups:
-            return False
-        is_in_catalog = self.details or HEADER_HOST in self.headers
-        return not is_in_catalog
-
-    @property
     def is_off_link(self) -> bool:
         """Whether it is off-link, so that neither node receives the other's broadcasts."""
         return self.path.datagrams in _OFF_LINK
@@ -348,6 +338,19 @@ class PeerRecord:
             facts.append(f"reported by {' and '.join(map(str, silence.reporters))}")
         text = ", ".join(facts)
         return text if silence.verdict is None else f"{silence.verdict} ({text})"
+
+
+def is_idle(node: PeerRecord | Advertisement, details: str) -> bool:
+    """Whether a node has announced that it neither publishes nor subscribes, and offers nothing.
+
+    `details` is what it states for the catalog.
+    """
+    if not (node.is_silent and node.has_no_subscriptions):
+        return False
+    if node.services or node.groups:
+        return False
+    is_in_catalog = details or HEADER_HOST in node.headers
+    return not is_in_catalog
 
 
 class OwnGroups:
