@@ -11,7 +11,7 @@ deliver old messages seconds after the next session has begun.
 from __future__ import annotations
 
 import struct
-from typing import Any
+from typing import Any, NamedTuple
 
 from covey.errors import ProtocolError
 
@@ -27,6 +27,14 @@ _MAX_RETAINED = 64 << 20
 _NUMBER = struct.Struct("!I")
 _DUPLICATE_WINDOW = 1 << 14
 """How far back a duplicate's sequence may be; larger than the retransmission buffer."""
+
+
+class _Checkpoint(NamedTuple):
+    """The number of a PING, and how many messages its reply acknowledges."""
+
+    ping: int = 0
+    messages: int = 0
+    app_messages: int = 0
 
 
 class PeerSession:
@@ -60,10 +68,9 @@ class PeerSession:
         self._confirmed = 0
         self._last_content = 0
         self.pings_sent = 0
-        self._replies = 0
         self._unanswered: list[int] = []
         """The sequences of the PINGs that have no reply yet."""
-        self._awaited = (0, 0, 0)
+        self._awaited = _Checkpoint()
         self._app_sent = 0
         self._app_acked = 0
         """Application messages sent, and how many of them the peer has acknowledged."""
@@ -146,33 +153,36 @@ class PeerSession:
         """Count a sent PING and return its number. Its reply acknowledges all earlier messages."""
         self.pings_sent += 1
         self._unanswered.append(self._sent)
-        if self._awaited[0] <= self._replies:
-            self._awaited = (self.pings_sent, self._count, self._app_sent)
+        if self.has_answered(self._awaited.ping):
+            self._awaited = _Checkpoint(self.pings_sent, self._count, self._app_sent)
         return self.pings_sent
 
     def answered(self, echo: int | None) -> int:
         """Count a reply and return the number of its PING. `echo` is the sequence of that, if the peer states it."""
+        before = self._last_answered
         is_expected = bool(self._unanswered) if echo is None else echo in self._unanswered
         if not is_expected:
-            return self._replies  # It answers a PING of an earlier session.
+            return before  # It answers a PING of an earlier session.
         # Replies arrive in order, but a peer that drops its record of this node loses those that it had queued.
         covered = 1 if echo is None else 1 + self._unanswered.index(echo)
         del self._unanswered[:covered]
-        before = self._replies
-        self._replies += covered
-        if self._replies == self._retained_until:
+        ping = self._last_answered
+        if ping == self._retained_until:
             self.retained = None
-        ping, count, app_sent = self._awaited
-        if before < ping <= self._replies:
-            self._app_acked = app_sent
-            self._confirmed = count
-            if count >= self._last_content:
+        if before < self._awaited.ping <= ping:
+            self._app_acked = self._awaited.app_messages
+            self._confirmed = self._awaited.messages
+            if self._confirmed >= self._last_content:
                 self._last_content = 0
-        return self._replies
+        return ping
 
     def has_answered(self, ping: int) -> bool:
         """Whether the reply to a PING has arrived."""
-        return self._replies >= ping
+        return self._last_answered >= ping
+
+    @property
+    def _last_answered(self) -> int:
+        return self.pings_sent - len(self._unanswered)
 
     @property
     def unconfirmed(self) -> int:

@@ -96,29 +96,40 @@ class ZreCore:
     def next_action(self) -> Action | None:
         """Return the next action, or None. Liveness queries to connected peers are converted into messages."""
         actions = self.table.actions
-        records = self.table.records
         while actions:
             action = actions.popleft()
-            if isinstance(action, SendPing):
-                record = records.get(action.uuid)
-                if record is None:
-                    continue
-                # The UDP probe usually suffices.
-                is_routine = record.health.is_on_ring and record.silence.pings == 1
-                is_leaving = record.is_connected and record.leaving.refuting_ping > record.session.pings_sent
-                is_due = record.is_connected and not record.health.is_pinged and not is_routine
-                if is_leaving or is_due:
-                    self.outbound.ping(record)
-                if is_leaving or record.health.interval is None:
-                    continue
-            elif isinstance(action, SendIndirectProbe):
-                member = records.get(action.member)
-                if member is None or member.health.interval is None:
-                    if member is not None and member.is_connected:
-                        self.outbound.send(member, IndirectProbe(action.uuid))
-                    continue
+            if isinstance(action, SendPing) and self._ping_by_connection(action.uuid):
+                continue
+            if isinstance(action, SendIndirectProbe) and self._probe_by_connection(action):
+                continue
             return action
         return None
+
+    def _ping_by_connection(self, uuid: UUID) -> bool:
+        """Send a PING if one is due; return False if the peer needs a datagram, instead or as well."""
+        record = self.table.records.get(uuid)
+        if record is None:
+            return True
+        if record.is_connected:
+            if record.leaving.refuting_ping > record.session.pings_sent:
+                self.outbound.ping(record)
+                return True  # Only the reply to this PING can refute its goodbye.
+            # For the first ping on the ring, a datagram usually suffices.
+            is_routine = record.health.is_on_ring and record.silence.pings == 1
+            if not is_routine and not record.health.is_pinged:
+                self.outbound.ping(record)
+        return not record.is_announcing
+
+    def _probe_by_connection(self, probe: SendIndirectProbe) -> bool:
+        """Send an indirect probe to a member that no datagram reaches; return False for any other member."""
+        member = self.table.records.get(probe.member)
+        if member is None:
+            return True
+        if member.is_announcing:
+            return False
+        if member.is_connected:
+            self.outbound.send(member, IndirectProbe(probe.uuid))
+        return True
 
     def handle_timeout(self, now: float) -> None:
         """Run due timers: ping silent peers, report evasive ones, remove dead ones, and check connections."""
@@ -147,19 +158,24 @@ class ZreCore:
             return
         if not self._own.can_connect_to(endpoint):
             self.malformed += 1
-        elif record is None:
+            return
+        if record is None:
             self._handle_new_node(sighting, endpoint, now)
-        elif self._own.secret and sighting.public_key != record.public_key:
+            return
+        if self._own.secret and sighting.public_key != record.public_key:
             return  # Another key may not add endpoints to this node.
-        elif record.is_connected:
-            is_unanswered = not record.is_ready and now >= record.connection.since + self._patience(sighting)
-            if record.connection.state is ConnectionState.UP and is_unanswered:
-                record = self._greet_again(record, record.met_at, now)  # `Node.unreached` keeps listing it.
-            self.connector.add_endpoint(record, endpoint)
-            # A server may repeat the tuple of a dead peer. Only plain ZRE nodes have no better sign of life.
-            if sighting.via == "beacon" or sighting.interval is not None or has_fixed_times(record):
-                self.table.detector.sighted(record, endpoint, now, sighting.interval)
-            self.connector.wake_for(record)
+        if not record.is_connected:
+            return
+
+        awaits_hello = record.connection.state is ConnectionState.UP and not record.is_ready
+        if awaits_hello and now >= record.connection.since + self._patience(sighting):
+            record = self._greet_again(record, record.met_at, now)  # `Node.unreached` keeps listing it.
+        self.connector.add_endpoint(record, endpoint)
+        # A server may repeat the tuple of a dead peer. Only plain ZRE nodes have no better sign of life.
+        is_first_hand = sighting.via == "beacon" or sighting.interval is not None
+        if is_first_hand or has_fixed_times(record):
+            self.table.detector.sighted(record, endpoint, now, sighting.interval)
+        self.connector.wake_for(record)
 
     def _patience(self, sighting: Sighting) -> float:
         """Return the seconds after our HELLO at which a node has given up connecting back, and needs another."""
@@ -230,20 +246,29 @@ class ZreCore:
         if not record.is_connected:
             if not isinstance(message, Goodbye):
                 self.connector.connect(uuid, now)  # The peer thinks that we are still connected.
-        elif not record.hello_size:
-            # Its HELLO was lost, unless these are the last messages of an earlier connection. A peer learns from our
-            # HELLO that they were not received.
-            if not record.is_ready and now >= record.met_at + self._timings.evasive:
+            return
+        if not record.hello_size:
+            self._handle_missing_hello(record, message, now)
+            return
+        if record.session.is_past(first):
+            return  # An abandoned connection has delivered it late.
+        try:
+            self._handle_message(record, message, sequence, now)
+        except ProtocolError:
+            self._departures.session_broken(record, by_hello=False)
+            raise
+
+    def _handle_missing_hello(self, record: PeerRecord, message: Message, now: float) -> None:
+        """Discard a message that no HELLO has preceded. A peer learns from our HELLO that it was not received.
+
+        Either its HELLO was lost, or this is one of the last messages of an earlier connection.
+        """
+        if not record.is_ready:
+            if now >= record.met_at + self._timings.evasive:
                 self._greet_again(record, now, now)
-            elif record.is_ready and isinstance(message, PingOk) and record.session.pings_sent > 1:
-                # It has read our HELLO, but takes it for the answer to one that an earlier record of ours received.
-                self._departures.session_broken(record, by_hello=False)
-        elif not record.session.is_past(first):
-            try:
-                self._handle_message(record, message, sequence, now)
-            except ProtocolError:
-                self._departures.session_broken(record, by_hello=False)
-                raise
+        elif isinstance(message, PingOk) and record.session.pings_sent > 1:
+            # It has read our HELLO, but takes it for the answer to one that an earlier record of ours received.
+            self._departures.session_broken(record, by_hello=False)
 
     # -- HELLO
 
@@ -264,16 +289,26 @@ class ZreCore:
             return
         self._departures.ignored_until.pop(uuid, None)
         self.connector.connect(uuid, now, hello.session)
-        if record is None or not (record.is_ready or _is_starting_over(record, hello)):
+
+        if record is None:
             self._handle_first_hello(uuid, hello, key, now, size)
-        elif record.hello_size and hello.session and hello.session == record.session.heard:
+            return
+        if not _is_starting_over(record, hello):
+            if record.is_ready:  # It has entered by its announcements.
+                self._resume_session(record, hello, now, size)
+            else:
+                self._handle_first_hello(uuid, hello, key, now, size)
+            return
+        is_same_session = hello.session != 0 and hello.session == record.session.heard
+        if record.hello_size and is_same_session:
             return  # It is repeated on a new connection.
-        elif not _is_starting_over(record, hello) or _can_resume(record, hello, now):
+        if _can_resume(record, hello, now):
             self._resume_session(record, hello, now, size)
-        else:
-            previous = record.session if record.is_ready else None
-            self._departures.session_broken(record, by_hello=True)
-            self._handle_first_hello(uuid, hello, key, now, size, previous)
+            return
+        # The node has restarted, or messages may be lost, so it exits and enters again.
+        previous = record.session if record.is_ready else None
+        self._departures.session_broken(record, by_hello=True)
+        self._handle_first_hello(uuid, hello, key, now, size, previous)
 
     def _handle_first_hello(
         self,
@@ -305,11 +340,11 @@ class ZreCore:
 
         Otherwise we send no second HELLO, because the two sides would answer each other forever.
         """
-        is_first = not _is_starting_over(record, hello)
+        is_starting_over = _is_starting_over(record, hello)
         self.table.detector.heard(record, now)
         self._store_hello(record, hello, now, size)
         may_have_lost_answer = hello.heard and record.session.pings_sent
-        if not is_first or may_have_lost_answer:
+        if is_starting_over or may_have_lost_answer:
             # The peer has dropped its record of us, and skips our retransmitted offers and PINGs as duplicates.
             if hello.heard:
                 self.outbound.send_subscription_flag(record)
