@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timeouts
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from covey.discovery.sighting import Place
 
     from .connections.manager import Connections
+    from .deadlines import DiscoveryDeadlines
 
 ESTABLISHED_AFTER = 2.0
 """Seconds after which a node knows its neighbours even without a census. This outlasts a lost announcement."""
@@ -31,24 +32,19 @@ _OTHER_LINK_INTERVALS = 2.5
 """A broadcast shows that a node is on a further link for this many seconds, or of its intervals if that is longer."""
 
 
-class Progress(Protocol):
-    """How far the member's own discovery has come; see `Completeness`."""
-
-    started_at: float
-    link_round_trip: float
-    has_met_census: bool
-
-    @property
-    def listening_time(self) -> float:
-        """Seconds of silence that show that a link is empty."""
-
-
 class CensusResponder:
-    """Supplies the content of the replies that a node's `CensusExchange` sends."""
+    """Supplies the content of the replies that a node's `CensusExchange` sends.
 
-    def __init__(self, connections: Connections, progress: Progress) -> None:
+    Args:
+        has_met_census: returns whether this node has itself met all members of a census in time.
+    """
+
+    def __init__(
+        self, connections: Connections, deadlines: DiscoveryDeadlines, has_met_census: Callable[[], bool]
+    ) -> None:
         self._connections = connections
-        self._progress = progress
+        self._deadlines = deadlines
+        self._has_met_census = has_met_census
         self._loop = asyncio.get_running_loop()
         self._census = connections.announcer.census
         self._census.is_established = self._is_established
@@ -61,19 +57,23 @@ class CensusResponder:
 
     def _is_established(self, asker: UUID, is_publisher: bool) -> bool:  # noqa: FBT001 - a callback
         """Return whether to send a census. A short publisher gets one if it would learn no more by listening."""
-        age = self._loop.time() - self._progress.started_at
+        age = self._loop.time() - self._deadlines.started_at
         # The members beyond the link take longest, because this node first has to connect to a hub.
-        may_find_more = self._census.senders and age < timeouts.SEED_CENSUS.at(self._progress.link_round_trip)
+        may_find_more = self._census.senders and age < timeouts.SEED_CENSUS.at(
+            self._deadlines.link_round_trip
+        )
         if may_find_more and self._census.missing([asker, *self._connections.table.peers]):
             return False
         if age >= timeouts.FIRST_PEER.seconds:
             return True
-        if self._progress.has_met_census and (is_publisher or not self._census.wants_only_subscribers):
+        # A census that has listed only subscribers is of use only to another publisher.
+        is_census_sufficient = is_publisher or not self._census.wants_only_subscribers
+        if self._has_met_census() and is_census_sufficient:
             return True
         needed = ESTABLISHED_AFTER
-        if is_publisher and self._progress.listening_time and self._is_wired(asker):
-            listening_time = max(self._progress.listening_time, _UNHEARD_ON_WIRE)
-            needed = min(needed, listening_time + timeouts.ENTERING.at(self._progress.link_round_trip))
+        if is_publisher and self._deadlines.listening_time and self._is_wired(asker):
+            listening_time = max(self._deadlines.listening_time, _UNHEARD_ON_WIRE)
+            needed = min(needed, listening_time + timeouts.ENTERING.at(self._deadlines.link_round_trip))
         return age >= needed and not self._is_meeting_others(asker, is_publisher=is_publisher)
 
     def _is_wired(self, uuid: UUID) -> bool:
@@ -119,14 +119,18 @@ class CensusResponder:
     def _is_shut_out(self) -> bool:
         """Return whether there may be members that refuse this node, but accept a new one."""
         trust = self._connections.config.trust
-        return trust is not None and (trust.hears_newer_list() or bool(trust.certificate_problem()))
+        if trust is None:
+            return False
+        return trust.hears_newer_list() or bool(trust.certificate_problem())
 
     def _is_also_on(self, uuid: UUID, interface: str, now: float) -> bool:
         """Return whether a neighbour on another interface has recently been heard on this one, too."""
         record = self._connections.table.records.get(uuid)
-        interval = 0.0 if record is None else record.health.interval or 0.0
+        max_age = _OTHER_LINK_TIME
+        if record is not None and record.health.interval is not None:
+            max_age = max(max_age, _OTHER_LINK_INTERVALS * record.health.interval)
         age = now - self._connections.announcer.also_heard_at(uuid, interface)
-        return age < max(_OTHER_LINK_TIME, _OTHER_LINK_INTERVALS * interval)
+        return age < max_age
 
 
 def _is_needless(record: PeerRecord, now: float) -> bool:

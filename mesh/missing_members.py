@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from covey.discovery.announce.precautions import Challenge, Claim
 
     from .connections.manager import Connections
+    from .deadlines import DiscoveryDeadlines
     from .media.manager import Sources
 
 _FIRST_QUERY = 0.05
@@ -28,6 +29,8 @@ _BULK_QUERY = 0.5
 """The same for a large mesh. From then on, a publisher asks even if more are missing than one query holds."""
 _ALL_HEARD_INTERVALS = 2.5
 """Intervals in which every node on a link is heard, even if one of its announcements is lost."""
+_SHORT_PROGRAM = 60.0
+"""Seconds of running up to which a leaving node reports members that never answered. A stopped one exits by then."""
 _INTERVAL = 0.25
 _FANOUT = 3
 """How often, and how many members are asked about the missing ones."""
@@ -40,11 +43,18 @@ class MissingMembers:
         on_change: called when a wait for them may be over.
 
     Attributes:
-        round_trip: the seconds of the slowest round trip that was reported for a running subscriber among them.
+        are_required: whether they are reported even long after their deadline; see `require`.
     """
 
-    def __init__(self, connections: Connections, sources: Sources, on_change: Callable[[], None]) -> None:
-        self.round_trip = 0.0
+    def __init__(
+        self,
+        connections: Connections,
+        sources: Sources,
+        deadlines: DiscoveryDeadlines,
+        on_change: Callable[[], None],
+    ) -> None:
+        self.are_required = False
+        self._deadlines = deadlines
         self._connections = connections
         self._sources = sources
         self._census = connections.announcer.census
@@ -135,9 +145,21 @@ class MissingMembers:
         prefixes = claim.advertisement.headers.get(HEADER_PREFIXES, "")
         return may_matter(claim, to_publisher=True) and self._may_subscribe(prefixes)
 
-    def can_recount(self) -> bool:
-        """Return whether members are missing, and a sender of a census can still be asked about them."""
-        return bool(self._census.count_missing(self._connections.table.peers) and self._informants())
+    def require(self, now: float) -> None:
+        """Keep reporting the missing members from now on, because they may lack messages with `wait=True`."""
+        if self.are_required:
+            return
+        if now < self._deadlines.neighbours():
+            self.are_required = True
+            return
+        if now >= self._deadlines.started_at + _SHORT_PROGRAM:
+            return
+        # The census is old. Its members may have left since, or may subscribe only to other topics.
+        can_recount = self._census.count_missing(self._connections.table.peers) and self._informants()
+        if can_recount:
+            self.are_required = True
+            due = self._deadlines.allow_for_recount(now)
+            self._census.wanted_until = max(self._census.wanted_until, due)
 
     def refresh(self, now: float) -> None:
         """Request a new census, because a missing member may have left, or a new peer may have one by now."""
@@ -196,7 +218,7 @@ class MissingMembers:
             if MemberState.EVASIVE in state:
                 self._connections.arrivals.resolve(uuid)
         elif MemberState.EVASIVE not in state:
-            self.round_trip = max(self.round_trip, round_trip)
+            self._deadlines.allow_for_member(round_trip)
             self._connections.arrivals.allow_for(uuid, round_trip)
 
     def _may_subscribe(self, header: str) -> bool:

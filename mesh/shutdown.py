@@ -154,7 +154,7 @@ class Shutdown:
         table = connections.table
         discovery.expect_only_subscribers()
         if is_reliable:
-            discovery.insist_on_members()
+            discovery.missing_members.require(self._loop.time())
         await connections.arrivals.wait()
         if is_reliable:
             await discovery.wait_for_known()

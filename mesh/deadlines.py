@@ -1,0 +1,102 @@
+"""How long a new node waits for the others. Each deadline grows with the round trips that it has measured so far."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from math import inf
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from covey import timeouts
+
+from .headers import HEADER_HUB
+from .wifi import is_on_wifi
+
+if TYPE_CHECKING:
+    from .connections.manager import Connections
+    from .media.manager import Sources
+    from .peer import Peer
+
+_UNHEARD_ON_WIFI = 2.1
+"""Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there."""
+_MAX_ARRIVAL_STEPS = 2
+"""Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
+
+
+class DiscoveryDeadlines:
+    """The deadlines of one node's discovery. Times are those of the event loop.
+
+    Attributes:
+        started_at: when the node first announced itself.
+        listed_at: when a server's list last arrived, or was still expected.
+        link_round_trip: the slowest round trip to a neighbour, when it entered.
+    """
+
+    def __init__(self, connections: Connections, sources: Sources, settle: float, now: float) -> None:
+        self.started_at = now
+        self.listed_at = now
+        self.link_round_trip = 0.0
+        self._connections = connections
+        self._sources = sources
+        self._settle = settle
+        self._gateway: UUID | None = None
+        """The first neighbour that is a hub."""
+        self._arrival_round_trip = 0.0
+        """The slowest round trip to a node while it was about to enter."""
+        self._reported_round_trip = 0.0
+        self._recount_end = -inf
+
+    def start(self, now: float) -> None:
+        """Record that the node is about to announce itself."""
+        self.started_at = now
+        self.listed_at = now
+
+    # -- what extends them
+
+    def allow_for_neighbour(self, peer: Peer, round_trip: float) -> None:
+        """Allow for a peer that has entered on the link."""
+        self.link_round_trip = max(self.link_round_trip, round_trip)
+        if self._gateway is None and HEADER_HUB in peer.headers:
+            self._gateway = peer.uuid
+
+    def allow_for_member(self, round_trip: float) -> None:
+        """Allow for a missing member, whose round trip another one has reported."""
+        self._reported_round_trip = max(self._reported_round_trip, round_trip)
+
+    def allow_for_recount(self, now: float) -> float:
+        """Allow for a new census after the usual deadline, and return when it is due."""
+        round_trip = max(self.link_round_trip, self._sources.round_trip())
+        self._recount_end = now + timeouts.RECOUNT.at(round_trip)
+        return self._recount_end
+
+    # -- the deadlines
+
+    @cached_property
+    def listening_time(self) -> float:
+        """Seconds of silence that show that a link is empty. Even on a slow one, announcements keep arriving."""
+        if self._settle == 0 or self._sources.is_loopback_only:
+            return 0.0
+        if is_on_wifi(self._connections.config.interfaces):
+            return _UNHEARD_ON_WIFI
+        return min(self._settle, timeouts.CENSUS.seconds)
+
+    def neighbours(self) -> float:
+        """Return until when the neighbours, and the members that they list, are waited for."""
+        seconds = timeouts.CENSUS.at(max(self.link_round_trip, self._reported_round_trip))
+        if self._gateway is not None and not self._sources.has_list:
+            # Without a server of its own, the node meets the members beyond the link through that neighbour.
+            round_trip = self._connections.table.round_trip(self._gateway)
+            seconds = max(seconds, timeouts.SEED_CENSUS.at(round_trip))
+        return self.started_at + seconds
+
+    def required_members(self) -> float:
+        """Return the same for a node that has to reach all members, and may have asked for a recount."""
+        return max(self.neighbours(), self._recount_end)
+
+    def arrivals(self) -> float:
+        """Return until when the nodes that are listed by servers, or have answered on the link, are waited for."""
+        connections = self._connections
+        round_trips = map(connections.table.round_trip, connections.arrivals.expected())
+        self._arrival_round_trip = max([self._arrival_round_trip, *round_trips])
+        slowest = max(self._sources.round_trip(), self._arrival_round_trip, self._reported_round_trip)
+        return self.listed_at + _MAX_ARRIVAL_STEPS * timeouts.ARRIVAL.at(slowest)
