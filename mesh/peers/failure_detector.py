@@ -71,6 +71,7 @@ _OVERTAKING = 0.04       # seconds      by which the end of a dead peer's connec
 _CLOSING_POLL = 0.05     # seconds      between checks whether the connection from a peer with a closed port has ended
 _JUST_HEARD = (0.5, 1.2) # intervals    left on the timer of a peer that was heard a moment ago
 _SWEEP_LIMIT = (0.1, 1)  # rate, burst  of pings to all peers after a failure that nobody has reported
+_REPORT_LIMIT = (4, 256) # rate, burst  of one member's reports; a hub may lose many clients at once
 _UNMET_REPORTS = (.7, 3) # seconds      until an unmet client is reported; others may still be checking its port
 _BATCH_SIZE = 25         # peers        that are pinged together when all have to be
 _BATCH_DELAY = 0.05      # seconds      between those batches
@@ -391,8 +392,7 @@ class FailureDetector:
         if silence.report is None:
             if now < record.health.reported_at + self.schedule.interval(record):
                 return  # The peer has just refuted a report.
-            member = self._peers.records.get(reporter) if isinstance(reporter, UUID) else None
-            if member is not None and not member.health.report_limit.take(now):
+            if not self._take_report_token(reporter, now):
                 return  # The reporter sends too many.
             _log.debug("%s: reported as %s by %s", uuid, suspicion.name.lower(), reporter)
             self._start_verification(record, suspicion, now)
@@ -405,6 +405,15 @@ class FailureDetector:
             self._plan_by(record, now)
         if len(silence.reporters) < _MAX_REPORTERS:
             silence.reporters += (reporter,)
+
+    def _take_report_token(self, reporter: UUID | str, now: float) -> bool:
+        """Return whether a reporter is within its rate limit. Each report makes every node ping a peer."""
+        member = self._peers.records.get(reporter) if isinstance(reporter, UUID) else None
+        if member is None:
+            return True
+        if member.health.report_limit is None:
+            member.health.report_limit = TokenBucket(*_REPORT_LIMIT)
+        return member.health.report_limit.take(now)
 
     def _is_hub_or_backend(self, reporter: UUID | str) -> bool:
         if isinstance(reporter, str):

@@ -9,7 +9,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.rate_limits import TokenBucket
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from .session import PeerSession
 
 MAX_ENDPOINTS = 4
-_REPORT_LIMIT = (4.0, 256.0)
-"""Rate per second and burst of one member's reports. A hub may lose many clients at once."""
 
 
 class PeerState(enum.Enum):
@@ -105,8 +103,8 @@ class Health(Struct, eq=False):
     pinged_at: float = -inf
     suspected_at: float = -inf
     reported_at: float = -inf
-    report_limit: TokenBucket = field(default_factory=lambda: TokenBucket(*_REPORT_LIMIT))
-    """Limits the checks that its reports start, because each makes every node ping a peer."""
+    report_limit: TokenBucket | None = None
+    """Limits the checks that its reports start. Most peers never send one, so it is created on demand."""
 
 
 class Leaving:
