@@ -148,7 +148,10 @@ class NearbyNodes:
         if is_covey_beacon or datagram.data.startswith(_COVEY):
             self.modes[datagram.mode.value] += 1
         found = self._identify(datagram, place.interface)
-        if found is None or (found.key not in self._nodes and len(self._nodes) >= _MAX_NODES):
+        if found is None:
+            return
+        has_room = found.key in self._nodes or len(self._nodes) < _MAX_NODES
+        if not has_room:
             return
         known = self._nodes.get(found.key, found)
         if known.kind == "ours" and found.kind != "ours":

@@ -177,7 +177,10 @@ class NodeConfig(Value):
         """Implement `Node.certificate_of`."""
         if self.trust is None:
             return None
-        return self.trust.certificate_of((peer.public_key or b"") if peer else None)
+        if not peer:
+            return self.trust.certificate_of(None)
+        # A peer without a key must not get this node's own certificate.
+        return self.trust.certificate_of(peer.public_key or b"")
 
 
 def new_node_id(trust: Trust | None) -> UUID:

@@ -96,7 +96,9 @@ def read_ports(given: PortsOption | PortRange | None = None) -> PortRange:
     Raises:
         OptionError: it is not a range of ports.
     """
-    value = (os.environ.get(VARIABLE) or DEFAULT_PORTS) if given is None else given
+    value = given
+    if value is None:
+        value = os.environ.get(VARIABLE) or DEFAULT_PORTS
     if isinstance(value, PortRange):
         return value
     if isinstance(value, str) and value.strip().lower() in ("any", "0"):

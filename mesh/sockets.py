@@ -244,7 +244,9 @@ class SocketNames:
 
 def _describe(key: str, host: str, trust: Trust | None, public_key: bytes | None) -> BoundSocket:
     _, _, socket_type, port = key.split(" ")
-    security = None if trust is None or public_key is None else trust.client_security(public_key)
+    security = None
+    if trust is not None and public_key is not None:
+        security = trust.client_security(public_key)
     is_permitted = partial(_permits, trust, key.partition(" ")[2], server=public_key)
     endpoint = f"tcp://{TcpAddress(host, int(port))}"
     return BoundSocket(key, endpoint, socket_type, security, is_permitted, key.encode())

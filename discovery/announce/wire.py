@@ -281,7 +281,9 @@ def repetition(body: bytes, content: bytes) -> int:
 
 def present_in(beacon: bytes) -> bytes:
     """Return the uuid (16 bytes) in a plain ZRE beacon; empty for a goodbye and for other datagrams."""
-    return beacon[4:20] if len(beacon) == _BEACON and beacon[20:] != _GOODBYE else b""
+    if len(beacon) != _BEACON or beacon[20:] == _GOODBYE:
+        return b""
+    return beacon[4:20]
 
 
 @lru_cache(128)  # Meeting a node decodes its advertisement up to three times.

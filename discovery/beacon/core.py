@@ -126,7 +126,7 @@ class BeaconCore:
         self._fillers = []
         self._beacon_at = now
         if self._announcer is None or self._announcer.is_open:
-            self._announce(self._routes)  # a sealed beacon adds nothing to the announcement
+            self._announce(self._routes)  # A sealed beacon would add nothing to the announcement.
 
     def leave(self) -> None:
         """Send goodbyes on all routes and stop."""
@@ -219,9 +219,13 @@ class BeaconCore:
 
     def _is_rate_limited(self, uuid: UUID, source: str, now: float) -> bool:
         """Whether an address has exceeded its rate limit for unknown nodes in open beacons."""
-        if self._audience.knows(uuid) or (self._announcer is not None and announces(uuid)):
+        if self._audience.knows(uuid) or self._is_left_to_announcer(uuid):
             return False
         return not self._unknown_nodes.take(source, now)
+
+    def _is_left_to_announcer(self, uuid: UUID) -> bool:
+        """Whether the announcer counts and answers a node, within its own rate limits."""
+        return self._announcer is not None and announces(uuid)
 
     def send_failed(self) -> None:
         """Count a datagram that the kernel refused."""
@@ -267,9 +271,12 @@ class BeaconCore:
             self._fillers = []
 
     def _advertise_intervals(self) -> None:
-        if (announcer := self._announcer) is not None and (current := announcer.advertisement) is not None:
-            probe_interval = self._settings.interval if current.probe_interval else 0.0
-            announcer.update(replace(current, interval=self._pace.interval, probe_interval=probe_interval))
+        announcer = self._announcer
+        if announcer is None or announcer.advertisement is None:
+            return
+        current = announcer.advertisement
+        probe_interval = self._settings.interval if current.probe_interval else 0.0
+        announcer.update(replace(current, interval=self._pace.interval, probe_interval=probe_interval))
 
     def _healed(self, now: float) -> None:
         self._count_nodes()
@@ -311,9 +318,11 @@ class BeaconCore:
     def _record_sender(self, beacon: Beacon, now: float, mode: Mode) -> None:
         if beacon.port == 0:
             self._audience.left(beacon.uuid)
-        elif self._announcer is not None and announces(beacon.uuid):
-            return  # the announcer counts and answers it
-        elif self._audience.heard(beacon.uuid, now):
+            return
+        if self._is_left_to_announcer(beacon.uuid):
+            return
+        is_new = self._audience.heard(beacon.uuid, now)
+        if is_new:
             self._unanswered.add(mode)
             self._count_nodes()
             self._pace.newcomer_heard(now)

@@ -70,7 +70,9 @@ class LinuxSocket(UdpSocket):
         """Drop most datagrams from these addresses in the kernel; an empty sequence removes the filter."""
         from .flood_filter import build_filter
 
-        attach_filter(self._socket, build_filter(sources, 6 if self._is_ipv6 else 4) if sources else b"")
+        ip_version = 6 if self._is_ipv6 else 4
+        program = build_filter(sources, ip_version) if sources else b""
+        attach_filter(self._socket, program)
 
     def is_congested(self) -> bool:
         """Whether more than half of the send buffer is in use, which is when Linux reports a socket as not writable."""

@@ -171,13 +171,18 @@ class Pace:
         intervals of a ring are approached gradually, so that a lost beacon is soon followed by another.
         """
         interval = self.interval
-        previous = self._last_pause
-        if self._is_on_ring and (pause := self._backoff * self._round()) * _GROWTH < interval:
-            self._backoff *= 1.0 if self._burst else _BACKOFF
-            self._last_pause = 0.0
-            return pause * (1 - self._phase / 2)
-        self._last_pause = 0.0 if self._is_on_ring and self._burst else interval
-        return interval if interval <= _GROWTH * previous else interval * (1 - self._phase)
+        has_grown = interval > _GROWTH * self._last_pause
+        self._last_pause = interval
+        if self._is_on_ring:
+            pause = self._backoff * self._round()
+            if pause * _GROWTH < interval:
+                if not self._burst:
+                    self._backoff *= _BACKOFF
+                self._last_pause = 0.0
+                return pause * (1 - self._phase / 2)
+            if self._burst:
+                self._last_pause = 0.0  # The pause after the burst has to spread the nodes out again.
+        return interval * (1 - self._phase) if has_grown else interval
 
     def _pop_due_burst(self, now: float) -> bool:
         """Remove the burst beacons that are due. Return whether to send one: not if a beacon was just sent."""

@@ -305,9 +305,10 @@ class BeaconService:
         reason = ""
         try:
             routes = self._plan()
+            expects_network = not (self._pins or self._is_unicast)
             if not routes:
-                usable_interfaces(self._pins)  # raises an error with the reason
-            elif not (self._pins or self._is_unicast) and routes[0].interface.has(Flag.LOOPBACK):
+                usable_interfaces(self._pins)  # This raises an error with the reason.
+            elif expects_network and routes[0].interface.has(Flag.LOOPBACK):
                 reason = explain_loopback_only()
         except InterfaceError as error:
             if may_raise and not isinstance(error, InterfaceUnavailable):

@@ -206,10 +206,12 @@ class BeaconSockets:
         """Read the datagrams that arrived, up to the limit, and decide when to read again."""
         pause = self._flood_pause
         try:
-            if (count := self._read_batch(udp)) < _DATAGRAMS_PER_WAKEUP:
-                pause = self._batching_delay(count) if count and udp in self._shared.values() else 0.0
+            count = self._read_batch(udp)
+            if count < _DATAGRAMS_PER_WAKEUP:
+                has_read_broadcasts = count > 0 and udp in self._shared.values()
+                pause = self._batching_delay(count) if has_read_broadcasts else 0.0
             elif self._full_wakeups.take(asyncio.get_running_loop().time()):
-                pause = 0.0
+                pause = 0.0  # A short burst is not a flood.
             self._after_batch()
         finally:
             if pause:
@@ -223,7 +225,8 @@ class BeaconSockets:
         delay = self._read_delay()
         previous = self._read_at
         self._read_at = asyncio.get_running_loop().time()
-        return delay if count > 1 or self._read_at < previous + 2 * delay else 0.0
+        is_isolated = count == 1 and self._read_at >= previous + 2 * delay
+        return 0.0 if is_isolated else delay
 
     def _read_batch(self, udp: UdpSocket) -> int:
         sources: list[str] = []

@@ -60,7 +60,9 @@ class OpenRecords:
             endpoint = content["endpoint"]
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
             return Discard.MALFORMED
-        if key != self.prefix + uuid.hex.encode() or not (endpoint is None or is_reachable(endpoint)):
+        if key != self.prefix + uuid.hex.encode():
+            return Discard.MALFORMED
+        if endpoint is not None and not is_reachable(endpoint):
             return Discard.MALFORMED
         return Record(uuid, endpoint)
 
@@ -118,7 +120,9 @@ def read_content(content: bytes) -> Record | Discard:
     except (StructError, UnicodeDecodeError):
         return Discard.MALFORMED
     endpoint = f"tcp://{TcpAddress(host, port)}" if host else None
-    if not is_canonical_key(public_key) or (endpoint is not None and not is_reachable(endpoint)):
+    if not is_canonical_key(public_key):
+        return Discard.MALFORMED
+    if endpoint is not None and not is_reachable(endpoint):
         return Discard.MALFORMED
     return Record(UUID(bytes=uuid), endpoint, public_key, sequence)
 

@@ -186,14 +186,17 @@ class GossipSource:
         uuid = node.uuid
         now = self._now()
         if (key := self.reporter.key_of(uuid)) is not None:
-            if self._codec.is_self_published(key) or (may_register and uuid not in self._shared):
+            has_registered = may_register and uuid not in self._shared
+            if self._codec.is_self_published(key) or has_registered:
                 self._stop_sharing(uuid)
                 return may_register
             if uuid not in self._shared:
                 since = self._guarded.setdefault(uuid, now)
                 left = self._core.store.time_left(key, now)
+                if left > _TAKE_OVER_AT:
+                    return False  # Its publisher is still refreshing it.
                 # A tuple that nobody here has watched expires in our store, although its publisher refreshes it.
-                if left > _TAKE_OVER_AT or (not left and now < since + _TTL / 2):
+                if not left and now < since + _TTL / 2:
                     return False
         self._guarded.pop(uuid, None)
         has_room = uuid in self._shared or len(self._shared) < _MAX_SHARED
@@ -250,8 +253,9 @@ class GossipSource:
     def _announce(self) -> None:
         """Publish this node if its address has changed."""
         host = own_address(self.network.interfaces, self.hubs.addresses, self._client_addresses.values())
-        has_no_network = host.startswith("127.")  # The address is kept until there is a network again.
-        if host != self._announced and not (self._announced and has_no_network):
+        if self._announced and host.startswith("127."):
+            return  # The last address is kept until there is a network again.
+        if host != self._announced:
             self._publish(self._announcement, host)
             self._announced = host
 

@@ -130,6 +130,7 @@ class TupleStore:
             if entry.framed_for != moment:
                 entry.framed_for = moment
                 left = 0 if is_permanent else int((entry.expires - moment) * 1000)
-                entry.frame = encode(Publish(key, entry.value, left)) if left > 0 or is_permanent else b""
+                is_live = is_permanent or left > 0
+                entry.frame = encode(Publish(key, entry.value, left)) if is_live else b""
             if entry.frame and not entry.is_withheld:
                 yield entry.frame

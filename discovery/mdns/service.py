@@ -106,7 +106,8 @@ def browsed_type(service_type: str) -> tuple[str, str]:
     if not _LENIENT_TYPE.fullmatch(short):
         raise OptionError("service type", f"{service_type!r} must look like _http._tcp")
     full = f"{short}.{_DOMAIN}"
-    if mark and (not 0 < len(subtype.encode()) <= MAX_INSTANCE_LENGTH or "." in subtype):
+    is_one_label = 0 < len(subtype.encode()) <= MAX_INSTANCE_LENGTH and "." not in subtype
+    if mark and not is_one_label:
         raise OptionError("service type", f"{service_type!r} must look like _printer._sub._http._tcp")
     return f"{subtype}{mark}{full}", full
 

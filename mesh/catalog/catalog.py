@@ -151,7 +151,9 @@ class Catalog:
 
     def can_answer(self, *, is_empty: bool) -> bool:
         """Whether a result may be reported. A new node waits for discovery, and for longer if the result is empty."""
-        return self._is_settled and (not is_empty or self._discovery.is_complete)
+        if not self._is_settled:
+            return False
+        return not is_empty or self._discovery.is_complete
 
     async def find(
         self, name: str, tags: str | Iterable[str], count: int, timeout: float | None, *, unhealthy: bool
@@ -176,7 +178,8 @@ class Catalog:
                     return result
             if not await self._wait_change_until(name, deadline):
                 reasons = [f"{len(usable)} of {count} are healthy"] if len(usable) < count else []
-                raise TimeoutError("; ".join((*reasons, *self._discovery.missing())) or _STILL_STARTING)
+                reasons += self._discovery.missing()
+                raise TimeoutError("; ".join(reasons) or _STILL_STARTING)
 
     async def _probed(
         self, name: str, read: Callable[[], list[Instance]], deadline: float | None = None
@@ -188,7 +191,9 @@ class Catalog:
             found = read()
             fresh = self._paths.fresh_nodes()
             is_probing = any(instance.node in fresh or instance.reason == CHECKING for instance in found)
-            if not (is_probing and await self._wait_change_until(name, deadline)):
+            if not is_probing:
+                return found
+            if not await self._wait_change_until(name, deadline):
                 return found
 
     async def _wait_change_until(self, name: str, deadline: float | None) -> bool:
@@ -258,11 +263,12 @@ class Catalog:
     def _on_event(self, event: AnyEvent) -> bool:
         """Handle a peer event; always return False, so that other readers receive it too."""
         peer: Peer | None = getattr(event, "peer", None)
-        if peer is not None and not isinstance(event, Whisper | Shout):
-            if isinstance(event, Exited) and event.reason not in _EXPULSIONS:
-                self.index.remember_lost(peer.uuid, self._loop.time(), has_vanished=event.reason in _LOSSES)
-                self._store(peer.uuid, ())
-            self._refresh(peer.uuid)
+        if peer is None or isinstance(event, Whisper | Shout):
+            return False
+        if isinstance(event, Exited) and event.reason not in _EXPULSIONS:
+            self.index.remember_lost(peer.uuid, self._loop.time(), has_vanished=event.reason in _LOSSES)
+            self._store(peer.uuid, ())
+        self._refresh(peer.uuid)
         return False
 
     def _refresh(self, uuid: UUID) -> None:
@@ -354,7 +360,8 @@ class Catalog:
         if home is not None:
             self._homes[uuid] = home
             self._machine_tags.setdefault(home, {})[uuid] = tags
-        has_changed = tags != former_tags or (bool(tags) and home != before)
+        have_tags_moved = bool(tags) and home != before
+        has_changed = tags != former_tags or have_tags_moved
         for place in {before, home}:
             if place is None:
                 continue
@@ -370,21 +377,18 @@ class Catalog:
 
         A certificate overrides the chosen name.
         """
-        name = peer.headers.get(HEADER_HOST, "")
-        if name and details is not None:
-            name = details.host
-        name = name or peer.name
         trust = self._config.trust
-        permissions = UNRESTRICTED
-        key = None
-        if trust is not None and trust.enforces_permissions:
-            is_this_node = peer.uuid == self._config.uuid
-            owner = None if is_this_node else peer.public_key or b""
-            certificate = trust.certificate_of(owner)
-            permissions = trust.permissions_of(owner)
-            name = certificate.name if certificate else ""
-            key = trust.keys.public_bytes if owner is None else owner
-        return dns_label(name[:MAX_STRING]) or peer.uuid.hex, permissions, key
+        if trust is None or not trust.enforces_permissions:
+            return _machine_label(peer, _chosen_name(peer, details)), UNRESTRICTED, None
+        if peer.uuid == self._config.uuid:
+            key = trust.keys.public_bytes
+            owner = None  # For `Trust`, that means this node.
+        else:
+            key = peer.public_key or b""
+            owner = key
+        certificate = trust.certificate_of(owner)
+        name = certificate.name if certificate else ""
+        return _machine_label(peer, name), trust.permissions_of(owner), key
 
 
 @asynchronous
@@ -423,6 +427,19 @@ class InstanceWatch:
                     return found
                 await catalog.wait_change(self._name)
         raise StopAsyncIteration
+
+
+def _chosen_name(peer: Peer, details: wire.Details | None) -> str:
+    """Return the host name of a peer that stands for a machine, and otherwise its own name."""
+    host = peer.headers.get(HEADER_HOST, "")
+    if host and details is not None:
+        host = details.host
+    return host or peer.name
+
+
+def _machine_label(peer: Peer, name: str) -> str:
+    """Return a name as a DNS label; the peer's uuid if nothing is left of it."""
+    return dns_label(name[:MAX_STRING]) or peer.uuid.hex
 
 
 def _is_listed(peer: Peer) -> bool:

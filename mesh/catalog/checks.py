@@ -113,7 +113,8 @@ class Checker:
         uses_tls = self._uses_tls.get(key, False)
         status = await _get(target, path, uses_tls=uses_tls)
         # nginx and Go answer plain HTTP on an HTTPS port with status 400.
-        is_in_doubt = not status or (status == _BAD_REQUEST and not uses_tls)
+        may_need_tls = status == _BAD_REQUEST and not uses_tls
+        is_in_doubt = not status or may_need_tls
         if is_in_doubt and (other := await _get(target, path, uses_tls=not uses_tls)):
             status = other
             self._uses_tls[key] = not uses_tls

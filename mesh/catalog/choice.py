@@ -35,6 +35,10 @@ class Route(Value):
     is_local: bool = False
     """Whether it runs on this machine."""
 
+    def is_heard_at(self, host: str) -> bool:
+        """Whether its packets arrive from an address, which then needs no probe."""
+        return self.is_heard and host == self.seen
+
 
 class Choice(Value):
     """The addresses of a port that this machine can use, the best first; or why there is none."""
@@ -66,7 +70,7 @@ def choose(
     spare: list[str] = []
     is_pending = False
     for host in sorted(ranks, key=ranks.__getitem__):
-        if route.is_heard and host == route.seen and host in hosts:
+        if route.is_heard_at(host) and host in hosts:
             usable.append(host)
         elif any(_is_same_family(host, other) for other in usable):
             if ranks[host] <= _IN_TUNNEL and answers(host):
@@ -79,7 +83,9 @@ def choose(
         return Choice((*usable, *spare))
     if is_pending:
         return Choice(reason=CHECKING)
-    return Choice(reason=BEHIND_NAT if is_translated and not route.port else _why_unreachable(passing))
+    if is_translated and not route.port:
+        return Choice(reason=BEHIND_NAT)
+    return Choice(reason=_why_unreachable(passing))
 
 
 def _is_same_family(host: str, other: str) -> bool:
@@ -123,20 +129,30 @@ def _is_behind_nat(details: Details, route: Route) -> bool:
 def _rank(host: str, details: Details, route: Route, networks: Networks) -> int | None:
     """Return how good an address is, the lower the better; None if it would lead to the wrong machine."""
     own = networks.containing(host)
-    is_heard = route.is_heard and host == route.seen
-    if not is_heard:
-        is_inner = details.hosts.index(host) >= len(details.addresses)
-        if is_inner or is_loopback(host) or networks.has(host):
-            return None
-        if own is None and ip_address(host).is_link_local:
-            return None
-        if own is not None and own.is_inner:
-            # Every Docker host has such a network, so the node must be known to live in this one.
-            home = networks.containing(route.seen) if route.is_heard and route.seen else None
-            if home is None or home.interface != own.interface:
-                return None
+    is_heard = route.is_heard_at(host)
+    if not is_heard and _may_lead_elsewhere(host, details, route, networks):
+        return None
     # Behind a firewall, a probe cannot ask who answers, and the node's home network may only look like this one.
     is_known_to_be_near = is_heard or route.port or route.is_on_link
     if own is not None and is_known_to_be_near:
         return _IN_TUNNEL if own.is_tunnel else _ON_LINK
     return _ROUTE_OF_MESH if host == route.seen else _ROUTED
+
+
+def _may_lead_elsewhere(host: str, details: Details, route: Route, networks: Networks) -> bool:
+    """Whether an address that a node states may mean another machine here."""
+    is_inner = details.hosts.index(host) >= len(details.addresses)
+    if is_inner:
+        return True  # Its network exists only inside the node's machine.
+    if is_loopback(host) or networks.has(host):
+        return True  # It leads to this machine.
+    own = networks.containing(host)
+    if own is None:
+        return ip_address(host).is_link_local
+    if not own.is_inner:
+        return False
+    # Every Docker host has such a network, so the node must be known to live in this one.
+    if not (route.is_heard and route.seen):
+        return True
+    home = networks.containing(route.seen)
+    return home is None or home.interface != own.interface

@@ -323,10 +323,11 @@ class Offer:
         self._passing = passing or self._passing
         problem = "" if passing else wire.printable_reason(problem)
         self.problem = problem
+        if problem == self._reported_problem:
+            return
         is_new_state = was_healthy != self.is_healthy or self._has_failed
-        is_new_problem = problem != self._reported_problem
         # A program may print something new each time, such as the time of day.
-        if is_new_problem and (is_new_state or self._new_reasons.take(time.monotonic())):
+        if is_new_state or self._new_reasons.take(time.monotonic()):
             self._reported_problem = problem
             settings = self._settings
             state = f"down: {problem}" if problem else "up"

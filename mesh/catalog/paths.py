@@ -112,7 +112,8 @@ class Paths:
         self._interval = max(_INTERVAL, sum(map(len, self._paths.values())) / _MAX_RATE)
         for node, paths in self._paths.items():
             for host, path in sorted(paths.items(), key=lambda entry: entry[1].due):
-                if path.task is None and (at_once or path.due <= now):
+                is_due = at_once or path.due <= now
+                if is_due and path.task is None:
                     self._start(node, host, path)
 
     def close(self) -> None:
@@ -150,9 +151,15 @@ class Paths:
                 path.failures = 0 if port else min(path.failures + 1, 8)
                 path.has_answered |= path.verdict
                 path.port = port
-                is_frequent = path.has_answered and (CONNECTS_UNNOTICED or port not in ports)
+                goes_unnoticed = CONNECTS_UNNOTICED or port not in ports
+                is_frequent = path.has_answered and goes_unnoticed
                 limit = self._interval if is_frequent else max(self._interval, _MAX_INTERVAL)
-                delay = limit if port else min(2.0**path.failures, limit) * (ports == path.ports)
+                if port:
+                    delay = limit
+                elif ports == path.ports:
+                    delay = min(2.0**path.failures, limit)
+                else:
+                    delay = 0.0  # The ports have changed during the probe, and a new one may answer.
             path.due = self._loop.time() + delay
         path.task = None
         self._settle(node, path)

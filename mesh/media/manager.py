@@ -123,7 +123,8 @@ class Sources:
 
     def entered(self, peer: Peer) -> None:
         """Publish a peer if a backend supports that, and use it as a hub if it is one and none is configured."""
-        if self.exchange is not None or (HEADER_HUB in peer.headers and self._context.wants_hubs):
+        is_wanted_hub = HEADER_HUB in peer.headers and self._context.wants_hubs
+        if self.exchange is not None or is_wanted_hub:
             self._exchange_peers().entered(peer)
 
     def relayed_by(self, hub: UUID) -> None:

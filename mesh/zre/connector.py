@@ -136,14 +136,15 @@ class Connector:
         record = self._table.records.get(uuid)
         if record is None or not record.is_connected:
             return
-        if record.is_ready or record.speaks_covey:
-            record.connection.moved_to = endpoint
-            if record.path.is_indirect:  # The old one is unreachable, even if the connection works.
-                record.endpoints.use(endpoint)
-            if record.connection.state is ConnectionState.UP:
-                self.check(record, now)
-            elif not self._may_still_connect(record, endpoint, now):
-                self._conclude(record, now)
+        if not (record.is_ready or record.speaks_covey):
+            return
+        record.connection.moved_to = endpoint
+        if record.path.is_indirect:  # The old one is unreachable, even if the connection works.
+            record.endpoints.use(endpoint)
+        if record.connection.state is ConnectionState.UP:
+            self.check(record, now)
+        elif not self._may_still_connect(record, endpoint, now):
+            self._conclude(record, now)
 
     def _may_still_connect(self, record: PeerRecord, endpoint: str, now: float) -> bool:
         """Whether a new attempt would only repeat one that a slow path has not let finish yet."""
@@ -177,8 +178,10 @@ class Connector:
         """Handle a PING. A routine check that is due soon starts now, and so shares a packet with the reply."""
         connection = record.connection
         is_checked = record.is_ready and record.speaks_covey and connection.is_remote
-        if not is_checked or connection.state is not ConnectionState.UP or self._pings_first(record):
+        if not is_checked or connection.state is not ConnectionState.UP:
             return
+        if self._pings_first(record):
+            return  # The peer follows this node's schedule.
         if self._remote_check_at(record) < now + _REMOTE_CHECK / 2:
             self.check(record, now, timeouts.IDLE_PING)
 
@@ -283,11 +286,13 @@ class Connector:
             self._table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
         if now >= record.connection.answer_by:
             self._conclude(record, now)
-        elif now >= self._check_at(record) and record.connection.state is ConnectionState.UP:
-            # TCP has backed off during an outage, so the connection stays stuck long after the peer is back.
-            timeout = timeouts.PING if record.connection.had_outage else timeouts.IDLE_PING
-            self.check(record, now, timeout)
         elif now >= self._check_at(record):
-            self._reconnect(record, now)
+            if record.connection.state is not ConnectionState.UP:
+                self._reconnect(record, now)
+            elif record.connection.had_outage:
+                # TCP has backed off during the outage, so the connection stays stuck long after the peer is back.
+                self.check(record, now, timeouts.PING)
+            else:
+                self.check(record, now, timeouts.IDLE_PING)
         if record.state is not PeerState.GONE:
             self.wake_for(record)

@@ -233,9 +233,18 @@ def _decode_hello(fields: Fields) -> Hello:
     status = fields.number(1)
     name = fields.text()
     headers = {fields.text(): fields.text(4) for _ in range(fields.count(4, MAX_HEADERS))}
-    session, heard = (fields.number(4), fields.number(4)) if fields.left >= _SESSION.size else (0, 0)
-    has_no_subscriptions = fields.number(1) == 1 if session and fields.left else None
-    abandoned = fields.number(4) if session and fields.left >= _U32.size else 0
+    # The remaining fields are covey's extensions. Plain ZRE nodes send none, and earlier releases only the first ones.
+    session = 0
+    heard = 0
+    has_no_subscriptions = None
+    abandoned = 0
+    if fields.left >= _SESSION.size:
+        session = fields.number(4)
+        heard = fields.number(4)
+    if session and fields.left:
+        has_no_subscriptions = fields.number(1) == 1
+        if fields.left >= _U32.size:
+            abandoned = fields.number(4)
     return Hello(endpoint, groups, status, name, headers, session, heard, has_no_subscriptions, abandoned)
 
 
