@@ -459,9 +459,9 @@ class Topics:
     def peer_exited(self, peer: Peer, *, has_died: bool) -> None:
         """Stop exchanging messages with a peer. Subscriptions get its last words if it did not say goodbye."""
         if has_died:
-            self.publisher.peer_lost(peer.uuid.bytes)
+            self.publisher.peer_lost(peer.uuid)
         else:
-            self.publisher.table.forget_sessions(peer.uuid.bytes)
+            self.publisher.table.forget_sessions(peer.uuid)
         self.publisher.invitations.handle_exited(peer.uuid, has_died=has_died)
         self._reader.peer_exited(peer.uuid, has_died=has_died, last_seen=peer.last_seen or None)
 
@@ -471,7 +471,7 @@ class Topics:
 
     def peer_expelled(self, uuid: UUID) -> None:
         """Stop reading from a peer that is no longer trusted, and discard its last words. It is owed no messages."""
-        self.publisher.table.forget_sessions(uuid.bytes)
+        self.publisher.table.forget_sessions(uuid)
         self.publisher.invitations.handle_exited(uuid, has_died=False)
         self._reader.peer_exited(uuid, at_once=True)
 

@@ -10,6 +10,9 @@ import msgspec
 from .host import Count
 from .wire import Kind
 
+UNLIMITED_AGE = (1 << 32) - 1
+"""An age that covers the publisher's whole replay buffer."""
+
 
 class Counting(enum.IntEnum):
     """Whether a subscription follows the numbers of messages."""

@@ -19,8 +19,11 @@ class Audience:
 
     def peers(self) -> Collection[UUID]:
         """Return the peers that may subscribe, whether they are connected or not."""
+        return self._announced_or(self._publisher.invitations.pending)
+
+    def _announced_or(self, invited: Iterable[UUID]) -> Collection[UUID]:
         # An invited peer may be evasive, or its announcement may be late.
-        return dict.fromkeys([*self._host.subscribing_peers(), *self._publisher.invitations.pending])
+        return dict.fromkeys([*self._host.subscribing_peers(), *invited])
 
     def missing(self, *, includes_away: bool = False) -> list[UUID]:
         """Return those of `peers` that are `unconnected`."""
@@ -30,8 +33,7 @@ class Audience:
         """Return whether a peer, or a node that is about to enter, has yet to connect."""
         # A node that vanishes before it enters has no exit, and stays invited for half a minute.
         invited = filter(self._host.is_peer, self._publisher.invitations.pending)
-        expected = dict.fromkeys([*self._host.subscribing_peers(), *invited])
-        return bool(self.unconnected(expected, includes_away=True))
+        return bool(self.unconnected(self._announced_or(invited), includes_away=True))
 
     def unheard(self, topics: Collection[str]) -> list[UUID]:
         """Return the likely subscribers of these topics that became evasive before they could send their patterns."""
@@ -48,7 +50,7 @@ class Audience:
         subscribed = [one.node for one in table.subscribers.values() if one.patterns and one.node]
         known = set(subscribed)
         if not includes_away:
-            known.update(absence.node for absence in table.away.values())
+            known.update(absence.uuid.bytes for absence in table.away.values())
         invitations = self._publisher.invitations
         known.difference_update(uuid.bytes for uuid in invitations.pending)
         missing = [uuid for uuid in peers if uuid.bytes not in known and not invitations.is_waiting(uuid)]

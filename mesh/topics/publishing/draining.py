@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
+from uuid import UUID
 
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
@@ -207,17 +208,17 @@ async def wait_acknowledged(pipes: Collection[Pipe], deadline: float) -> None:
 
 def count_abandoned(table: TopicTable, tcp_pipes: Collection[Pipe]) -> int:
     """Count and log the messages for subscribers that are cut off. They cannot be notified once this node has left."""
-    lost = Counter[bytes]()
+    lost = Counter[UUID]()
     for absence in table.away.values():
         if absence.was_cut_off:
             published = sum(topic.messages - number for topic, number in absence.numbers.items())
-            lost[absence.node] += absence.in_transit + published
+            lost[absence.uuid] += absence.in_transit + published
     for pipe, subscriber in table.subscribers.items():
         link = pipe.link if pipe in tcp_pipes else None
         if isinstance(link, StreamLink) and (link.is_retransmitting or link.is_unacknowledged):
-            lost[subscriber.node] += count_in_transit(pipe, subscriber)
-    for node, count in (+lost).items():
-        _log.warning("leaving: subscriber %s is cut off, and has not received %d messages", node.hex(), count)
+            lost[subscriber.uuid] += count_in_transit(pipe, subscriber)
+    for uuid, count in (+lost).items():
+        _log.warning("leaving: subscriber %s is cut off, and has not received %d messages", uuid.hex, count)
     return lost.total()
 
 

@@ -129,7 +129,7 @@ class Invitations:
         else:
             self._withdraw(uuid)
         if not is_needed:
-            self._table.forget_sessions(uuid.bytes)
+            self._table.forget_sessions(uuid)
         elif prospect.patterns:
             self._invitation_for(uuid, topics)
         return Answer(interest.version, self._table.now(), is_needed)
@@ -155,7 +155,7 @@ class Invitations:
         self._versions[uuid] = interest.version
         self._withdraw(uuid)
         self._wait(uuid, prospect)
-        self._table.forget_sessions(uuid.bytes)
+        self._table.forget_sessions(uuid)
         return Answer(interest.version, self._table.now(), is_invitation=False)
 
     def _prospect_for(self, uuid: UUID, interest: Interest) -> _Prospect:

@@ -15,7 +15,7 @@ from math import inf
 from covey.transports.link import Message
 
 from ..bundle import read_bundle
-from ..request import SubscribeRequest
+from ..request import UNLIMITED_AGE, SubscribeRequest
 from ..wire import SUBSCRIBE, WITH_LONG_NUMBER, WITH_NUMBER, Kind, published_in
 from .subscriber import Absence, TopicSubscriber
 from .table import TopicTable
@@ -29,7 +29,6 @@ _MAX_CHECKPOINTS = 16
 """Maximum number of unconfirmed checkpoints per subscriber."""
 _FIRST_AGE_LIMIT = 10_000
 """The milliseconds that they state on a first connection as the age of any older subscription."""
-_UNLIMITED_AGE = (1 << 32) - 1
 
 
 def read_option(subscriber: TopicSubscriber, frame: bytes) -> None:
@@ -58,7 +57,7 @@ def read_subscribe(subscriber: TopicSubscriber, content: bytes) -> SubscribeRequ
     subscriber.legacy.next_request = SubscribeRequest()
     request.number, request.flags, request.since, request.age = SUBSCRIBE.unpack_from(content)
     if request.age == _FIRST_AGE_LIMIT:
-        request.full_age = _UNLIMITED_AGE  # On a slow path, connecting takes longer than that limit.
+        request.full_age = UNLIMITED_AGE  # On a slow path, connecting takes longer than that limit.
     request.pattern = content[SUBSCRIBE.size :].decode()
     request.resumes = subscriber.is_resuming
     return request

@@ -202,7 +202,7 @@ async def test_a_subscriber_that_is_lost_before_it_confirms_is_logged(subscribe,
     link_of(reader).pause_reading()
     publisher.publish("t", b"", WAITED)
     waiting = await is_blocked(publisher.flush(bool))
-    publisher.peer_lost(reader.host.uuid.bytes)
+    publisher.peer_lost(reader.host.uuid)
     await waiting
     assert "may lack the last messages" in caplog.text
 
@@ -298,7 +298,7 @@ async def test_a_frozen_reader_finds_the_loss_report_with_the_usual_socket_buffe
     publish_numbers(publisher, "t", count, size)
     await publisher.drain(bool)
     if is_declared_dead:
-        publisher.peer_lost(reader.host.uuid.bytes)
+        publisher.peer_lost(reader.host.uuid)
     await publisher.close(10)
     link.resume_reading()
     await until(lambda: reader.received() + heard.missed == count)
@@ -362,7 +362,7 @@ async def test_a_subscriber_without_the_final_report_logs_that_its_loss_is_unkno
     publisher.publish("t", b"")
     await anext(heard)
     if is_cut_off:
-        publisher.peer_lost(reader.host.uuid.bytes)
+        publisher.peer_lost(reader.host.uuid)
     await publisher.close(0 if is_cut_off else 1000)
     await until(lambda: reader._sources[PEER.uuid].is_broken)
     reader.peer_exited(PEER.uuid, has_died=has_died)

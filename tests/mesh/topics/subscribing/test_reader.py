@@ -246,10 +246,10 @@ async def test_batched_messages_are_counted_for_absent_subscribers_until_they_sa
             other.peer_entered(PEER, endpoint)
             await other.wait_complete(heard)
             assert heard.missed == 1000
-            publisher.table.forget_sessions(b"x" * 16)
+            publisher.table.forget_sessions(UUID(bytes=b"x" * 16))
         await other.close()
         await until(lambda: not (publisher.connected_count()))
-        assert [away.node for away in publisher.table.away.values()] == [reader.host.uuid.bytes]
+        assert [away.uuid for away in publisher.table.away.values()] == [reader.host.uuid]
 
 
 async def test_losses_are_reported_to_a_slow_subscriber(reader: TopicReader) -> None:
@@ -285,7 +285,7 @@ async def test_nobody_waits_for_a_subscriber_that_is_gone(
         waiting = asyncio.create_task(publisher.wait_for_room("t"))
         await asyncio.sleep(0)
         assert not waiting.done()
-        publisher.peer_lost(reader.host.uuid.bytes)
+        publisher.peer_lost(reader.host.uuid)
         await waiting
 
 
