@@ -90,6 +90,8 @@ class Invitations:
         self._prospects: dict[UUID, _Prospect] = {}
         self._index: PatternIndex[tuple[UUID, int]] = PatternIndex()
         self._versions: BoundedTable[UUID, int] = BoundedTable(_MAX_VERSIONS)
+        self._early_interests: dict[UUID, dict[TopicSubscriber, Interest]] = {}
+        """The interests that came on connections while their node was unknown, and so could not be invited."""
         self._prune_at = _MIN_PRUNED
         self._retries = RetryTimers(host, _FIRST_RETRY, self._retry)
         table.on_new_topic = self._handle_new_topic
@@ -142,9 +144,9 @@ class Invitations:
         """
         uuid = subscriber.uuid
         if not self._host.knows(uuid):
-            subscriber.early_interest = interest
+            self._early_interests.setdefault(uuid, {})[subscriber] = interest
             return None
-        subscriber.early_interest = None
+        self.discard_early_interest(subscriber)
         if interest.version < self._versions.get(uuid, 0):
             return None
         if self._table.has_evicted and subscriber.had_topics:  # Its queue may hold the messages of any.
@@ -157,6 +159,19 @@ class Invitations:
         self._wait(uuid, prospect)
         self._table.forget_sessions(uuid)
         return Answer(interest.version, self._table.now(), is_invitation=False)
+
+    def take_early_interests(self, uuid: UUID) -> dict[TopicSubscriber, Interest]:
+        """Remove and return the interests that `dismiss` could not answer before a node had entered."""
+        return self._early_interests.pop(uuid, {})
+
+    def discard_early_interest(self, subscriber: TopicSubscriber) -> None:
+        """Forget the unanswered interest of a connection, if it has one."""
+        interests = self._early_interests.get(subscriber.uuid)
+        if interests is None:
+            return
+        interests.pop(subscriber, None)
+        if not interests:
+            del self._early_interests[subscriber.uuid]
 
     def _prospect_for(self, uuid: UUID, interest: Interest) -> _Prospect:
         lasting = [_pattern(text, use) for text, use in interest.patterns if not use & Use.SNAPSHOT]
@@ -324,6 +339,7 @@ class Invitations:
 
     def handle_disconnected(self, subscriber: TopicSubscriber) -> None:
         """Handle the end of a connection, which may have been a late one that its node had long given up."""
+        self.discard_early_interest(subscriber)
         self.handle_entered(subscriber.uuid)
 
     def handle_entered(self, uuid: UUID) -> None:
