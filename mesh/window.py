@@ -31,6 +31,12 @@ After a single stall, a larger window would only delay other messages."""
 _MIN_WINDOW = 32 << 10
 _FIRST_WINDOW = 64 << 10
 _MAX_WINDOW = 16 << 20
+_MAX_UNMEASURED_BYTES = 2 << 20
+"""Until the path has proved slow, a sender may exceed the window up to this many bytes in flight."""
+_LONG_PATH = 0.005
+_FIRST_UNMEASURED_BYTES = 128 << 10
+"""From this round trip on, in seconds, that limit starts at this size and grows like TCP's slow start. A larger
+burst overflows a slow link's queue, and the repair takes many round trips."""
 
 
 class _Sent(NamedTuple):
@@ -62,6 +68,7 @@ class Window:
     Args:
         covers_bursts: whether it allows for an event loop that is blocked at either end. That is wrong if large data
             also flows the other way, because acknowledgements that wait behind it arrive in bursts, too.
+        round_trip: the expected seconds of a round trip, which decide how `max_unmeasured` starts.
 
     Attributes:
         delivered: all acknowledged bytes.
@@ -70,7 +77,8 @@ class Window:
         is_often_stalled: whether an event loop is blocked again and again.
     """
 
-    def __init__(self, *, covers_bursts: bool = False) -> None:
+    def __init__(self, *, covers_bursts: bool = False, round_trip: float = 0.0) -> None:
+        self._is_path_long = round_trip >= _LONG_PATH
         self._covers_bursts = covers_bursts
         self.size = _FIRST_WINDOW
         self.in_flight = 0
@@ -87,6 +95,13 @@ class Window:
         self._burst = _Burst(-inf, 0.0, 0, 0, 0, inf, has_seen_queue=False)
         self._jitter = 0.0
         """The mean difference between consecutive round trips."""
+
+    @property
+    def max_unmeasured(self) -> int:
+        """The bytes that may be in flight, regardless of `size`, until the path has proved slow."""
+        if not self._is_path_long:
+            return _MAX_UNMEASURED_BYTES
+        return min(_FIRST_UNMEASURED_BYTES + self.delivered, _MAX_UNMEASURED_BYTES)
 
     def add(
         self, serial: int, size: int, now: float, *, may_grow: bool = True, is_in_series: bool = False

@@ -45,12 +45,6 @@ _ENTRY_BYTES = 300
 """The memory that an entry takes in addition to its frame."""
 _PIECES_PER_WINDOW = 8
 _IDLE_PROBES_PER_WINDOW = 2
-_MAX_UNMEASURED_BYTES = 2 << 20
-"""Until the link has proved slow, new messages may exceed the window up to this many bytes in flight."""
-_LONG_PATH = 0.005
-_FIRST_UNMEASURED_BYTES = 128 << 10
-"""From this round trip on, in seconds, that limit starts at this size and grows like TCP's slow start. A larger
-burst overflows a slow link's queue, and the repair takes many round trips."""
 _FLUSH_BYTES = 128 << 10
 """After this many bytes, the lanes find out whether the kernel takes more."""
 _MAX_CACHED_TOPICS = 10_000
@@ -116,7 +110,6 @@ class Lanes:
         self._on_room = on_room
         self._clock = asyncio.get_running_loop().time
         self._is_local = pipe.endpoint.startswith("ipc:")
-        self._is_path_long = round_trip >= _LONG_PATH
         self._lanes: dict[int, Lane] = {}
         self._by_topic: dict[bytes, tuple[Lane, ...]] = {}
         self._generation = 0
@@ -137,7 +130,7 @@ class Lanes:
         self._held = 0
         self._unfinished = 0
         """The bytes of complete and of incomplete frames that the subscriber holds."""
-        self.window = Window(covers_bursts=True)
+        self.window = Window(covers_bursts=True, round_trip=round_trip)
         self._written = 0
         self._unprobed = 0
         """The bytes written in total, and since the last PROBE."""
@@ -485,13 +478,6 @@ class Lanes:
         """Whether the window is a strict limit, because the link has proved slow or the frames are not live."""
         return self.window.has_seen_queue or self._has_history
 
-    @property
-    def _max_unmeasured(self) -> int:
-        """The limit of the bytes in flight until the link has proved slow."""
-        if not self._is_path_long:
-            return _MAX_UNMEASURED_BYTES
-        return min(_FIRST_UNMEASURED_BYTES + self.window.delivered, _MAX_UNMEASURED_BYTES)
-
     def _look_for_queue(self) -> None:
         """Tell the window if TCP is still sending overdue bytes.
 
@@ -518,7 +504,7 @@ class Lanes:
             return False
         if in_flight < self.window.size and not self._ignores_window:
             return self._connection.has_room()
-        may_be_fast = not self._is_paced and in_flight < self._max_unmeasured
+        may_be_fast = not self._is_paced and in_flight < self.window.max_unmeasured
         # Only the kernel goes on sending if the program blocks its event loop next, so it gets what it takes.
         if self._ignores_window or may_be_fast:
             return not self._pipe.unsent and self._connection.has_room()

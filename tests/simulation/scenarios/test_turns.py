@@ -560,7 +560,7 @@ async def test_a_full_lane_drops_nothing_of_the_others(world, monkeypatch):
 @simulated
 async def test_the_limit_of_all_lanes_includes_the_overhead_of_small_messages(world, monkeypatch):
     monkeypatch.setattr("covey.mesh.topics.publishing.lanes._MAX_BYTES", 100_000)
-    monkeypatch.setattr("covey.mesh.topics.publishing.lanes._MAX_UNMEASURED_BYTES", 0)
+    monkeypatch.setattr("covey.mesh.window._MAX_UNMEASURED_BYTES", 0)
     robot, station = await start_nodes(world)
     listeners = [await Listener.start(station, topic) for topic in "ab"]
     await robot.run(robot.node.wait_subscribed("b"))
