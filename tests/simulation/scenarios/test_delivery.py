@@ -465,8 +465,8 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(
     publisher.host.interface.bandwidth = 1e7
     for name in "ab":
         subscriber = await world.host(name, lan).start_node()
-        streams[subscription := subscriber.call(subscriber.node.subscribe)] = received = []
-        await subscriber.enter(subscriber.call(subscription.on_message, received.append))
+        subscription, received = await listen(subscriber, "")
+        streams[subscription] = received
 
     async def publish(node):
         await node.last_words("status", words, always=True)
@@ -647,10 +647,10 @@ async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_pub
     world, start, has_lanes
 ):
     """A receipt or a request for the clock would do so, and the kernel would discard what it has not sent."""
-    lan, hellos, received = world.link(latency=0.001), watch_hellos(world), []
+    lan = world.link(latency=0.001)
+    hellos = watch_hellos(world)
     subscriber = await world.host("subscriber", lan).start_node()
-    subscription = subscriber.call(subscriber.node.subscribe, "t")
-    await subscriber.enter(subscriber.call(subscription.on_message, received.append))
+    subscription, received = await listen(subscriber, "t")
     if has_lanes:
         await listen(subscriber, "other")
     publisher = await world.host("publisher", lan).start_node()
@@ -705,28 +705,31 @@ async def test_a_keepers_value_narrows_the_gap_of_an_interrupted_first_catch_up(
 
 @simulated
 async def test_an_outage_that_delays_the_first_connection_is_replayed(world):
-    lan, received = world.link(), []
+    lan = world.link()
     reader, publisher = [await world.host(name, lan).start_node() for name in ("reader", "publisher")]
-    subscription = reader.call(reader.node.subscribe, "drive")
-    await reader.enter(reader.call(subscription.on_message, lambda message: received.append(message.value)))
+    _, received = await listen(reader, "drive")
     await asyncio.sleep(5)
     with world.cut(reader.host, publisher.host, protocol=TCP):
         for number in range(18):
             await publisher.run(publisher.node.publish("drive", number))
             await asyncio.sleep(1)
     await asyncio.sleep(15)
-    assert received == list(range(18))
+    assert [message.value for message in received] == list(range(18))
+
+
+async def start_unconnected(world, pattern):
+    """Start a node that has yet to publish, and a reader that therefore has no connection to it."""
+    lan = world.link()
+    publisher, reader = [await world.host(name, lan).start_node() for name in ("publisher", "reader")]
+    subscription, received = await listen(reader, pattern)
+    await asyncio.sleep(3)
+    return publisher, reader, subscription, received
 
 
 @pytest.mark.parametrize("size", [8, 100_000], ids=["fits", "overflows"])
 @simulated
 async def test_messages_before_a_delayed_first_connection_arrive_or_are_counted(world, size):
-    link = world.link()
-    publisher, reader = [await world.host(name, link).start_node() for name in ("publisher", "reader")]
-    received = []
-    subscription = reader.call(reader.node.subscribe, "level")
-    await reader.enter(reader.call(subscription.on_message, received.append))
-    await asyncio.sleep(3)
+    publisher, _, subscription, received = await start_unconnected(world, "level")
 
     with world.drop(lambda packet, _: packet.protocol is TCP):
         for _ in range(70):
@@ -740,12 +743,7 @@ async def test_messages_before_a_delayed_first_connection_arrive_or_are_counted(
 @simulated
 async def test_a_delayed_first_connection_counts_the_losses_of_a_topic_without_a_replay(world, monkeypatch):
     monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MAX_FRAMES", 3)
-    link = world.link()
-    publisher, reader = [await world.host(name, link).start_node() for name in ("publisher", "reader")]
-    received = []
-    subscription = reader.call(reader.node.subscribe, "alarm")
-    await reader.enter(reader.call(subscription.on_message, received.append))
-    await asyncio.sleep(3)
+    publisher, reader, _, received = await start_unconnected(world, "alarm")
 
     with world.drop(lambda packet, _: packet.protocol is TCP):
         for topic in ["alarm"] * 2 + ["level"] * 3:
