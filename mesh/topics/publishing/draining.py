@@ -76,12 +76,12 @@ class Barrier:
         if self._only_reliable and not subscriber.got_reliable:
             return False
         if subscriber.was_cut_off:
-            return False
+            return False  # It has stopped answering.
         if subscriber.has_acks and subscriber.is_resuming:
-            return True
+            return True  # Some of its replays have not even been requested yet.
         if not subscriber.had_topics:
             return False
-        if not subscriber.has_acks:
+        if not subscriber.has_acks:  # An older node confirms nothing, so only its connection can tell.
             return subscriber.backlog.is_behind or has_unsent(pipe)
         if subscriber not in self._tokens:
             subscriber.release_held()
@@ -214,8 +214,10 @@ def count_abandoned(table: TopicTable, tcp_pipes: Collection[Pipe]) -> int:
             published = sum(topic.messages - number for topic, number in absence.numbers.items())
             lost[absence.uuid] += absence.in_transit + published
     for pipe, subscriber in table.subscribers.items():
-        link = pipe.link if pipe in tcp_pipes else None
-        if isinstance(link, StreamLink) and (link.is_retransmitting or link.is_unacknowledged):
+        link = pipe.link
+        if pipe not in tcp_pipes or not isinstance(link, StreamLink):
+            continue
+        if link.is_retransmitting or link.is_unacknowledged:
             lost[subscriber.uuid] += count_in_transit(pipe, subscriber)
     for uuid, count in (+lost).items():
         _log.warning("leaving: subscriber %s is cut off, and has not received %d messages", uuid.hex, count)

@@ -57,7 +57,7 @@ class Invitation:
             del self.topics[topic]
             topic.invited -= 1
         self.frames = deque(entry for entry in self.frames if entry[1] in topics)
-        self._bytes = sum(entry[3] for entry in self.frames)
+        self._bytes = sum(size for _, _, _, size, _ in self.frames)
 
     def note_retry(self, *, is_responsive: bool) -> None:
         """Count a repetition of the invitation. Like a connected subscriber, a suspended one keeps its queue."""
@@ -72,14 +72,16 @@ class Invitation:
 
     def hold(self, entry: ReplayEntry) -> None:
         """Append a frame, and drop the oldest ones that no longer fit. A catch-up cannot have a gap in its middle."""
+        _, topic, _, size, _ = entry
         self.frames.append(entry)
-        self._bytes += entry[3]
+        self._bytes += size
         # `wait=True` stops at half of the limits, but the replay buffer may evict all that it has after that.
-        factor = 2 if entry[1].was_reliable else 1
+        factor = 2 if topic.was_reliable else 1
         while len(self.frames) > factor * MAX_QUEUED_FRAMES or self._bytes > factor * MAX_QUEUED_BYTES:
-            _, topic, frame, size, _ = self.frames.popleft()
-            self._bytes -= size
-            self._count_dropped(topic, published_in(frame)[1])
+            _, oldest_topic, oldest_frame, freed, _ = self.frames.popleft()
+            self._bytes -= freed
+            _, messages = published_in(oldest_frame)
+            self._count_dropped(oldest_topic, messages)
 
     @property
     def is_congested(self) -> bool:

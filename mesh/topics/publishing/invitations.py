@@ -112,8 +112,10 @@ class Invitations:
         Raises:
             ProtocolError: a pattern is invalid.
         """
-        if interest.version < self._versions.get(uuid, 0) or not self._host.knows(uuid):
+        if interest.version < self._versions.get(uuid, 0):
             return None
+        if not self._host.knows(uuid):
+            return None  # An invitation could not reach it later.
         self._versions[uuid] = interest.version
         # Its former connection may not have ended yet. The next one replaces that.
         if interest.patterns and self._is_connected(uuid):
@@ -308,10 +310,12 @@ class Invitations:
         self._host.whisper(uuid, frame, may_connect=is_responsive and number > _RETRIES_WITHOUT_MAILBOX)
 
     def _hold(self, entry: ReplayEntry) -> None:
-        if entry[1].invited:
-            for invitation in self.pending.values():
-                if entry[1] in invitation.topics:
-                    invitation.hold(entry)
+        topic = entry[1]
+        if not topic.invited:
+            return
+        for invitation in self.pending.values():
+            if topic in invitation.topics:
+                invitation.hold(entry)
 
     def is_congested(self, topic: Topic) -> bool:
         """Return whether a message with `wait=True` must wait for an invited subscriber."""

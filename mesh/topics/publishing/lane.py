@@ -198,10 +198,14 @@ class Lane:
     def count_control(self, entry: Entry, change: int) -> None:
         """Record that an entry without live messages has joined (1) or left (-1) this lane."""
         is_barrier = entry.on_passed is not None
-        # An addressed frame may be part of a catch-up, and a barrier without a frame keeps the order with another lane.
-        concerns_any_topic = entry.is_addressed or (is_barrier and not entry.frame)
-        topic = scope_of(entry.frame).topic if is_barrier and entry.frame else None
-        if topic is None and not concerns_any_topic:
+        if is_barrier and entry.frame:
+            topic = scope_of(entry.frame).topic
+            if topic is None:
+                return  # It is not about last words.
+        elif is_barrier or entry.is_addressed:
+            # A barrier without a frame stands for another lane, and an addressed frame may be part of a catch-up.
+            topic = None
+        else:
             return
         if count := self.notices.pop(topic, 0) + change:
             self.notices[topic] = count

@@ -223,9 +223,11 @@ class Lanes:
         self.send()
 
     def _close_shared_if_done(self) -> None:
-        if self._returning is None or self.shared is None or self.shared.entries:
-            return
         returning = self._returning
+        if returning is None:
+            return  # The node is not leaving a feed.
+        if self.shared is None or self.shared.entries:
+            return
         outside = [number for number, lane in self._lanes.items() if not lane.blockers]
         self._returning = None
         self.shared = None
@@ -254,7 +256,7 @@ class Lanes:
             self.write_control(frame, messages, bypasses=False)
             return
         self._add(Entry(frame, messages), (lane,), is_for_all=True)
-        if is_next:
+        if is_next:  # The lane was idle, so nothing else may start its turn.
             asyncio.get_running_loop().call_soon(self.send)
 
     def add_shared_message(self, topic: Topic, frame: Message, messages: int, flags: int) -> bool:
@@ -272,8 +274,10 @@ class Lanes:
         size = len(frame) if type(frame) is bytes else message_size(frame)
         if self._busy or self.shared is not None:
             return False
-        fits = size <= self.window.size - self.window.in_flight - self._unprobed or size <= self._piece_size
-        if not (fits and self._has_room()):
+        free = self.window.size - self.window.in_flight - self._unprobed
+        if size > free and size > self._piece_size:
+            return False  # It must go in pieces, so that other frames can overtake it.
+        if not self._has_room():
             return False
         self._pipe.flushes_immediately = at_once
         self._write(frame, size, messages)
@@ -284,9 +288,10 @@ class Lanes:
         entry = Entry(frame, messages, topic, topic.last_time_in(frame), waits=flags >= WAITED)
         lanes = self.of_topic(topic.encoded)
         accepting = [lane for lane in lanes if self._admit(lane, topic, entry, flags)]
-        self._add(entry, accepting, is_for_all=len(accepting) == len(lanes))
+        is_for_all = len(accepting) == len(lanes)
+        self._add(entry, accepting, is_for_all=is_for_all)
         self.send()
-        return len(accepting) == len(lanes)
+        return is_for_all
 
     def _admit(self, lane: Lane, topic: Topic, entry: Entry, flags: int) -> bool:
         """Return whether a lane takes an entry next. If not, it counts its messages as lost."""
@@ -303,13 +308,21 @@ class Lanes:
         if not lane.is_full and self._exceeds(lane, 1):
             lane.is_full = True
             self._full[lane] = None
-        if not lane.is_full or flags >= WAITED:
+        if not lane.is_full:
             return True
-        return bool(flags & KEEP) and topic not in lane.lost and lane.reserve.take(entry.messages, entry.size)
+        if flags >= WAITED:
+            return True  # Its publisher has waited for room, so it must not be dropped.
+        if not flags & KEEP:
+            return False  # The reserve is only for kept values.
+        if topic in lane.lost:
+            return False  # The gap before it is reported only when the lane has room again.
+        return lane.reserve.take(entry.messages, entry.size)
 
     def _exceeds(self, lane: Lane, share: float) -> bool:
         """Return whether a lane has reached this share of its limits."""
-        max_frames = self._max_frames + (self._max_frames if lane.catch_ups else 0)
+        max_frames = self._max_frames
+        if lane.catch_ups:  # Live messages pile up behind a catch-up even if the subscriber is fast.
+            max_frames *= 2
         max_bytes = share * _MAX_BYTES
         in_total = self.size + _ENTRY_BYTES * self._entries
         in_lane = lane.size + _ENTRY_BYTES * len(lane.entries)
@@ -442,9 +455,14 @@ class Lanes:
     def _add(self, entry: Entry, lanes: Collection[Lane], *, is_for_all: bool) -> None:
         if not lanes:
             return
-        self._has_history = entry.is_addressed or (self._has_history and bool(self._busy))
+        if entry.is_addressed:
+            self._has_history = True
+        elif not self._busy:
+            self._has_history = False
         entry.lanes = [*lanes]
-        entry.generation = self._generation if is_for_all and self.shared is None else -1
+        # Beside a feed, some of the matching subscriptions may have no lane of their own.
+        reaches_all = is_for_all and self.shared is None
+        entry.generation = self._generation if reaches_all else -1
         self.messages += entry.messages
         self.size += entry.size
         self._entries += 1
@@ -457,7 +475,10 @@ class Lanes:
             self._wake(lane)
 
     def _wake(self, lane: Lane) -> None:
-        if lane.entries and not (lane.has_turn or lane.blockers):
+        if lane.has_turn:
+            return
+        if lane.entries and not lane.blockers:
+            # A lane earns no credit while it is idle, or it could shut out the others afterwards.
             lane.sent = max(lane.sent, self._served)
             self._schedule(lane)
 
@@ -514,7 +535,9 @@ class Lanes:
         """Record that everything up to a PROBE has arrived, and send more."""
         was_often_stalled = self.window.is_often_stalled
         self.window.acknowledge(serial, self._clock())
-        if self.window.is_often_stalled and not was_often_stalled and isinstance(self._pipe.link, StreamLink):
+        has_begun_to_stall = self.window.is_often_stalled and not was_often_stalled
+        if has_begun_to_stall and isinstance(self._pipe.link, StreamLink):
+            # Only the kernel sends while an event loop is blocked.
             self._pipe.link.widen_send_buffer()
         if self._is_probe_due():  # The window may have shrunk.
             self.probe(may_grow=bool(self._busy))
@@ -557,6 +580,7 @@ class Lanes:
         shared = [lane for lane in self._busy if lane is self.shared]
         returning = self._returning or []
         others = [lane for lane in self._busy if lane not in shared and lane not in returning]
+        # A subscription passes through the lanes in this order as it enters and leaves a feed.
         for lane in (*others, *shared, *returning):
             for entry in lane.entries:
                 entry.lanes.remove(lane)
@@ -605,24 +629,31 @@ class Lanes:
             return 0
         if lane is self.shared:
             return self._send_shared(lane, entry)
+
+        # From its first byte on, a newer message can no longer replace it.
         if entry.topic is not None and self._replaceable.get(entry.topic) is entry:
             del self._replaceable[entry.topic]
         ready = [other for other in entry.lanes if other.entries[0] is entry and not other.blockers]
         is_needed_later = len(ready) < len(entry.lanes)
+        if entry.is_held:
+            self._deliver(entry, ready, stays_held=is_needed_later)
+            return OVERHEAD
+
+        # The subscriber holds only what has come in pieces. If it has no room, later lanes send the frame again.
         may_be_held = is_needed_later and self._held + entry.size + OVERHEAD <= MAX_HELD_BYTES
         goes_in_pieces = entry.offset > 0 or may_be_held or entry.size > self._piece_size
-        if goes_in_pieces and not entry.is_held:
-            charge = self._send_piece(entry)
-            if entry.offset < len(entry.body):
-                return charge
+        if not goes_in_pieces:
+            self._deliver(entry, ready, stays_held=False)
+            return entry.size
+
+        charge = self._send_piece(entry)
+        is_complete = entry.offset >= len(entry.body)
+        if is_complete:
             entry.offset = 0
             self._unfinished -= entry.size + OVERHEAD
             self._held += entry.size + OVERHEAD
             entry.is_held = True
             self._deliver(entry, ready, stays_held=may_be_held)
-            return charge
-        charge = OVERHEAD if entry.is_held else entry.size
-        self._deliver(entry, ready, stays_held=entry.is_held and is_needed_later)
         return charge
 
     def _generate(self, lane: Lane, frames: Iterator[Message]) -> None:
@@ -647,6 +678,7 @@ class Lanes:
             self._unsent_part = memoryview(b"".join(encode_individually([frame])))
         if self._unsent_part:
             part = bytes(self._unsent_part[: self._piece_size])
+            # An empty slice would keep the whole frame in memory.
             self._unsent_part = self._unsent_part[len(part) :] or memoryview(b"")
             frame = [bytes((Kind.PART,)), part]
         size = message_size(frame)
@@ -681,7 +713,8 @@ class Lanes:
         # Without an address, a frame also says that no subscription has anything earlier to come.
         overtakes_nothing = is_for_all and len(lanes) == len(self._busy)
         needs_address = not (entry.is_addressed or overtakes_nothing)
-        if entry.topic is not None and (entry.skipped or entry.is_announced):
+        has_replaced_others = entry.skipped or entry.is_announced
+        if has_replaced_others and entry.topic is not None:
             skipped = SKIPPED_HEAD.pack(Kind.SKIPPED, 0, entry.skipped) + entry.topic.encoded
             self.write_control(address(numbers, skipped, waits=False, is_for_all=is_for_all))
         if needs_address:
@@ -751,11 +784,16 @@ class Lanes:
         """Replace the first messages of a lane with a report if they would be too old when they arrive."""
         now = self._now()
         expired: dict[Topic, int] = {}
-        while lane.entries and (topic := lane.entries[0].topic) is not None:
+        while lane.entries:
             entry = lane.entries[0]
+            topic = entry.topic
+            if topic is None:
+                break  # Only live messages expire here.
+            if entry.offset:
+                break  # Some of its pieces have been sent.
             # An estimate must not starve a subscription, so it only applies if a newer message is waiting.
             transit = self._transit_time(entry) if len(lane.entries) > 1 else 0
-            if entry.offset or now + transit <= entry.at + lane.max_age:
+            if now + transit <= entry.at + lane.max_age:
                 break
             expired[topic] = expired.get(topic, 0) + entry.messages + entry.skipped
             self._pass_over(lane)

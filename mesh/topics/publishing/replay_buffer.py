@@ -133,10 +133,9 @@ class ReplayBuffer:
 
     def is_filling(self, size: int, count: int = 1) -> bool:
         """Return whether `count` more messages with `size` bytes in total would exceed half of a limit."""
-        return (
-            2 * (self._bytes + size) > self._max_bytes
-            or 2 * (len(self._entries) + self._bundled + count) > _MAX_FRAMES
-        )
+        total_bytes = self._bytes + size
+        total_frames = len(self._entries) + self._bundled + count
+        return 2 * total_bytes > self._max_bytes or 2 * total_frames > _MAX_FRAMES
 
     def expand(self) -> None:
         """Raise the size limit for a while, because a subscriber is connecting or not responding."""

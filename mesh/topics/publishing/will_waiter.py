@@ -60,9 +60,13 @@ class WillWaiter:
 
         def is_pending() -> bool:
             unconfirmed = [*filter(is_unconfirmed, subscribers)]
-            for one in unconfirmed:
-                if not (one in tokens or one.awaited or self._is_overdue(one)):
-                    tokens[one] = one.request_confirmation(topic.encode())
+            for subscriber in unconfirmed:
+                if subscriber in tokens:
+                    continue
+                if subscriber.awaited:
+                    continue  # The last words may come with a subscription that it has yet to send.
+                if not self._is_overdue(subscriber):
+                    tokens[subscriber] = subscriber.request_confirmation(topic.encode())
             expects_answer = any(map(self._may_confirm, unconfirmed))
             return expects_answer or not nodes.isdisjoint(self._connecting(topic))
 
@@ -90,8 +94,10 @@ class WillWaiter:
         pending = self._publisher.invitations.pending
         topic = self._publisher.table.topic(name)
         unconnected = self._audience.missing(includes_away=True) + self._audience.unheard([name])
+        # A peer that has connected in the meantime is worth waiting for again.
         self._unreachable.intersection_update(unconnected)
         lacking = {uuid for uuid in unconnected if uuid not in pending or topic in pending[uuid].topics}
+        # For a peer whose connection has broken, its announcement shows whether the topic concerns it.
         away = self._away(lacking.difference(pending))
         unconcerned = {uuid for uuid in away if not self._host.may_want(uuid, name)}
         return set(filter(self._is_alive, lacking - unconcerned - self._unreachable))
@@ -146,10 +152,12 @@ class WillWaiter:
         return lacking
 
     def _is_still_lacking(self, uuid: UUID) -> bool:
+        if not self._host.knows(uuid):
+            return False
         subscribers = self._publisher.table.subscribers.values()
         is_behind = any(one.unconfirmed for one in subscribers if one.uuid == uuid)
         is_unconnected = bool(self._audience.unconnected([uuid], includes_away=True))
-        return self._host.knows(uuid) and (is_behind or is_unconnected)
+        return is_behind or is_unconnected
 
 
 def _must_confirm(subscriber: TopicSubscriber, topic: str) -> bool:
