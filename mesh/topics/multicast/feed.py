@@ -127,20 +127,26 @@ class MulticastFeed:
         """Whether datagrams are waiting for the link."""
         return self._sockets.is_busy
 
+    @property
+    def _has_moved(self) -> bool:
+        """Whether it sends to another group than the one that its offers name."""
+        return self._sockets.group != self.sender.feed
+
     # -- members
 
     def offer(self, subscriber: TopicSubscriber, member_id: int) -> None:
         """Invite a subscriber. It is admitted when it has reported a probe."""
         assert subscriber.pipe is not None
-        if self._sockets.group != self.sender.feed and not can_move(subscriber.pipe):
+        # An older node can join only the feed's first group, so the others must return there.
+        if self._has_moved and not can_move(subscriber.pipe):
             self._move(self.sender.feed)
-            if self._sockets.group != self.sender.feed:
+            if self._has_moved:
                 return
         slot = FeedSlot(self, subscriber, subscriber.pipe, member_id)
         subscriber.feed_slot = slot
         self.slots[slot.member] = slot
         self.sender.offer(slot.member)
-        if self._sockets.group != self.sender.feed:
+        if self._has_moved:
             self.sender.move([slot.member], self._sockets.group)
         self.write_output()
         slot.pipe.flush()  # The program may block the event loop before its next iteration.
@@ -295,8 +301,9 @@ class MulticastFeed:
                 self._state_ends_at = min(self._state_ends_at, now + grace)
         if now >= self._state_ends_at:
             self._enter(State.SENDING)
-        # While the feed yields, it floods nobody, and MOVE would wait behind the members' backlogs.
-        if self._must_move and self.state is State.SENDING and not self._sockets.current.is_blocked:
+        if self.state is not State.SENDING:
+            return  # While the feed yields, it floods nobody, and MOVE would wait behind the members' backlogs.
+        if self._must_move and not self._sockets.current.is_blocked:
             self._move(int.from_bytes(os.urandom(4)))
 
     def _move(self, group: int) -> None:
@@ -350,7 +357,9 @@ class MulticastFeed:
                 self._flush_output()  # Behind a burst, a key would wait at a slow port, or be dropped there.
             size = sum(map(len, batch))
             socket.send(batch[0], sender.size, batch[1:])
-            if socket.is_blocked or (size > tuning.LARGE_RECORD and socket.is_busy):
+            is_large = size > tuning.LARGE_RECORD
+            is_link_slower = socket.is_blocked or (is_large and socket.is_busy)
+            if is_link_slower:
                 self._records_at_once = 1
             elif size > self._records_at_once * tuning.LARGE_RECORD:
                 self._records_at_once = min(2 * self._records_at_once, tuning.MAX_RECORDS_AT_ONCE)

@@ -152,7 +152,8 @@ class Feeds:
         apart: dict[Topic, _Audience] = {}
         if self._feeds and len(by_audience) > 1:
             for audience, topics in by_audience.items():
-                if self._route(topics[0]).fenced or audience[1]:
+                _, conflated = audience
+                if self._route(topics[0]).fenced or conflated:
                     apart |= dict.fromkeys(topics, audience)
         if not apart:
             yield batch
@@ -177,7 +178,8 @@ class Feeds:
         carried: dict[MulticastFeed, tuple[list[FeedSlot], bool, set[Topic]]] = {}
         for route, topics in by_route.items():
             for feed, members, is_conflated in route.feeds:
-                carried.setdefault(feed, (members, is_conflated, set()))[2].update(topics)
+                _, _, wanted = carried.setdefault(feed, (members, is_conflated, set()))
+                wanted.update(topics)
 
         served: set[Pipe] = set()
         copies = 0
@@ -264,12 +266,11 @@ class Feeds:
 
     def subscriber_count(self, topic: Topic | None = None) -> int:
         """Return how many subscribers get a topic by multicast, or any topic."""
-        groups = (
-            [feed.admitted for feed in self._feeds]
-            if topic is None
-            else [feed[1] for feed in self._feeds_of(topic)]
-        )
-        return sum(member.member.is_reached for members in groups for member in members)
+        if topic is None:
+            groups = [feed.admitted for feed in self._feeds]
+        else:
+            groups = [slots for _, slots, _ in self._feeds_of(topic)]
+        return sum(slot.member.is_reached for slots in groups for slot in slots)
 
     def _on_feed_room(self, feed: MulticastFeed) -> None:
         if not feed.is_full:
@@ -367,6 +368,8 @@ class Feeds:
                 unused.remove(feed)
                 for leaving in [slot for slot in feed.slots.values() if slot.subscriber not in subscribers]:
                     feed.dismiss(leaving)
+
+        # Offers come last, because a subscriber must have left its former feed.
         for feed in unused:
             self._close(feed)
         for link, subscribers, existing in plans:
@@ -386,9 +389,8 @@ class Feeds:
             tuning.MAX_AUDIENCES, self._busy.values(), key=lambda load: load.size * len(load.topic.pipes)
         )
 
-    def _groups(self) -> list[tuple[Interface, frozenset[TopicSubscriber]]]:
-        loads = self._heaviest()
-        behind = {slot.subscriber for feed in self._feeds if feed.is_behind for slot in feed.admitted}
+    def _candidates(self, loads: list[_Load]) -> set[TopicSubscriber]:
+        """Return the subscribers of busy topics, except those whose subscriptions rule out a feed."""
         subscribers = self._table.subscribers
         interested = {subscribers[pipe] for load in loads for pipe in load.topic.pipes if pipe in subscribers}
         for candidate in [*interested]:
@@ -401,7 +403,16 @@ class Feeds:
                 self._eligibility.explain(
                     candidate, "it is an MQTT broker that keeps several filters in order"
                 )
-        links = self._eligibility.links(interested, behind, self._loop.time())
+        return interested
+
+    def _groups(self) -> list[tuple[Interface, frozenset[TopicSubscriber]]]:
+        """Return the groups of subscribers that should each share a feed, the largest first."""
+        loads = self._heaviest()
+        subscribers = self._table.subscribers
+        behind = {slot.subscriber for feed in self._feeds if feed.is_behind for slot in feed.admitted}
+        links = self._eligibility.links(self._candidates(loads), behind, self._loop.time())
+
+        # A feed serves one link, and conflates a topic either for all its members or for none.
         audiences: defaultdict[Interface, list[tuple[set[TopicSubscriber], int]]] = defaultdict(list)
         for topic, size, _ in loads:
             parts: defaultdict[tuple[Interface, bool], set[TopicSubscriber]] = defaultdict(set)
@@ -410,6 +421,7 @@ class Feeds:
                     parts[links[subscriber], pipe in topic.conflated].add(subscriber)
             for (link, _), part in parts.items():
                 audiences[link].append((part, size))
+
         present = [[member.subscriber for member in feed.slots.values()] for feed in self._feeds]
         groups = [
             (link, group_members)
@@ -497,9 +509,10 @@ class Feeds:
             feed.conflator.release_all()
             feed.sender.request_reports()
             feed.send()
-            is_overdue = (
-                not feed.sender.queue and now >= sent_all_at.setdefault(feed, now) + tuning.LEAVING_GRACE
-            )
+            is_overdue = False
+            if not feed.sender.queue:
+                sent_at = sent_all_at.setdefault(feed, now)
+                is_overdue = now >= sent_at + tuning.LEAVING_GRACE
             if is_overdue or feed.sender.is_reported or not feed.slots:
                 self._close(feed)
         return bool(self._feeds)

@@ -103,8 +103,11 @@ class Member:
     @property
     def needs_probe(self) -> bool:
         """Whether to send a probe in this tick."""
-        is_due = not self.seems_unreached or self._unheard_ticks % tuning.SLOW_PROBE_TICKS == 0
-        return self.has_joined and not self.is_reached and is_due
+        if self.is_reached or not self.has_joined:
+            return False
+        if self.seems_unreached:
+            return self._unheard_ticks % tuning.SLOW_PROBE_TICKS == 0
+        return True
 
     def start(self, number: int) -> None:
         """Set the datagram at which its first frame begins."""
@@ -120,8 +123,11 @@ class Member:
 
     def handle_report(self, report: Report, sent: int) -> list[tuple[int, int]]:
         """Record a report, and return the ranges to repair. `sent` is the number of the next datagram."""
-        if report.status in _REQUESTED or report.heard > sent or report.received > sent:
-            self.failure = _REQUESTED.get(report.status, Failure.FORGED)
+        if report.status in _REQUESTED:
+            self.failure = _REQUESTED[report.status]
+            return []
+        if report.heard > sent or report.received > sent:  # It has datagrams that this node never sent.
+            self.failure = Failure.FORGED
             return []
         self.has_joined = True
         delays_lanes = self.has_lanes and self._unheard_ticks >= tuning.LATE_REPORT_TICKS
@@ -153,8 +159,11 @@ class Member:
             return False
         if self.failure is not None or not self.is_started:
             return False
-        has_everything = self.heard < report.heard == sent == report.received > self.received
-        if not has_everything or self.window != _max_window_in(report):
+        has_everything = report.heard == report.received == sent
+        is_news = self.heard < sent and self.received < sent
+        if not (has_everything and is_news):
+            return False
+        if self.window != _max_window_in(report):
             return False
         self.heard = sent
         self.received = sent
@@ -199,8 +208,10 @@ class Member:
         is_admitted = self.first_frame is not None
         patience = tuning.CONGESTED_PATIENCE if is_link_busy or self.awaits_backlog else 1
         if not self.is_reached:
-            self._unheard_ticks += self.has_joined
-            self._stalled_ticks += is_admitted / patience
+            if self.has_joined:
+                self._unheard_ticks += 1
+            if is_admitted:  # The feed is waiting for its first report.
+                self._stalled_ticks += 1 / patience
         elif self.is_started:
             self._unheard_ticks = self._unheard_ticks + 1 if self.heard < ack_mark else 0
             self._stalled_ticks = self._stalled_ticks + 1 / patience if self.received < ack_mark else 0

@@ -20,7 +20,7 @@ from covey.transports.link import message_size
 from covey.transports.zmtp.frames import Message
 
 from ..feed_frames import decode_rest, new_decoder
-from ..wire import WITH_LONG_NUMBER, Kind, published_in
+from ..wire import HEAD, WITH_LONG_NUMBER, Kind, published_in
 from . import tuning, wire
 from .merger import Merger
 from .wire import (
@@ -358,7 +358,8 @@ class FeedReceiver:
     def _append(self, datagram: bytes) -> None:
         pieces = self._pieces
         flags = datagram[_FLAGS_AT]
-        if bool(flags & FIRST) == bool(pieces) or len(pieces) >= MAX_PIECES:
+        expected_flag = 0 if pieces else FIRST
+        if flags & FIRST != expected_flag or len(pieces) >= MAX_PIECES:
             self.leave(Status.FORGED)
             return
         pieces.append(datagram[_HEADER:])
@@ -395,11 +396,13 @@ class FeedReceiver:
 
     def _note_topics(self, frames: list[Message]) -> None:
         for frame in frames:
-            if not (head := frame if isinstance(frame, bytes) else frame[0]).startswith(self._prefix):
-                topic, count = published_in(frame)
-                if count and len(self._topics) < 2:
-                    self._topics.add(topic)
-                    self._prefix = head[: 3 + len(topic)]
+            head = frame if isinstance(frame, bytes) else frame[0]
+            if head.startswith(self._prefix):
+                continue  # This saves decoding the frames of a known topic.
+            topic, count = published_in(frame)
+            if count and len(self._topics) < 2:
+                self._topics.add(topic)
+                self._prefix = head[: HEAD.size + len(topic)]
 
     def _epoch_of(self, first: int, record: bytes) -> _Epoch | None:
         """Discard the epochs before a record, and return the record's epoch if it has been announced."""
@@ -427,10 +430,12 @@ class FeedReceiver:
         """Whether a report is due."""
         if self._report_due is not None:
             return True
-        received = self._received
-        reported = self._reported
-        has_news = self._gaps or reported < self._ack_mark <= received or received - reported >= _REPORT_STEP
-        return bool(has_news) and self.is_listening
+        if not self.is_listening:
+            return False
+        if self._gaps:
+            return True
+        has_reached_mark = self._reported < self._ack_mark <= self._received
+        return has_reached_mark or self._received - self._reported >= _REPORT_STEP
 
     def take_report(self) -> bytes | None:
         """Return a REPORT frame if one is due."""
@@ -450,10 +455,15 @@ class FeedReceiver:
             return 0
         published = self._published
         for first, record in self._unopened_records():
-            if (epoch := self._epoch_of(first, record)) is not None:
-                with suppress(struct.error):
-                    published = max(published, sum(RECORD.unpack_from(epoch.open(first, record) or b"")))
-        return max(published - self._completed, int(self.is_listening and self._heard > self._received))
+            epoch = self._epoch_of(first, record)
+            if epoch is None:
+                continue
+            with suppress(struct.error):  # A forged record has no content.
+                completed, waiting = RECORD.unpack_from(epoch.open(first, record) or b"")
+                published = max(published, completed + waiting)
+        # Datagrams that could not be verified stand for at least one message.
+        has_unverified = self.is_listening and self._heard > self._received
+        return max(published - self._completed, int(has_unverified))
 
     def _unopened_records(self) -> list[tuple[int, bytes]]:
         """Return the complete records, including those behind a gap."""

@@ -164,7 +164,7 @@ class FeedSender:
         self._full.discard(member)
         if member.is_started:
             self._started.remove(member)
-            self._key_end = 0
+            self._key_end = 0  # Its keys must not open what follows.
         elif member.first_frame is not None:
             self._waiting.remove(member)
         if rest is not None:
@@ -203,10 +203,10 @@ class FeedSender:
             for begin, end in member.handle_report(report, self._next):
                 self._repair(member, begin, end)
             if not had_joined and not member.is_reached:
-                self._wants_probe = (
-                    True  # It is listening now, so a probe can show whether multicast reaches it.
-                )
-        if member.is_started and member.failure is None and report.received > self._answered:
+                # It is listening now, so a probe can show whether multicast reaches it.
+                self._wants_probe = True
+        is_receiving = member.is_started and member.failure is None
+        if is_receiving and report.received > self._answered:
             self._answered = report.received
             self._fastest.append((report.received, self._ticks))
         if member not in self._full or member.limit < self._wanted_end:
@@ -253,11 +253,8 @@ class FeedSender:
         """Queue a frame with this many messages for all admitted members."""
         if self._fenced:
             self.output.extend(Output(member, bytes((Kind.GO,)), is_urgent=False) for member in self._fenced)
-            self.queue.add(
-                bytes((Kind.FENCE,)) + b"".join(wire.MEMBER.pack(member.id) for member in self._fenced),
-                0,
-                now,
-            )
+            ids = b"".join(wire.MEMBER.pack(member.id) for member in self._fenced)
+            self.queue.add(bytes((Kind.FENCE,)) + ids, 0, now)
             self._fenced.clear()
         self.queue.add(frame, messages, now)
 
@@ -319,7 +316,8 @@ class FeedSender:
             self._full = self._members_without_room()
             self._wanted_end = end
             # If this process is killed now, members know how many messages they are missing.
-            self._wants_heartbeat |= self._announced_messages < self.queue.published
+            if self._announced_messages < self.queue.published:
+                self._wants_heartbeat = True
             # The answers to the last request may make enough room.
             if self._ack_mark < self._next and self._ack_mark + self._window < end:
                 self._ask_by_heartbeat()
@@ -358,8 +356,9 @@ class FeedSender:
         """Start the members whose first frame is next, and rotate the keys."""
         started = self._started
         while self._waiting and self._waiting[0].first_frame == self.queue.taken:
-            started.append(self._waiting.popleft())
-            started[-1].start(self._next)
+            newcomer = self._waiting.popleft()
+            newcomer.start(self._next)
+            started.append(newcomer)
         self._epoch = ((int.from_bytes(self._epoch) + 1) & 0xFFFF).to_bytes(EPOCH_SIZE)
         self._key_end = self._next + tuning.KEY_DATAGRAMS
         self._key_ticks = self._ticks + tuning.KEY_TICKS
@@ -402,7 +401,7 @@ class FeedSender:
 
     def _heartbeat(self) -> bytes:
         published = self.queue.published
-        self._announced_messages = self.queue.published
+        self._announced_messages = published
         self._wants_heartbeat = False
         self._announced = self._next
         self._asked = self._ack_mark
@@ -458,8 +457,10 @@ class FeedSender:
             held = elapsed if member in holding else 0
             if member.tick(self._ack_mark, lag=lag, held_others=held, is_link_busy=is_link_busy):
                 self._send_urgent(member, bytes((Kind.POLL,)))
-            self._wants_probe |= member.needs_probe
-            self._wants_heartbeat |= member.is_overdue and self._ticks % 2 == 0
+            if member.needs_probe:
+                self._wants_probe = True
+            if member.is_overdue and self._ticks % 2 == 0:
+                self._wants_heartbeat = True  # This repeats the request, which may have been lost.
         self._check_idle(elapsed)
         return [member for member in lagging if member.failure is not None]
 

@@ -31,7 +31,9 @@ _URGENT = frozenset((Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE))
 
 def _number_in(datagram: bytes, feed: int) -> int:
     """Return the number of a datagram; 0 if it does not belong to the feed."""
-    found, number, _ = DATAGRAM.unpack_from(datagram) if len(datagram) >= DATAGRAM.size else (feed, 0, 0)
+    if len(datagram) < DATAGRAM.size:
+        return 0
+    found, number, _ = DATAGRAM.unpack_from(datagram)
     return number if found == feed else 0
 
 
@@ -93,7 +95,8 @@ class FeedReader:
         for frame in self._join_parts(frames):
             kind = kind_of(frame)
             if kind == Kind.OFFER and isinstance(frame, bytes):
-                ready += [] if self._receiver is None else self._take(self._receiver)
+                if self._receiver is not None:
+                    ready += self._take(self._receiver)
                 self._join(frame)
             elif self._receiver is None:
                 ready.append(frame)
@@ -104,7 +107,8 @@ class FeedReader:
             elif self._previous is not None and kind not in _URGENT:
                 self._previous.receive_frame(frame)
                 ready += self._previous.take_frames()
-                self._previous = None if self._previous.is_stopped else self._previous
+                if self._previous.is_stopped:
+                    self._previous = None
             else:
                 if kind == Kind.POLL:
                     self._read_socket()  # The publisher treats the answer as final proof of what has arrived.
@@ -112,7 +116,9 @@ class FeedReader:
                 if self._receiver.is_stopped:
                     ready += self._take(self._receiver)
                     self._receiver = None
-        return ready if self._receiver is None else ready + self._take(self._receiver)
+        if self._receiver is not None:
+            ready += self._take(self._receiver)
+        return ready
 
     def _join_parts(self, frames: list[Message]) -> Iterator[Message]:
         """Yield the frames, with PART frames replaced by those that they complete."""
@@ -142,7 +148,9 @@ class FeedReader:
         discard the rest of the feed. The MUTE frame that waits on the connection prevents that.
         """
         self._is_report_scheduled = False
-        if self._is_connected and self._receiver is not None and (report := self._receiver.take_report()):
+        if not self._is_connected or self._receiver is None:
+            return
+        if report := self._receiver.take_report():
             self._pipe.write(report)
             self._pipe.flush()
 
@@ -252,7 +260,8 @@ class FeedReader:
         frames: list[Message] = []
         for receiver in self._receivers():
             missing = receiver.count_missing()
-            if missing and (receiver.sole_topic or not needs_topic):
+            can_report = receiver.sole_topic or not needs_topic
+            if missing and can_report:
                 frames.append(WITH_LONG_NUMBER.pack(Kind.MISSED, missing) + receiver.sole_topic)
             # These frames would claim that nothing before it is missing.
             frames += [frame for frame in receiver.waiting if kind_of(frame) not in (Kind.MARK, Kind.END)]
