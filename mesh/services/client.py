@@ -249,6 +249,7 @@ class Caller:
                 try:
                     if not self.can_send(provider, service):
                         await self._wait_for(provider, service, deadline, is_chosen=peer is not None)
+                    # A lone call resumes as its answer is read, which saves an iteration of the event loop.
                     waiter = asyncio.Future(loop=self._loop) if self._waiting else ResumingFuture()
                     call = _AwaitedCall(
                         waiter, service=service, peer=provider, properties=properties, on_items=on_items
@@ -373,7 +374,8 @@ class Caller:
         now = self._loop.time()
         waited, step_ends_at = self._offers_waits.setdefault(uuid, (0.0, now + _OFFERS_STEP))
         if now >= step_ends_at:
-            waited += _OFFERS_STEP * self.sender.is_up(uuid)
+            if self.sender.is_up(uuid):  # No offers can arrive before that.
+                waited += _OFFERS_STEP
             self._offers_waits[uuid] = waited, now + _OFFERS_STEP
         return waited < timeouts.OFFERS.at(self.sender.round_trip(uuid))
 
@@ -383,9 +385,9 @@ class Caller:
             if self.is_closed:
                 raise SocketClosed(_LEFT)
             if (current := self._peer_of(peer.uuid)) is None:
-                raise NotStarted(
-                    ProviderGone("its provider is gone", service, peer.name) if is_chosen else None
-                )
+                if is_chosen:
+                    raise NotStarted(ProviderGone("its provider is gone", service, peer.name))
+                raise NotStarted(None)
             has_withdrawn = not is_chosen and service not in current.services
             if has_withdrawn or not self._may_offer(current, service):
                 raise NotStarted(None)
@@ -519,6 +521,7 @@ class Caller:
         elif failure.code == LEAVING:
             self.providers.withdrew_all(uuid)
             for call in self._calls(lambda call: call.peer.uuid == uuid):
+                # The provider has seen the calls up to that number, except those that are still being sent.
                 if self._discard_request(call) or call.number > number:
                     call.resolve(NotStarted(None))
             self.notify()

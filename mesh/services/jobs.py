@@ -631,7 +631,8 @@ class Jobs(Generic[J, R]):
         self._attempts[attempt] = None
         worker.running.add(attempt)
         worker.assigned_at = now
-        worker.trials += worker.is_restricted
+        if worker.is_restricted:
+            worker.trials += 1
         job.attempts.append(attempt)
 
         if self._timeout is None:

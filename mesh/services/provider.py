@@ -283,9 +283,8 @@ class Provider:
 
     def _send_leaving(self, uuid: UUID) -> None:
         client = self._clients.get(uuid.int)
-        self.sender.send(
-            uuid, Failure(client.last_number if client else 0, LEAVING, "its provider is leaving")
-        )
+        last_number = 0 if client is None else client.last_number
+        self.sender.send(uuid, Failure(last_number, LEAVING, "its provider is leaving"))
 
     def _cut_off(self, servings: Collection[Serving], error: object = None) -> None:
         """Cancel the calls of some services. After an exception, one of the calls may be to blame."""
@@ -333,36 +332,42 @@ class Provider:
             client.last_number = number
         serving = self._services.get(request.service)
         backlog = self.sender.backlog(uuid) if self.sender.congested else 0
+
         if not self._permits(peer, Request, request.service):
-            self._refuse(
-                serving, uuid, Failure(number, NOT_PERMITTED, "its provider does not permit the call")
-            )
-        elif serving is None or self._is_leaving:
-            if serving is not None:
+            reason = "its provider does not permit the call"
+            self._refuse(serving, uuid, Failure(number, NOT_PERMITTED, reason))
+            return
+        if serving is None or self._is_leaving:
+            if serving is not None:  # `leave` has withdrawn only the services that had been called.
                 self.withdraw(serving)
             self._refuse(None, uuid, Failure(number, UNKNOWN, "no such service"))
-        elif serving._room() <= backlog or number in client.calls:
+            return
+        # Unsent answers take up room too, or a caller that does not read could pile them up.
+        if serving._room() <= backlog or number in client.calls:
             self._refuse(serving, uuid, Failure(number, BUSY, "too many calls are waiting for it"))
-        elif request.is_tracked and request.deadline is not None and request.deadline <= boot_time():
+            return
+        # The deadline of a tracked call limits only its arrival. The runner checks those of other calls.
+        if request.is_tracked and request.deadline is not None and request.deadline <= boot_time():
             self._send_clock(client)
             self._refuse(serving, uuid, Failure(number, EXPIRED, "it arrived too late"))
-        else:
-            state = self._state_of(client, request)
-            call = Call(peer, request.service, request.data, request.encoding or 0)
-            incoming = _Incoming(
-                self,
-                serving,
-                client,
-                request,
-                time.monotonic(),
-                call=call,
-                state=state,
-                is_tracked=request.is_tracked,
-            )
-            if request.is_stream:
-                incoming.writer = StreamWriter(number, request.service, partial(self.sender.send, uuid))
-            client.calls[number] = incoming
-            serving._runner.submit(incoming, request.timeout)
+            return
+
+        state = self._state_of(client, request)
+        call = Call(peer, request.service, request.data, request.encoding or 0)
+        incoming = _Incoming(
+            self,
+            serving,
+            client,
+            request,
+            time.monotonic(),
+            call=call,
+            state=state,
+            is_tracked=request.is_tracked,
+        )
+        if request.is_stream:
+            incoming.writer = StreamWriter(number, request.service, partial(self.sender.send, uuid))
+        client.calls[number] = incoming
+        serving._runner.submit(incoming, request.timeout)
 
     def _state_of(self, client: _Client, request: Request) -> CallState:
         """Return the times of a call that arrives now, and keep its caller informed of this node's clock."""
@@ -429,21 +434,24 @@ class Provider:
             if is_costly and client.was_costly:  # Any handler is slow once after the process has been idle.
                 self.sender.flush()
             client.was_costly = is_costly
-        elif call.is_reported:
             return
-        elif outcome is not None and outcome.code != FAILED:
+
+        if call.is_reported:
+            return
+        if outcome is not None and outcome.code != FAILED:
             if outcome.code == EXPIRED and request.deadline is not None:
-                self._send_clock(client)
+                self._send_clock(client)  # With a fresh reading, the caller may still have time to retry.
             self._refuse(serving, client.uuid, Failure(request.number, outcome.code, outcome.reason))
-        else:
-            self.failed += 1
-            serving.failed += 1
-            if outcome is not None:
-                self.sender.send(
-                    client.uuid, Failure(request.number, FAILED, outcome.reason, outcome.handler_code)
-                )
-            elif call.is_tracked or not call.is_stopped:
-                self.sender.send(client.uuid, Failure(request.number, CANCELLED, "it was cancelled"))
+            return
+
+        self.failed += 1
+        serving.failed += 1
+        is_awaited = call.is_tracked or not call.is_stopped
+        if outcome is not None:
+            failure = Failure(request.number, FAILED, outcome.reason, outcome.handler_code)
+            self.sender.send(client.uuid, failure)
+        elif is_awaited:
+            self.sender.send(client.uuid, Failure(request.number, CANCELLED, "it was cancelled"))
 
     def _abort(self, call: _Incoming, code: int, reason: str) -> None:
         """Fail a call at once, and stop its handler."""

@@ -193,7 +193,8 @@ class Sender:
         splitter = outbox.splitter
         if splitter is None or not isinstance(message, (Request, Answer, Failure, Items)):
             return False
-        lane = message.number, not isinstance(message, Request)
+        is_reply = not isinstance(message, Request)
+        lane = message.number, is_reply  # Each side numbers its own calls.
         is_about_one_call = not isinstance(message, Failure) or message.code not in (CALLER_LOST, LEAVING)
         must_follow = is_about_one_call and lane in splitter.lanes
         if not must_follow:

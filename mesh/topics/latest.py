@@ -55,7 +55,9 @@ class LatestSubscription(Subscription[T]):
     ) -> None:
         """Replace the waiting messages of the same topics; see `Subscription.put_many`."""
         try:
-            self._replace(self._lost_before_new.report(messages) if self._lost_before_new else messages)
+            if self._lost_before_new:
+                messages = self._lost_before_new.report(messages)
+            self._replace(messages)
         except Exception as error:
             self.lose(len(messages))
             note("a subscription", error)
@@ -84,8 +86,11 @@ class LatestSubscription(Subscription[T]):
             previous = newest.get(message.topic)
             if previous is not None:
                 self.skipped += 1
-                older, message = (message, previous) if _is_stale(message, previous) else (previous, message)
-                if older.missed:
+                older = previous
+                if _is_stale(message, previous):
+                    older = message
+                    message = previous
+                if older.missed:  # The losses that it would have reported must not vanish with it.
                     message = replace(message, missed=message.missed + older.missed)
             newest[message.topic] = message
         for message in last.values():
@@ -131,7 +136,9 @@ class LatestSubscription(Subscription[T]):
     def _may_be_replaced(self) -> bool:
         """Return whether the next message predates this call, and a newer one may be in flight."""
         first = next(iter(self._newest.values()), None)
-        return first is not None and first.sent < self._called_at and self._is_replacement_due(first)
+        if first is None:
+            return False
+        return first.sent < self._called_at and self._is_replacement_due(first)
 
     def take_all(self) -> list[TopicMessage[T]]:
         """Remove and return the waiting messages."""

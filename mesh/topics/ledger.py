@@ -160,8 +160,10 @@ class Ledger:
         """
         key = _key(message)
         is_duplicate = message.published in (self._out_of_order.get(key), self._wills.get(key))
-        if message.published <= position or is_duplicate:
+        if is_duplicate:
             return False
+        if message.published <= position:
+            return False  # Its publisher is responsible for it.
         state = self._states.get(hash(message.topic))
         if state is not None and not self._is_newer_than_held(message, state):
             return False
@@ -176,8 +178,11 @@ class Ledger:
         return True
 
     def _is_newer_than_held(self, stored: TopicMessage[Any], state: _State) -> bool:
+        if stored.published == state.published:
+            return False  # It is the same message.
+        # Two keepers date a message independently, so a small difference between them means nothing.
         tolerance = 0.0 if state.is_kept else SAME_TIME
-        if stored.published == state.published or stored.sent <= state.sent + tolerance:
+        if stored.sent <= state.sent + tolerance:
             return False
         # A keeper dates last words by when it noticed the death, but their timestamp shows when they were set.
         may_be_older_last_words = not stored.keep and stored.published < state.published
@@ -186,7 +191,9 @@ class Ledger:
     def is_outdated(self, message: TopicMessage[Any]) -> bool:
         """Return whether a kept or stored value is older than the current one of its topic."""
         state = self._states.get(hash(message.topic))
-        return state is not None and state.current is not None and is_outdated(message, state.current)
+        if state is None or state.current is None:
+            return False
+        return is_outdated(message, state.current)
 
     def admit_history(self, message: TopicMessage[Any]) -> bool:
         """Return whether to deliver a message from a keeper's history, which another keeper may have sent already."""
@@ -225,9 +232,9 @@ class Ledger:
 
     def _is_taken_over(self, state: _State, message: TopicMessage[Any]) -> bool:
         """Return whether the topic's value is kept by a live node other than the message's publisher."""
-        return (
-            state.is_kept and state.publisher != message.publisher.uuid and state.publisher in self._present
-        )
+        if not state.is_kept:
+            return False
+        return state.publisher != message.publisher.uuid and state.publisher in self._present
 
     # -- records
 
@@ -249,6 +256,7 @@ class Ledger:
                 state.published = message.published
                 state.shift = message.shift
             elif self._is_taken_over(state, message) and message.sent < state.sent:
+                # This value has arrived late, so the topic stays with the node that has replaced it.
                 state.add_predecessor(publisher)
             else:
                 state.add_predecessor(state.publisher)
@@ -351,7 +359,7 @@ class Ledger:
     def _apply_limits(self) -> None:
         if len(self._states) <= _MAX_TOPICS and self._bytes <= _MAX_BYTES:
             return
-        for key in [*self._states][:-1]:
+        for key in [*self._states][:-1]:  # The newest value stays, however large it is.
             has_too_many = len(self._states) > _LEFT_AFTER_EVICTION * _MAX_TOPICS
             if not has_too_many and self._bytes <= _LEFT_AFTER_EVICTION * _MAX_BYTES:
                 break

@@ -159,7 +159,8 @@ class Topics:
     async def wait_for_room(self, topic: str, size: int, count: int = 1) -> None:
         """Wait until every subscriber of a topic has room, before `count` messages with `size` bytes in total."""
         first = self._first_subscribers
-        if (first is None or not first.done()) and self.publisher.table.recent.is_filling(size, count):
+        has_waited = first is not None and first.done()
+        if not has_waited and self.publisher.table.recent.is_filling(size, count):
             # The replay buffer is about to evict messages that connecting subscribers still lack.
             if first is None:
                 first = self._tasks.create_task(self._wait_for_first_subscribers(), name="first subscribers")

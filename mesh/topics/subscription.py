@@ -462,6 +462,7 @@ class Subscription(Generic[T]):
                 self._open()
                 if self._ended:
                     raise StopAsyncIteration
+                # Messages must pass through the queue to get their type, or to report dropped ones.
                 self._is_expected = self._kind is Any and not self._lost_before_queued
                 try:
                     await self._readers.wait()
@@ -475,8 +476,9 @@ class Subscription(Generic[T]):
         is_reserved = bool(self._reserved)  # A reserved batch already reports the losses before it.
         batch = self._next_batch()
         try:
-            has_losses_to_report = self._lost_before_queued and not is_reserved
-            taken = [*(self._lost_before_queued.report(batch) if has_losses_to_report else batch)]
+            if self._lost_before_queued and not is_reserved:
+                batch = self._lost_before_queued.report(batch)
+            taken = [*batch]
             if self._converts:
                 taken = self._read_all(taken)
             if self.drain_callbacks:

@@ -52,7 +52,8 @@ class Cursor:
             only frames that name it update this field: use `TopicSession.position`.
         catch_up_from: its position when the current catch-up was requested.
         requested_at: the monotonic time of that request.
-        needs_kept: whether its next catch-up repeats the kept values, which last words may have replaced.
+        needs_kept: whether its next catch-up repeats the kept values, which last words may have replaced. Unlike
+            REJOINING, this also holds if the peer exited during the first catch-up.
         needs_refetch: whether to ask for stored values again once it is complete.
         is_complete: whether it also has the values that the publisher's keepers store.
         is_detached: whether it ignores the frames that do not name it (`publishing/feed_bypass.py`).
