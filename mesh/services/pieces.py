@@ -112,9 +112,9 @@ class Splitter:
             return None
         transfer = self._choose()
         start = transfer.offset
-        data = (
-            transfer.data if self._goes_whole(transfer) else transfer.data[start : start + self._piece_size]
-        )
+        data = transfer.data
+        if not self._goes_whole(transfer):
+            data = data[start : start + self._piece_size]
         transfer.offset += len(data)
         if transfer.offset and not start:
             self._unfinished += transfer.size + _OVERHEAD
@@ -142,6 +142,7 @@ class Splitter:
         transfer = oldest if self._serial % 2 else self._by_size[0]
         if transfer.offset or self._unfinished + transfer.size + _OVERHEAD <= _MAX_UNFINISHED:
             return transfer
+        # The receiver has no room for another incomplete message, so one of those must finish first.
         return next(started for started in self._by_size if started.offset)
 
     def _finish(self, transfer: _Transfer) -> None:
@@ -182,20 +183,22 @@ class Joiner:
             self._size = 0
         lane = piece.number, piece.is_reply
         part = self._take(lane)
-        if not piece.offset and piece.head:
+        is_first = piece.offset == 0
+        is_last = bool(piece.head)
+        if is_first and is_last:
             return piece.data
-        if not piece.offset:
+        if is_first:
             part = BytesIO()
         size = piece.offset + len(piece.data)
         is_too_large = size > MAX_FRAME_SIZE or self._size + size + _OVERHEAD > _MAX_UNFINISHED
         if part is None or part.tell() != piece.offset or is_too_large:
-            if piece.head:
+            if is_last:  # This reports the message only once.
                 raise ProtocolError("a part of the message is missing")
             return None
         part.write(piece.data)
-        if piece.head:
+        if is_last:
             return part.getvalue()
-        if size:
+        if size:  # An empty first piece only cancels the message.
             self._parts[lane] = part
             self._size += size + _OVERHEAD
         return None

@@ -74,10 +74,10 @@ def _columns(table: Any, array: Any) -> list[tuple[str, Any, Any]]:
         # A column of structures or of arrays has an extra dimension. Anything else has one dtype, like the array.
         return [("its elements", table, array)] if hasattr(type(table), "to_list") else []
     names = getattr(table, "column_names", table.columns)
-    # The names of pandas' columns need not be unique.
-    columns = (
-        [column for _, column in table.items()] if hasattr(table, "iloc") else [table[name] for name in names]
-    )
+    if hasattr(table, "iloc"):  # The names of pandas' columns need not be unique.
+        columns = [column for _, column in table.items()]
+    else:
+        columns = [table[name] for name in names]
     return [
         (f"the column {name!r}", column, converted)
         for name, column, converted in zip(names, columns, array.T, strict=True)
@@ -89,10 +89,11 @@ def _has_changed(column: Any, converted: Any) -> bool:
     import numpy
 
     alone = numpy.asarray(column)
-    if alone.dtype.kind in "mM":
-        return converted.dtype.kind != alone.dtype.kind or not numpy.array_equal(
-            alone, converted, equal_nan=True
-        )
+    is_time = alone.dtype.kind in "mM"
+    if is_time:
+        if converted.dtype.kind != alone.dtype.kind:
+            return True
+        return not numpy.array_equal(alone, converted, equal_nan=True)
     has_nan = converted.dtype.kind in "fc" and bool(numpy.isnan(converted).any())
     is_flat = converted.ndim == 1
     is_text = converted.dtype.kind in "SU"  # numpy drops its trailing zero bytes.

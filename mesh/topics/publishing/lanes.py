@@ -315,7 +315,7 @@ class Lanes:
         if not flags & KEEP:
             return False  # The reserve is only for kept values.
         if topic in lane.lost:
-            return False  # The gap before it is reported only when the lane has room again.
+            return False  # It would need a report of the gap before it.
         return lane.reserve.take(entry.messages, entry.size)
 
     def _exceeds(self, lane: Lane, share: float) -> bool:
