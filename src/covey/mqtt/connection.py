@@ -29,6 +29,7 @@ from .protocol.packets import (
     CONNACK,
     CONNECT,
     DISCONNECT,
+    FIRST_FAILURE,
     GRANTED,
     KEEP_ALIVE,
     MALFORMED,
@@ -390,7 +391,7 @@ class ClientConnection(asyncio.Protocol):
                 if not self._step():
                     break
                 is_turn_over = time.monotonic() > self._heard_at + _MAX_TURN
-                if is_turn_over and not (self._task or self._is_closed):
+                if is_turn_over and self._task is None and not self._is_closed:
                     self._wait_for(self._next_turn())
         except PacketRefused as error:
             self._refuse(error)
@@ -500,7 +501,7 @@ class ClientConnection(asyncio.Protocol):
             self._handle_disconnect(session, content)
         else:
             number, reason = read_ack(kind, content, version)
-            if kind == PUBREC and reason < 0x80:
+            if kind == PUBREC and reason < FIRST_FAILURE:
                 self._reply(encode_ack(PUBREL, number, version))
             session.handle_ack(kind, number, reason)
 
@@ -613,10 +614,12 @@ class ClientConnection(asyncio.Protocol):
             if len(session.received) >= window:
                 raise PacketRefused(TOO_MANY, f"more than {window} messages are in flight")
             reason = self._broker.publish(session, batch)
-            if reason < 0x80:
+            if reason < FIRST_FAILURE:
                 session.received.add(identifier)
         # Some clients treat any reason code in PUBREC as a failure, so "no subscribers" is left out.
-        self._reply(encode_ack(PUBREC, identifier, session.version, reason if reason >= 0x80 else GRANTED))
+        if reason < FIRST_FAILURE:
+            reason = GRANTED
+        self._reply(encode_ack(PUBREC, identifier, session.version, reason))
 
     def _handle_subscribe(self, session: ClientSession, content: bytes) -> None:
         identifier, requests = read_subscribe(content, session.version)

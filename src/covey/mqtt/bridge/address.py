@@ -51,7 +51,8 @@ class BrokerAddress(Value):
             password = None
         if parts.path not in ("", "/") or parts.query or parts.fragment:
             _log.warning("in --broker, anything after the host and port has no effect")
-        return cls(host, port or (8883 if is_encrypted else 1883), is_encrypted, user, password)
+        default_port = 8883 if is_encrypted else 1883
+        return cls(host, port or default_port, is_encrypted, user, password)
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port}"

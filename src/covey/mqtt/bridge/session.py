@@ -392,7 +392,9 @@ class Session:
 
     def _observe(self, topic: str, mark: Mark, *, is_cleared: bool) -> None:
         """Record what the broker retains now."""
-        self._arrivals += topic not in self._retained and topic not in self._confirmed and not is_cleared
+        is_known = topic in self._retained or topic in self._confirmed
+        if not is_known and not is_cleared:
+            self._arrivals += 1
         if is_cleared:
             self._retained.pop(topic, None)
             # A bridge that is cut off from the mesh clears values that are still there.
@@ -417,16 +419,17 @@ class Session:
 
 def _origin(message: TopicMessage[Any]) -> tuple[str, str]:
     """Return `Mark.node` and `Mark.version` of a message."""
-    return (
-        message.sender.uuid.hex,
-        f"{RELAYED if HEADER in message.sender.headers else ''}{message.published}",
-    )
+    prefix = RELAYED if HEADER in message.sender.headers else ""
+    return message.sender.uuid.hex, f"{prefix}{message.published}"
 
 
 def marks_of(message: TopicMessage[Any]) -> list[Mark]:
     """Return the marks of the bridges that a message from the mesh has passed."""
     texts = message.properties
-    return read_marks(decode_properties(from_mesh(texts, message.sent)[0]).get(USER, ())) if texts else []
+    if not texts:
+        return []
+    encoded, _ = from_mesh(texts, message.sent)
+    return read_marks(decode_properties(encoded).get(USER, ()))
 
 
 def is_mqtt_topic(topic: str) -> bool:

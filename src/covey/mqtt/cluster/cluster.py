@@ -346,11 +346,9 @@ def _is_valid(will: LastWill) -> bool:
 
 def _permits_cluster(certificate: Certificate) -> bool:
     permissions = certificate.permissions
-    has_all_topics = all(
-        patterns.given is None or "**" in patterns.given
-        for patterns in (permissions.publish, permissions.subscribe)
-    )
+    for patterns in (permissions.publish, permissions.subscribe):
+        has_all_topics = patterns.given is None or "**" in patterns.given
+        if not has_all_topics:
+            return False
     services = (wire.UPDATE, wire.HOLD, wire.CLAIM, wire.TELL)
-    return has_all_topics and all(
-        permissions.call.allows(service) and permissions.offer.allows(service) for service in services
-    )
+    return all(permissions.call.allows(service) and permissions.offer.allows(service) for service in services)

@@ -141,9 +141,9 @@ class Handover:
                     "a publisher did not answer while a session moved here", repr(session.client[:80])
                 )
             for other in holding & found.keys():
-                found[other] = (
-                    await self._ask(other, wire.CLAIM, session.key, _TRANSFER_TIMEOUT) or found[other]
-                )
+                claimed = await self._ask(other, wire.CLAIM, session.key, _TRANSFER_TIMEOUT)
+                if claimed is not None:
+                    found[other] = claimed
             self._inherit(session, found.pop(newest))
         except BaseException:
             self._sessions.end(session)
@@ -177,8 +177,9 @@ class Handover:
     def _inherit(self, session: ClientSession, state: SessionState) -> None:
         sent: dict[int, Pending | None] = {}
         for identifier, stored in state.sent.items():
-            pending = None if stored is None else stored.pending()
-            if pending is not None or stored is None:
+            if stored is None:  # PUBREL has been sent.
+                sent[identifier] = None
+            elif (pending := stored.pending()) is not None:
                 sent[identifier] = pending
         session.received = set(state.received)
         queued = [pending for message in state.queue if (pending := message.pending()) is not None]
@@ -198,12 +199,15 @@ class Handover:
 
     def _handle_hold(self, call: Call) -> bytes:
         session = self._suspend(call)
-        return encode(session and SessionState.of(session, with_messages=False))
+        if session is None:
+            return encode(None)
+        return encode(SessionState.of(session, with_messages=False))
 
     async def _handle_claim(self, call: Call) -> bytes:
-        stalled = (
-            frozenset[UUID]() if self._suspend(call) is None else await self._exchange.feed.synchronize()
-        )
+        stalled = frozenset[UUID]()
+        if self._suspend(call) is not None:
+            stalled = await self._exchange.feed.synchronize()
+        # During that wait, the session may have ended, or its client may have returned.
         session = self._suspend(call)
         if session is None:
             return encode(None)

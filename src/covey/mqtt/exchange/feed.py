@@ -243,14 +243,10 @@ class BrokerFeed:
         prefix = name.partition("+")[0].partition("#")[0].partition("*")[0].removesuffix("/")
         certificate = self._node.certificate_of()
         permitted = EVERYTHING if certificate is None else certificate.permissions.subscribe
-        return next(
-            (
-                pattern
-                for pattern in (pattern_of(name), explicit_prefix(prefix))
-                if permitted.overlaps(pattern.partition("*")[0])
-            ),
-            None,
-        )
+        for pattern in (pattern_of(name), explicit_prefix(prefix)):
+            if permitted.overlaps(pattern.partition("*")[0]):
+                return pattern
+        return None
 
     def _replace(self, cover: _Cover) -> None:
         self._active.remove(cover)
@@ -341,11 +337,9 @@ class BrokerFeed:
         self._write()
 
     def _forget_closed(self) -> None:
-        if (
-            self._closed
-            and not self._order.behind
-            and time.monotonic() > self._closed[0].closed_at + _OVERLAP
-        ):
+        if not self._closed or self._order.behind:
+            return
+        if time.monotonic() > self._closed[0].closed_at + _OVERLAP:
             del self._closed[0]
             self._owners.clear()
 

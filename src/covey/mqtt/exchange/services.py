@@ -118,23 +118,27 @@ class Services:
             PacketRefused: there are too many calls, or nobody is waiting for this answer.
         """
         if batch.topic.startswith(CALL):
-            requests = [batch.with_payloads([payload]) for payload in batch.payloads[: MAX_CALLS + 1]]
-            memory = sum(request.memory for request in requests)
-            is_full = self._calls and self._call_bytes + memory > MAX_CALL_BYTES
-            if is_full or len(self._calls) + len(requests) > MAX_CALLS:
-                raise PacketRefused(QUOTA, "too many calls are pending")
-            for request in requests:
-                # A provider may need other services to finish a call that is being drained.
-                if self._is_draining and not self._asked.get(session):
-                    self._reply(session, request, CallFailed(_STOPPING))
-                    continue
-                self._call_bytes += request.memory
-                task = asyncio.create_task(
-                    self._call_and_answer(session, request), name="call of an MQTT client"
-                )
-                self._calls[task] = session, request.memory
-                task.add_done_callback(self._call_ended)
-            return
+            self._start_calls(session, batch)
+        else:
+            self._handle_answer(session, batch)
+
+    def _start_calls(self, session: ClientSession, batch: Batch) -> None:
+        requests = [batch.with_payloads([payload]) for payload in batch.payloads[: MAX_CALLS + 1]]
+        memory = sum(request.memory for request in requests)
+        is_full = self._calls and self._call_bytes + memory > MAX_CALL_BYTES
+        if is_full or len(self._calls) + len(requests) > MAX_CALLS:
+            raise PacketRefused(QUOTA, "too many calls are pending")
+        for request in requests:
+            # A provider may need other services to finish a call that is being drained.
+            if self._is_draining and not self._asked.get(session):
+                self._reply(session, request, CallFailed(_STOPPING))
+                continue
+            self._call_bytes += request.memory
+            task = asyncio.create_task(self._call_and_answer(session, request), name="call of an MQTT client")
+            self._calls[task] = session, request.memory
+            task.add_done_callback(self._call_ended)
+
+    def _handle_answer(self, session: ClientSession, batch: Batch) -> None:
         answer = self._asked.get(session, {}).get(batch.topic.partition("/")[2])
         if answer is None or answer.done():
             raise PacketRefused(NOT_AUTHORIZED, f"no call is waiting for {batch.topic[:80]!r}")
@@ -278,7 +282,8 @@ class Services:
         return await self._ask(service, data, call.properties, timeout)
 
     def _providers(self, service: str) -> list[Subscription]:
-        if not _offered_service(name := f"{SERVE}{service}/+"):
+        name = f"{SERVE}{service}/+"
+        if not _offered_service(name):
             return []
         return [
             subscriber
@@ -364,5 +369,7 @@ def _content_of(message: Batch, default: EncodingName) -> tuple[EncodingName, by
 
 def _offered_service(name: str) -> str:
     """Return the service that a filter offers; empty for other filters."""
-    service = name[len(SERVE) : -2] if name.startswith(SERVE) and name.endswith("/+") else ""
+    if not (name.startswith(SERVE) and name.endswith("/+")):
+        return ""
+    service = name[len(SERVE) : -2]
     return "" if contains_wildcard(service) else service

@@ -177,9 +177,8 @@ class Batch:
         size = -1
         before = b""
         middle = b""
-        for payload, identifier in zip(
-            self.payloads[start : start + len(identifiers)], identifiers, strict=True
-        ):
+        payloads = self.payloads[start : start + len(identifiers)]
+        for payload, identifier in zip(payloads, identifiers, strict=True):
             if len(payload) != size:
                 size = len(payload)
                 before, middle = self.head(version, first, ids, size)

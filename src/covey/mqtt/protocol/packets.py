@@ -52,6 +52,7 @@ PACKET_MAX: Final = 0x27
 GRANTED: Final = 0x00
 NO_SUBSCRIBERS: Final = 0x10
 NO_SUBSCRIPTION: Final = 0x11
+FIRST_FAILURE: Final = 0x80  # All lower codes mean success.
 MALFORMED: Final = 0x81
 PROTOCOL_ERROR: Final = 0x82
 UNSUPPORTED_VERSION: Final = 0x84

@@ -103,7 +103,7 @@ def for_brokers(batch: Batch) -> dict[str, str]:
         texts[_UID] = str(batch.uid)
     if batch.will_of:
         texts[_WILL_OF] = batch.will_of
-    if batch.retain and (batch.will_of or not batch.payloads[0]):
+    if batch.retain and (batch.will_of or not batch.payloads[0]):  # Neither is a kept value in the mesh.
         texts[_RETAIN] = "1"
     if batch.served:
         texts[_SERVED] = " ".join(batch.served[:_MAX_SERVED])

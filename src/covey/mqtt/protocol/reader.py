@@ -150,7 +150,8 @@ class PacketReader:
         qos = first >> 1 & 3
         topic_end = begin + 2 + int.from_bytes(data[begin : begin + 2])
         identifier_end = topic_end + (2 if qos else 0)
-        body = identifier_end + (self.version == 5)
+        # In MQTT 5, the length of the properties follows, which is one byte if there are none.
+        body = identifier_end + 1 if self.version == 5 else identifier_end
         has_invalid_flags = qos == 3 or (first & DUPLICATE and not qos)
         if has_invalid_flags or body > stop:
             raise PacketRefused(MALFORMED, "a PUBLISH has invalid flags or lengths")
@@ -165,6 +166,7 @@ class PacketReader:
         if stop == end or first & (RETAIN | DUPLICATE):
             batch = Batch(topic, [data[body:stop]], qos, retain=bool(first & RETAIN))
             return Published(batch, [data[topic_end:identifier_end]] if qos else []), stop
+        # Packets that begin with the same bytes have the same flags, length and topic.
         same = data[at:topic_end]
         size = stop - at
         until = stop
@@ -194,7 +196,11 @@ class PacketReader:
         identifiers: list[bytes],
     ) -> int:
         """Append subsequent messages with the same topic and QoS but different sizes; return where they end."""
-        min_length = len(topic) + (2 if identifiers else 0) + (self.version == 5)
+        min_length = len(topic)
+        if identifiers:
+            min_length += 2
+        if self.version == 5:
+            min_length += 1
         while at + 4 < end and data[at] == first:
             size = data[at + 1]
             begin = at + 2
@@ -207,7 +213,7 @@ class PacketReader:
                 break
             body = begin + min_length
             if self.version == 5 and data[body - 1]:
-                break
+                break  # This message has properties.
             payloads.append(data[body:stop])
             if identifiers:
                 at_identifier = begin + len(topic)

@@ -267,8 +267,9 @@ def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequ
                 raise
             wanted.append(error.reason)
             continue
-        parsed = Options(options & 3, group, identifier, no_local, bool(options & 8))
-        wanted.append(FilterRequest(name, inner, parsed, options >> 4 & 3))
+        as_published = bool(options & 8)
+        parsed = Options(qos, group, identifier, no_local, as_published)
+        wanted.append(FilterRequest(name, inner, parsed, retain_handling))
     return content[:2], wanted
 
 

@@ -59,11 +59,10 @@ class Gate:
                 QUOTA, f"the properties of a message must have at most {MAX_PROPERTIES} bytes"
             )
         if not topic.startswith(RESERVED):
-            is_unrestricted = guest.permissions is self.own is UNRESTRICTED
-            is_permitted = is_unrestricted or (
-                guest.permissions.publish.allows(topic) and self.own.publish.allows(topic)
-            )
-            if not is_permitted:
+            if guest.permissions is UNRESTRICTED and self.own is UNRESTRICTED:
+                return
+            is_allowed = guest.permissions.publish.allows(topic) and self.own.publish.allows(topic)
+            if not is_allowed:
                 self._deny(guest, f"publishing on {topic[:80]!r} is not permitted")
         elif topic.startswith(CALL):
             service = called_service(topic)

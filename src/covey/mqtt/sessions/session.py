@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol
 from ..protocol.aliases import TopicAliases
 from ..protocol.messages import DUPLICATE, RETAIN, Batch
 from ..protocol.packets import (
+    FIRST_FAILURE,
     NEVER,
     PROTOCOL_ERROR,
     PUBACK,
@@ -230,7 +231,9 @@ class ClientSession:
     @property
     def is_sending(self) -> bool:
         """Whether messages are on their way to a connected client."""
-        return self.outlet is not None and bool(self.waiting or self.outlet.unwritten())
+        if self.outlet is None:
+            return False
+        return self.waiting > 0 or self.outlet.unwritten() > 0
 
     @property
     def waiting_memory(self) -> int:
@@ -296,7 +299,8 @@ class ClientSession:
         queue.deliveries.append(delivery)
         queue.count += delivery.remaining
         queue.memory += delivery.memory
-        self._queued_qos0 += not delivery.qos
+        if delivery.qos == 0:
+            self._queued_qos0 += 1
 
     def _advance(self, queue: _Queue, count: int) -> None:
         """Remove messages of the first delivery from a queue, because they were sent or dropped."""
@@ -306,7 +310,8 @@ class ClientSession:
         if not delivery.remaining:
             queue.deliveries.popleft()
             queue.memory -= delivery.memory
-            self._queued_qos0 -= not delivery.qos
+            if delivery.qos == 0:
+                self._queued_qos0 -= 1
             if delivery.unacknowledged:
                 self._sent_memory += delivery.memory
             else:
@@ -450,9 +455,8 @@ class ClientSession:
                 outlet.send(encode_ack(PUBREL, identifier, self.version))
                 continue
             delivery, index = sent
-            if not self._send_one(
-                outlet, delivery.batch, index, delivery.first | DUPLICATE, delivery.ids, identifier
-            ):
+            first = delivery.first | DUPLICATE
+            if not self._send_one(outlet, delivery.batch, index, first, delivery.ids, identifier):
                 self._forget(identifier)
         self.flush()
 
@@ -460,10 +464,12 @@ class ClientSession:
 
     def _forget(self, identifier: int) -> None:
         sent = self._sent.pop(identifier, None)
-        if sent is not None:
-            sent[0].unacknowledged -= 1
-            if not sent[0].unacknowledged:
-                self._settle(sent[0])
+        if sent is None:
+            return
+        delivery, _ = sent
+        delivery.unacknowledged -= 1
+        if not delivery.unacknowledged:
+            self._settle(delivery)
 
     def handle_pubacks(self, identifiers: list[int]) -> None:
         """Handle consecutive PUBACKs. Unknown identifiers are ignored, as clients may repeat one.
@@ -473,14 +479,16 @@ class ClientSession:
         """
         unacknowledged = self._sent
         for identifier in identifiers:
-            if identifier in unacknowledged:
-                sent = unacknowledged[identifier]
-                if sent is None or (delivery := sent[0]).qos != 1:
-                    raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
-                del unacknowledged[identifier]  # This is `_forget`, without a call for each message.
-                delivery.unacknowledged -= 1
-                if not delivery.unacknowledged:
-                    self._settle(delivery)
+            if identifier not in unacknowledged:
+                continue
+            sent = unacknowledged[identifier]
+            delivery = None if sent is None else sent[0]
+            if delivery is None or delivery.qos != 1:
+                raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
+            del unacknowledged[identifier]  # This is `_forget`, without a call for each message.
+            delivery.unacknowledged -= 1
+            if not delivery.unacknowledged:
+                self._settle(delivery)
         self.flush()
 
     def handle_ack(self, kind: int, identifier: int, reason: int = 0) -> None:
@@ -502,7 +510,7 @@ class ClientSession:
             if kind not in expected:
                 raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
         self._forget(identifier)
-        if kind == PUBREC and reason < 0x80 and is_known:
+        if kind == PUBREC and reason < FIRST_FAILURE and is_known:
             self._sent[identifier] = None
         self.flush()
 
@@ -510,7 +518,12 @@ class ClientSession:
 
     def unacknowledged(self) -> dict[int, Pending | None]:
         """Return the messages in flight by packet identifier; None where PUBREL was sent."""
-        return {identifier: sent and sent[0].pending(sent[1]) for identifier, sent in self._sent.items()}
+        messages: dict[int, Pending | None] = dict.fromkeys(self._sent)
+        for identifier, sent in self._sent.items():
+            if sent is not None:
+                delivery, index = sent
+                messages[identifier] = delivery.pending(index)
+        return messages
 
     def queued(self) -> Iterator[Pending]:
         """Yield the queued messages in order."""
@@ -538,10 +551,8 @@ class ClientSession:
                 self._sent_memory += delivery.memory
         everything = (*inherited, *filter(None, unacknowledged.values()))
         self._inherited = frozenset(message.batch.uid for message in everything if message.batch.uid)
-        for message in (
-            *inherited,
-            *(entry for entry in arrived if entry.batch.uid not in self._inherited),
-        ):
+        new = [message for message in arrived if message.batch.uid not in self._inherited]
+        for message in inherited + new:
             self._enqueue(self._live, self._hold(*message))
         self._trim()
         return len(inherited) + sum(entry is not None for entry in self._sent.values())

@@ -166,7 +166,10 @@ class Sessions:
     def _count_takeover(self, session: ClientSession, address: str) -> None:
         now = time.monotonic()
         since, count = self._takeovers.get(hash(session.key), (now, 0))
-        since, count = (since, count + 1) if now < since + _TAKEOVER_PERIOD else (now, 1)
+        if now >= since + _TAKEOVER_PERIOD:
+            since = now
+            count = 0
+        count += 1
         self._takeovers[hash(session.key)] = since, count
         if count == _TAKEOVERS_BEFORE_WARNING:
             self._admission.warn(
@@ -259,15 +262,14 @@ class Sessions:
     def shed(self) -> None:
         """Empty the largest queues if the queues exceed their total memory limit."""
         accounts = self._accounts
-        if accounts.queue_bytes > MAX_QUEUE_BYTES:
-            for session in sorted(self, key=lambda candidate: candidate.waiting_memory, reverse=True):
-                if accounts.queue_bytes < 0.9 * MAX_QUEUE_BYTES or not session.waiting_memory:
-                    break
-                if session.outlet is not None:  # Its unacknowledged messages cannot be dropped otherwise.
-                    session.outlet.close(QUOTA)
-                accounts.drop(
-                    session.discard(), "the queues of all clients are full", repr(session.client[:80])
-                )
+        if accounts.queue_bytes <= MAX_QUEUE_BYTES:
+            return
+        for session in sorted(self, key=lambda candidate: candidate.waiting_memory, reverse=True):
+            if accounts.queue_bytes < 0.9 * MAX_QUEUE_BYTES or not session.waiting_memory:
+                break
+            if session.outlet is not None:  # Its unacknowledged messages cannot be dropped otherwise.
+                session.outlet.close(QUOTA)
+            accounts.drop(session.discard(), "the queues of all clients are full", repr(session.client[:80]))
 
     def close(self) -> None:
         """End all sessions, and publish the wills of clients that have not sent DISCONNECT."""
