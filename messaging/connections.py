@@ -239,7 +239,8 @@ class Connections:
         socket = self.socket
         is_null = security.mechanism == "NULL"
         needs_domain = is_null or socket.zap_enforce_domain
-        if security.authenticator is not None or not (is_null or security.as_server):
+        checks_peers = is_null or security.as_server
+        if security.authenticator is not None or not checks_peers:
             return security
         if needs_domain and not socket.zap_domain:
             return security

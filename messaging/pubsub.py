@@ -434,7 +434,8 @@ class XPub(Publisher, Receiver[Any]):
         self._requested.remove_peer(pipe)
         unique = super()._topics_removed(pipe)
         topics = everything if self._is_manual or self.xpub_verboser else unique
-        if not self.closed and not (pipe.properties is not None and pipe.properties.everybody):
+        reaches_everybody = pipe.properties is not None and pipe.properties.everybody
+        if not self.closed and not reaches_everybody:
             for topic in topics:
                 entry = b"\0" + topic
                 self.inject(pipe, _SenderEntry(pipe, entry) if self._is_manual else entry)

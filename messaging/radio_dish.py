@@ -201,7 +201,9 @@ class Radio(AddressedSender):
         return True
 
     def _must_wait(self, pipe: Pipe) -> bool:
-        return self.xpub_nodrop or (pipe.properties is not None and pipe.properties.waits)
+        if self.xpub_nodrop:
+            return True
+        return pipe.properties is not None and pipe.properties.waits
 
     # -- members of groups --------------------------------------------------------------------------------
 

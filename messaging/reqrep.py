@@ -161,7 +161,8 @@ class Req(Probing, BalancedSender, _Lockstep):
     @property
     def can_send(self) -> bool:
         """Whether a request may be sent, and a peer can take it."""
-        return super().can_send and (self.req_relaxed or not self._waiting)
+        may_request = self.req_relaxed or not self._waiting
+        return super().can_send and may_request
 
     def awaits(self, pipe: Pipe) -> bool:
         """Return whether a reply from that peer is outstanding."""

@@ -364,7 +364,9 @@ class Socket(SocketType):
 
     def __del__(self, warn: Callable[..., None] = warn_from_finalizer) -> None:
         # `warn` is bound early, as in asyncio, because the module's names may be gone when the interpreter exits.
-        if hasattr(self, "_endpoints") and (self._endpoints.bindings or self._connections.dialers):
+        if not hasattr(self, "_endpoints"):
+            return  # The constructor has failed.
+        if self._endpoints.bindings or self._connections.dialers:
             warn(f"{self!r} was not closed; its unsent messages are lost", ResourceWarning, source=self)
 
     def option_changed(self, name: str) -> None:

@@ -174,7 +174,8 @@ def secret_path(mesh: str) -> str:
 
 def stored_modes(mesh: str) -> tuple[str, ...]:
     """Return the `modes_in` the membership that applies to a mesh. Raises like `find_store`."""
-    return () if (store := find_store(mesh)) is None else modes_in(store.folder(mesh))
+    store = find_store(mesh)
+    return () if store is None else modes_in(store.folder(mesh))
 
 
 def modes_in(folder: str) -> tuple[str, ...]:
@@ -317,7 +318,8 @@ def make_folder(mesh: str, store: Store | None = None) -> str:
         is_new = not os.path.lexists(folder)
         make_folders(folder)
         is_root_for_machine = store.scope == "machine" and own_uid() == 0
-        if is_root_for_machine and (is_new or store.group is not None):
+        needs_group = is_new or store.group is not None
+        if is_root_for_machine and needs_group:
             share_folder(folder, _default_group() if store.group is None else store.group)
     except OSError as error:
         raise KeyFileError(folder, _reason(error)) from error

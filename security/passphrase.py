@@ -126,7 +126,8 @@ def _parse(text: str) -> tuple[Cost, bytes, bytes]:
         raw = bytes.fromhex(salt), bytes.fromhex(sealed)
     except ValueError:
         raise OptionError("secret", "is damaged: it does not have the form of a locked secret") from None
-    if scheme != _SCHEME or not (1 <= cost.operations <= _MAX_OPERATIONS and 8 <= cost.kib <= _MAX_KIB):
+    is_cost_supported = 1 <= cost.operations <= _MAX_OPERATIONS and 8 <= cost.kib <= _MAX_KIB
+    if scheme != _SCHEME or not is_cost_supported:
         raise OptionError("secret", "is locked in a way that this version does not support")
     if len(raw[0]) != _SALT_SIZE or len(raw[1]) < _NONCE_SIZE + _TAG_SIZE:
         raise OptionError("secret", "is damaged: it is too short")

@@ -262,7 +262,9 @@ class Secret:
         """
         lines = [line.strip() for line in text.splitlines()]
         words = [line.split() for line in lines if line and not line.startswith("#")]
-        if len(words) != 1 or len(words[0]) != 2 or (value := _value(words[0])) is None:
+        is_one_pair = len(words) == 1 and len(words[0]) == 2
+        value = _value(words[0]) if is_one_pair else None
+        if value is None:
             raise KeyFileError(
                 source,
                 f"not a secret: a secret has one line with {_TAG} and {2 * SECRET_SIZE} hexadecimal digits",

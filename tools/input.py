@@ -99,10 +99,10 @@ def _as_utf_8(chunks: Iterator[bytes]) -> Iterator[bytes]:
     head = b""
     for chunk in chunks:
         head += chunk
-        ends_inside_newline = head.endswith(b"\r\0\n") or (
-            head.startswith(codecs.BOM_UTF16_LE) and head.endswith(b"\0\n")
-        )
-        if len(head) >= _CHUNK_SIZE or (b"\n" in head and not ends_inside_newline):
+        # In UTF-16-LE, a newline has a second byte, which may not have arrived yet.
+        half_newline = b"\0\n" if head.startswith(codecs.BOM_UTF16_LE) else b"\r\0\n"
+        has_line = b"\n" in head and not head.endswith(half_newline)
+        if has_line or len(head) >= _CHUNK_SIZE:
             break
     if (encoding := _utf_16_encoding(head)) is None:
         yield head.removeprefix(codecs.BOM_UTF8)

@@ -105,9 +105,12 @@ def save_membership(
     except ProtocolError as error:
         raise KeyFileError(source, str(error)) from error
     certificate = membership.certificate
-    directory = folder or (
-        system_store().folder(certificate.mesh) if system else _folder_of_request(certificate)
-    )
+    if folder:
+        directory = folder
+    elif system:
+        directory = system_store().folder(certificate.mesh)
+    else:
+        directory = _folder_of_request(certificate)
     if not os.path.lexists(os.path.join(directory, KEY_FILE)):
         mesh = shell_command(certificate.mesh)
         raise click.UsageError(

@@ -51,7 +51,8 @@ def run_daemon(main: Main, *, prints_data: bool = False) -> int:
     with ExitStack() as stack:
         # The command line has its own stack, which also covers a command's final report and its error.
         context = click.get_current_context(silent=True)
-        buffer_logs((context and context.find_object(ExitStack)) or stack, with_stdout=not prints_data)
+        outer_stack = context.find_object(ExitStack) if context else None
+        buffer_logs(outer_stack or stack, with_stdout=not prints_data)
         return _run(main, is_daemon=True, grace=None)
 
 

@@ -39,7 +39,9 @@ def dispatch_by_prefix(
 
     def is_undecided(sock: socket.socket) -> bool:
         start = _peek(sock, len(prefix))
-        return start is None or (0 < len(start) < len(prefix) and prefix.startswith(start))
+        if start is None:
+            return True
+        return 0 < len(start) < len(prefix) and prefix.startswith(start)
 
     async def wait_and_dispatch(sock: socket.socket) -> None:
         if len(undecided) >= _MAX_UNDECIDED:

@@ -407,7 +407,9 @@ def suite_by_codes(codes: bytes) -> Suite | None:
     """Return the suite for the two bytes in HELLO, or None if one is unknown."""
     for cipher, (_, records) in _CIPHERS.items():
         for hash_name, code in _HASHES.items():
-            if bytes((records.code, code)) == codes and (cipher != "AEGIS" or has_aegis()):
+            if bytes((records.code, code)) != codes:
+                continue
+            if cipher != "AEGIS" or has_aegis():
                 return suite_by_names(cipher, hash_name)
     return None
 

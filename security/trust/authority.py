@@ -175,7 +175,9 @@ class Authority:
             with contextlib.suppress(KeyFileError):
                 remember_authority(self.directory, membership.authority)
             return
-        if known != membership.authority and (rotation is None or known not in rotation.keys):
+        if known == membership.authority:
+            return
+        if rotation is None or known not in rotation.keys:
             words, previous = (Fingerprint.of(key).words for key in (membership.authority, known))
             remedy = shell_command("covey", "join", "accept", path, "--dir", self.directory)
             raise OptionError(

@@ -294,4 +294,6 @@ def is_still_trusted(certificate: Certificate, authority: bytes, rotation: Rotat
 
     `authority` is the current public key, and `rotation` is the chain that led to it.
     """
-    return certificate.is_issued_by(authority) or (rotation is not None and rotation.keeps(certificate))
+    if certificate.is_issued_by(authority):
+        return True
+    return rotation is not None and rotation.keeps(certificate)

@@ -85,9 +85,9 @@ class Permissions(Value):
         patterns = self.of(action)
         if action is Action.SUBSCRIBE:
             return patterns.overlaps(subject)
-        return patterns.allows(subject) or (
-            action is Action.GROUP and self._receive_only_groups().allows(subject)
-        )
+        if patterns.allows(subject):
+            return True
+        return action is Action.GROUP and self._receive_only_groups().allows(subject)
 
     def may_shout_to(self, group: str | bytes) -> bool:
         """Whether the member may shout to a group, not only join it."""
@@ -99,10 +99,14 @@ class Permissions(Value):
 
     def includes(self, other: Permissions) -> bool:
         """Whether these permissions have all patterns of `other`; patterns are compared literally."""
-        return all(
-            mine is None or (theirs is not None and set(theirs) <= set(mine))
-            for mine, theirs in ((self.of(action).given, other.of(action).given) for action in Action)
-        )
+        for action in Action:
+            mine = self.of(action).given
+            theirs = other.of(action).given
+            if mine is None:
+                continue  # Everything is permitted.
+            if theirs is None or not set(theirs) <= set(mine):
+                return False
+        return True
 
     def encode(self) -> bytes:
         """Return five counted lists of strings; a count of 255 means all. Raises OptionError if one is too long."""

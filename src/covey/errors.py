@@ -230,9 +230,8 @@ class NoService(NoRoute):
     """No node offers a service of this name, or the requested peer does not."""
 
     def __init__(self, service: str, peer: str = "", *, reason: str = "") -> None:
-        CoveyError.__init__(
-            self, reason or f"{peer or 'nobody'} offers {'no' if peer else 'a'} service {service!r}"
-        )
+        default = f"{peer} offers no service {service!r}" if peer else f"nobody offers a service {service!r}"
+        CoveyError.__init__(self, reason or default)
         self.peer = peer
         self.service = service
 
@@ -300,7 +299,8 @@ class CallFailed(RemoteError):
     """The code that a handler has given its `ServiceError`; otherwise empty."""
 
     def __init__(self, reason: object, service: str = "", peer: str = "") -> None:
-        where = f"service {service!r}{f' of {peer}' if peer else ''}: " if service else ""
+        provider = f" of {peer}" if peer else ""
+        where = f"service {service!r}{provider}: " if service else ""
         super().__init__(f"{where}{reason}")
         self.reason = str(reason)
         self.service = service

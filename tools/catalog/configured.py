@@ -112,7 +112,8 @@ class Configured:
             turn += 1
             is_new = current != handled or self._is_reload_requested
             is_retry_due = problem and turn % _READS_PER_RETRY == 0
-            if current == previous and (is_new or is_retry_due):
+            needs_reload = is_new or is_retry_due
+            if needs_reload and current == previous:
                 handled = current
                 self._is_reload_requested = False
                 problem = await self._reload(file, current, "" if is_new else problem)

@@ -251,7 +251,8 @@ class _ServerOptions(Value):
 
     def load_tls(self, options: MeshOptions) -> Tls | None:
         """Return the TLS settings, if a certificate is given or clients need passwords."""
-        if self.certificate is None and not (self.mqtt or self.api):
+        has_clients = self.mqtt or self.api
+        if self.certificate is None and not has_clients:
             return None
         from covey.tools.mqtt_serving import is_protected, load_tls
 

@@ -94,9 +94,8 @@ def list_(authority: str | None, soon: int | None, passphrases: Passphrases, *, 
     expiring: list[str] = []
     for member in members:
         state = issuer.state_of(member, revocations, now)
-        ends_soon = state == "valid" and now >= (
-            member.renew_from if soon is None else member.not_after - soon
-        )
+        warn_from = member.renew_from if soon is None else member.not_after - soon
+        ends_soon = state == "valid" and now >= warn_from
         if ends_soon:
             expiring.append(f"{printable(member.name)} ({date(member.not_after)})")
         if as_json:

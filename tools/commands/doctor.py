@@ -124,7 +124,8 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
         from covey.tools.doctor.servers import check_hubs
 
         findings += await check_hubs(places)
-    if worst(ours.membership) is Verdict.FAULT or not (ours.has_keys or places):
+    needs_node = ours.has_keys or places
+    if worst(ours.membership) is Verdict.FAULT or not needs_node:
         findings += ours.membership
     else:
         addresses = frozenset(candidate.interface.address for candidate in host.candidates)

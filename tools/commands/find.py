@@ -118,7 +118,8 @@ def command(
     }
     if program and not follow:
         raise click.UsageError("find takes one NAME; a COMMAND needs --follow")
-    if follow and given - ({"form"} if form == "json" else set()):
+    conflicting = given - {"form"} if form == "json" else given
+    if follow and conflicting:
         raise click.UsageError(
             "--follow always reports JSON; use it without --all, --wait, --count and --format"
         )
@@ -203,11 +204,13 @@ def _shortage(node: Node, name: str | None, tags: Sequence[str], found: int, cou
     if name == "":
         return f"found no {what}; `covey agent` makes a machine known"
     names = sorted({instance.name for instance in node.instances()})
-    if name in names or (name is None and names):
+    has_others = bool(names) if name is None else name in names
+    if has_others:
         return f"found no {what}; `covey find {name or '--offers'} --all --format table` shows the others"
     if not catalog_of(node).can_answer(is_empty=True):
         return f"found no {what} so far"
-    return f"nobody offers {name or 'a port'}" + (f"; the names are {', '.join(names[:20])}" if names else "")
+    hint = f"; the names are {', '.join(names[:20])}" if names else ""
+    return f"nobody offers {name or 'a port'}{hint}"
 
 
 async def follow_changes(

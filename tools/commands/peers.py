@@ -61,9 +61,10 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
             await wait_until_complete(node, _LAST_ARRIVALS if node.peers() and node.seen_at else 0)
             found.extend(node.peers())
             alone = no_peers_text(node)
-            unreached.extend(unreached_lines(node) if found else ())
-            if not unreached and (incomplete := incomplete_text(node)) and found:
-                unreached.append(incomplete)
+            if found:
+                unreached.extend(unreached_lines(node))
+                if not unreached and (incomplete := incomplete_text(node)):
+                    unreached.append(incomplete)
             exclusion = explain_exclusion(node.public_key, node.statistics().members_heard, found)
         return 0
 

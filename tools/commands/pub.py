@@ -75,7 +75,8 @@ class Receipt(msgspec.Struct):
         """Return the receipt as a line of text."""
         what = f"{count_text(self.messages, 'message')} on {printable(self.topic)}"
         receivers = str(self.fewest) if self.fewest == self.most else f"{self.fewest} to {self.most}"
-        parts = [f"{what}, received by {receivers} node{'s' * (self.most != 1)}"]
+        noun = "node" if self.most == 1 else "nodes"
+        parts = [f"{what}, received by {receivers} {noun}"]
         if self.dropped:
             parts.append(f"{self.dropped} copies dropped because a receiver was too slow, cut off or gone")
         if self.lost_receivers:

@@ -94,10 +94,10 @@ def command(nodes: tuple[int, ...], *, as_json: bool, **options: Any) -> None:
 def outcome_fields(outcome: Outcome) -> dict[str, object]:
     """Return an outcome as a JSON-serializable dict, with null for events that never happened."""
     values = asdict(outcome)
-    return {
-        name: (round(value, 3) if isfinite(value) else None) if isinstance(value, float) else value
-        for name, value in values.items()
-    }
+    for name, value in values.items():
+        if isinstance(value, float):
+            values[name] = round(value, 3) if isfinite(value) else None
+    return values
 
 
 def outcome_line(outcome: Outcome) -> str:

@@ -54,7 +54,8 @@ class Received:
             self.received += 1
             return
         self.faults += 1
-        self.received += number in missing
+        if number in missing:
+            self.received += 1
         missing.discard(number)
 
     def missing(self, sent: dict[str, int]) -> dict[str, int]:

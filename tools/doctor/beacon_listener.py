@@ -77,7 +77,9 @@ class BeaconListener:
         for _ in range(count):
             for mode in accepted:
                 beacon = encode(Beacon(uuids[mode], 0))
-                accepted[mode] += sum(self._sockets.send(beacon, route) for route in routes[mode]) > 0
+                sent = sum(self._sockets.send(beacon, route) for route in routes[mode])
+                if sent:
+                    accepted[mode] += 1
             await asyncio.sleep(_BEACON_INTERVAL)
         return accepted
 

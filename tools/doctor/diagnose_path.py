@@ -31,7 +31,10 @@ def diagnose_path(facts: PathFacts) -> list[Finding]:
     if not any(finding.check in ("address", "path", "route") for finding in findings):
         findings += _node(facts)
     if facts.tcp == "connected" and not facts.handshake:
-        return [*findings, _no_handshake(facts), *(_udp(facts) if facts.udp.arrived else ())]
+        findings.append(_no_handshake(facts))
+        if facts.udp.arrived:
+            findings += _udp(facts)
+        return findings
     findings += _udp(facts)
     if facts.handshake:
         findings += [*_secret(facts), *_node_ports(facts), *_mtu(facts), _clock(facts), *_beacons(facts)]
@@ -66,7 +69,9 @@ def _neighbour_path(facts: PathFacts) -> Iterator[Finding]:
         return
     found = list(_reachability(facts))
     if not found and facts.udp.sent:
-        found = [loss for loss in (_loss(facts),) if loss.verdict > Verdict.NOTE]
+        loss = _loss(facts)
+        if loss.verdict > Verdict.NOTE:
+            found.append(loss)
     if not found or found[0].verdict < Verdict.FAULT:
         found += [*_node(facts), *_mtu(facts)]
     yield from (finding for finding in found if finding.verdict > Verdict.NOTE)
@@ -108,8 +113,8 @@ def _reachability(facts: PathFacts) -> Iterator[Finding]:
 def _duplicates(facts: PathFacts) -> Iterator[Finding]:
     """Report an address that several hosts use, allowing for one host answering ARP from each of its NICs."""
     others = [mac for mac in facts.macs if mac not in facts.peer_macs]
-    if len(others) > (not facts.peer_macs):
-        hosts = len(others) + bool(facts.peer_macs)
+    hosts = len(others) + (1 if facts.peer_macs else 0)
+    if hosts > 1:
         text = f"{hosts} hosts have the address {facts.target}: {', '.join(facts.macs)}"
         remedy = (
             "give all but one of them another address; look for a second DHCP server, or a cloned machine"

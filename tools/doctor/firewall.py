@@ -232,7 +232,8 @@ def _accept_ports_commands(
     if protocol == "arp":
         yield f"nft insert rule {where} {'' if chain_family == 'arp' else 'ether type arp '}accept"
         return
-    for network in networks or (packet.source if packet.is_incoming else packet.target,):
+    other_end = packet.source if packet.is_incoming else packet.target
+    for network in networks or (other_end,):
         family = "ip6" if ":" in network else "ip"
         if chain_family in ("ip", "ip6") and chain_family != family:
             continue

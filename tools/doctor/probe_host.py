@@ -201,7 +201,9 @@ def _drops(entry: object) -> bool:
     if not isinstance(entry, dict):
         return False
     action = entry.get("control_action")
-    return (isinstance(action, dict) and action.get("type") == "drop") or any(map(_drops, entry.values()))
+    if isinstance(action, dict) and action.get("type") == "drop":
+        return True
+    return any(map(_drops, entry.values()))
 
 
 _DNS_TIMEOUT = 3.0

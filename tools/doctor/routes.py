@@ -295,7 +295,9 @@ def _find_misroute(
 ) -> Misroute | None:
     for source in ("", interface.address):  # some rules depend on it
         route = route_to(host, source)
-        if route is not None and (route.interface not in on_link or route.gateway):
+        if route is None:
+            continue
+        if route.interface not in on_link or route.gateway:
             return Misroute(
                 interface.name, interface.address, str(network), route.interface, route.gateway, route.refusal
             )

@@ -66,7 +66,8 @@ def statement_matches(
         sets: elements of the table's named sets.
     """
     if isinstance(xt := statement.get("xt"), dict):
-        return None if xt.get("type") == "match" and xt.get("name") not in STATE_MATCHES else True
+        is_unknown_match = xt.get("type") == "match" and xt.get("name") not in STATE_MATCHES
+        return None if is_unknown_match else True
     if isinstance(vmap := statement.get("vmap"), dict):
         if _needs_missing_header(vmap.get("key"), packet):
             return False
@@ -86,14 +87,17 @@ def statement_matches(
         bound = match.get("right")
         return _COMPARISONS[operator](value, bound) if isinstance(value, type(bound)) else None
     found = value_matches(value, match.get("right"), sets)
-    return found if found is None or operator != "!=" else not found
+    if found is not None and operator == "!=":
+        return not found
+    return found
 
 
 def _needs_missing_header(left: object, packet: SamplePacket) -> bool:
     """Whether an expression needs a header that the packet lacks, so that not even `!=` matches."""
     if not isinstance(left, dict):
         return False
-    if isinstance(parts := left.get("concat") or left.get("&"), list):
+    parts = left.get("concat") or left.get("&")
+    if isinstance(parts, list):
         return any(_needs_missing_header(part, packet) for part in parts)
     payload = left.get("payload")
     others = _HEADERS - {packet.protocol, packet.family}
@@ -116,7 +120,9 @@ def value_of(left: object, packet: SamplePacket) -> _Value | None:
         return _address_type(route, packet)
     if isinstance(parts := left.get("concat"), list):
         found = [value_of(part, packet) for part in parts]
-        return tuple(item for item in found if isinstance(item, str | int)) if None not in found else None
+        if None in found:
+            return None
+        return tuple(item for item in found if isinstance(item, str | int))
     if isinstance(masked := left.get("&"), list) and len(masked) == 2:
         value = value_of(masked[0], packet)
         return value if value == "syn" and "syn" in str(masked[1]) else None
@@ -271,7 +277,9 @@ def blocking_chains(ruleset: str, packets: Iterable[SamplePacket]) -> list[Block
                 where = f"{family} {name} {chain.get('name')}"
                 outcomes = _follow(table, str(chain.get("name")), packet)
                 is_policy = _END in outcomes
-                if outcomes <= (_DROP_VERDICTS | {_END} if chain.get("policy") == "drop" else _DROP_VERDICTS):
+                if chain.get("policy") == "drop":
+                    outcomes.discard(_END)
+                if outcomes <= _DROP_VERDICTS:
                     blocker = BlockingChain(packet, where, is_policy)
                     found.setdefault(blocker.what, blocker)
     return list(found.values())
@@ -336,9 +344,9 @@ def _follow(table: _Table, name: str, packet: SamplePacket, depth: int = 0) -> s
 def _matches_only_established(statements: _Rule) -> bool:
     """Whether an iptables rule checks only connection state; one with a port is about new connections."""
     names = {statement["xt"].get("name") for statement in statements if isinstance(statement.get("xt"), dict)}
-    return not names.isdisjoint(STATE_MATCHES) and not any(
-        "dport" in str(statement) for statement in statements
-    )
+    if names.isdisjoint(STATE_MATCHES):
+        return False
+    return not any("dport" in str(statement) for statement in statements)
 
 
 def _verdicts(statements: _Rule, packet: SamplePacket, sets: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

@@ -105,7 +105,8 @@ def _name(value: str) -> str:
 
 def _network(value: str) -> dict[str, Any]:
     address, _, length = value.partition("/")
-    return {"prefix": {"addr": address, "len": length or (128 if ":" in address else 32)}}
+    full_length = 128 if ":" in address else 32
+    return {"prefix": {"addr": address, "len": length or full_length}}
 
 
 def _range(value: str) -> dict[str, Any]:

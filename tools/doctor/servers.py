@@ -149,8 +149,10 @@ async def _check_etcd(store: EtcdStore, url: str) -> Finding:
         return fault("etcd", f"etcd at {url}: {error}", "check those files")
     except CoveyError as error:
         return fault("etcd", *await _explain_failure(url, error))
-    count = f"{len(page.entries)}{'+' * page.has_more} node{'s' * (len(page.entries) != 1)}"
-    return ok("etcd", f"etcd at {url} answers; registered there: {count}")
+    count = len(page.entries)
+    more = "+" if page.has_more else ""
+    noun = "node" if count == 1 else "nodes"
+    return ok("etcd", f"etcd at {url} answers; registered there: {count}{more} {noun}")
 
 
 async def _explain_failure(url: str, error: CoveyError) -> tuple[str, str]:

@@ -69,7 +69,10 @@ class Invitation:
         self.timeout = timeout
         self.code = Code.new()
         self.port = 0
-        self._ports = port if isinstance(port, PortRange) else read_ports((port, port) if port else None)
+        if isinstance(port, PortRange):
+            self._ports = port
+        else:
+            self._ports = read_ports((port, port) if port else None)
         self.refusals: dict[str, SeedRefused] = {}
         self._interfaces = interfaces
         self._welcome = welcome

@@ -139,7 +139,8 @@ class Network:
 
     def reaches(self, sender: Host, receiver: Host) -> bool:
         """Whether packets pass from one host to another, apart from random loss."""
-        if (self.is_partitioned and sender.side != receiver.side) or (sender, receiver) in self.blocked:
+        is_across_partition = self.is_partitioned and sender.side != receiver.side
+        if is_across_partition or (sender, receiver) in self.blocked:
             return False
         return sender.is_plugged_in and receiver.is_plugged_in
 
@@ -149,7 +150,9 @@ class Network:
 
     def delivers(self, sender: Host, receiver: Host) -> bool:
         """Decide whether one packet arrives."""
-        return self.reaches(sender, receiver) and not (self.loss and self.random.random() < self.loss)
+        if not self.reaches(sender, receiver):
+            return False
+        return not self.loss or self.random.random() >= self.loss
 
     def trip_time(self) -> float:
         """Return a random one-way delay for a packet, in seconds."""

@@ -111,7 +111,8 @@ class _Simulation:
         elif isinstance(event, Evasive):
             host = self._network.hosts[event.peer.uuid]
             is_healthy = host.is_alive and host.resumes_at < now - 1
-            self._counts["suspicions"] += is_healthy and not self._were_partitioned(observer, host, now)
+            if is_healthy and not self._were_partitioned(observer, host, now):
+                self._counts["suspicions"] += 1
         elif isinstance(event, Exited) and event.reason != "goodbye":
             self._classify_verdict(observer, self._network.hosts[event.peer.uuid], now)
 

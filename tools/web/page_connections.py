@@ -75,7 +75,9 @@ def _is_cross_site(request: web.Request, authority: str) -> bool:
 
 def is_loopback(host: str) -> bool:
     """Whether a host name or address refers to the loopback interface."""
-    return host == "localhost" or (_is_address(host) and ip_address(host).is_loopback)
+    if _is_address(host):
+        return ip_address(host).is_loopback
+    return host == "localhost"
 
 
 def _is_address(host: str) -> bool:

@@ -47,8 +47,10 @@ class DatagramSender:
     @property
     def is_busy(self) -> bool:
         """Whether more than a datagram or two are waiting for the link, here or in the kernel."""
-        if not COUNTS_UNACKNOWLEDGED or (self.is_blocked and self._output.is_queue_full):
+        if not COUNTS_UNACKNOWLEDGED:
             return self.is_blocked
+        if self.is_blocked and self._output.is_queue_full:
+            return True
         return unacknowledged(self._sock) > _FEW_BYTES
 
     @property

@@ -59,14 +59,13 @@ class UpstreamSockets:
         if len(self._attempted) >= _MAX_PENDING_HOSTS:
             self._attempted.clear()
             self._reached.clear()
-        # While the address is unknown, the kernel holds the datagrams.
-        if host in self._attempted and not (
-            COUNTS_UNACKNOWLEDGED and any(map(unacknowledged, self._sockets))
-        ):
-            self._reached.add(host)
-            return True
-        self._attempted.add(host)
-        return False
+        if host not in self._attempted:
+            self._attempted.add(host)
+            return False
+        if COUNTS_UNACKNOWLEDGED and any(map(unacknowledged, self._sockets)):
+            return False  # While the address is unknown, the kernel holds the datagrams.
+        self._reached.add(host)
+        return True
 
     def _route(self, number: int) -> socket.socket:
         """Return the socket for a route. Further sockets are opened when they are first needed, if possible."""

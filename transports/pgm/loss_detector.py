@@ -258,7 +258,8 @@ class LossDetector:
             missing = self._active.get(sequence)
             if missing is None:
                 continue
-            if missing.state == _BACK_OFF or (again and missing.state == _WAIT_DATA):
+            asks_again = again and missing.state == _WAIT_DATA
+            if missing.state == _BACK_OFF or asks_again:
                 if not deadline:
                     deadline = now + self._reorder + self._back_off.delay(self._confirm.smoothed, factor)
                 missing.state = _BACK_OFF

@@ -49,9 +49,10 @@ class PlainRun(Struct):
         sequences = self.sequences
         first = sequences[0]
         last = sequences[-1]
-        return (last - first == len(sequences) - 1 and sequences == tuple(range(first, last + 1))) or all(
-            (sequence - first) & c.SEQUENCE_MASK == index for index, sequence in enumerate(sequences)
-        )
+        if last - first == len(sequences) - 1 and sequences == tuple(range(first, last + 1)):
+            return True
+        # The numbers may have wrapped around, which takes longer to check.
+        return all((sequence - first) & c.SEQUENCE_MASK == index for index, sequence in enumerate(sequences))
 
     def stretches(self) -> list[PlainRun]:
         """Return the run split into parts with consecutive sequences."""

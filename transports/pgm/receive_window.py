@@ -39,8 +39,10 @@ def as_item(data: Data) -> bytes | Fragmented:
         PgmError: an option is malformed.
     """
     fragment = Fragment.find(data.options)
-    if fragment is None or (not fragment.offset and fragment.size == len(data.tsdu)):
+    if fragment is None:
         return data.tsdu
+    if fragment.offset == 0 and fragment.size == len(data.tsdu):
+        return data.tsdu  # This fragment is the whole message.
     return Fragmented(data.tsdu, fragment)
 
 

@@ -275,9 +275,10 @@ class PgmReceiver:
             return
         key = self._sources.key_for(address, run.gsi + head[:2])
         source = self._sources.find(key) or self._admit_by_data(key, run.sequences[0], now)
-        if source is None or (
-            source.departure is not None and not self._is_revived(key, source, run.sequences[-1])
-        ):
+        if source is None:
+            self._ignored += len(run.sequences)
+            return
+        if source.departure is not None and not self._is_revived(key, source, run.sequences[-1]):
             self._ignored += len(run.sequences)
             return
         source.handle_run(run, now)
@@ -347,9 +348,9 @@ class PgmReceiver:
         body = packet.body
         if isinstance(body, Data) and packet.header.type in (c.ODATA, c.RDATA) and not packet.header.flags:
             return self._admit_by_data(key, body.sequence, now)
-        if isinstance(body, Spm) and not (
-            find_option(body.options, c.OPT_FIN) or find_option(body.options, c.OPT_RST)
-        ):
+        if isinstance(body, Spm):
+            if find_option(body.options, c.OPT_FIN) or find_option(body.options, c.OPT_RST):
+                return None  # The source is ending its session.
             source = self._admit(key, (body.lead + 1) & c.SEQUENCE_MASK, now)
             if self._pending_sources is not None:
                 self._pending_sources.discard(key)

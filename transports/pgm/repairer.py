@@ -121,7 +121,9 @@ class ParityQueue:
             known.linger = min(known.linger * _GROWTH, _LINGER_MAX)
             known.opened_at = now
         wanted = min(wanted, known.limit)
-        if wanted <= known.wanted or (group not in self._pending and len(self._pending) >= _MAX_GROUPS):
+        if wanted <= known.wanted:
+            return False
+        if group not in self._pending and len(self._pending) >= _MAX_GROUPS:
             return False
         known.wanted = wanted
         self._groups.pop(group, None)
@@ -196,7 +198,8 @@ class Repairer:
             if window.trail <= sequence <= window.lead:
                 self._queue.request(sequence, now)
             else:
-                self.unrepairable += sequence < window.trail
+                if sequence < window.trail:
+                    self.unrepairable += 1
                 found = False
         return found
 

@@ -88,9 +88,9 @@ class WindowValidator:
 
     def refutes(self, advertised: int, lead: int, now: float) -> bool:
         """Whether an SPM with the leading edge `advertised` shows that `lead` was never sent, and was not just late."""
-        return advertised < lead and (
-            lead - advertised > MAX_TRUSTED_GAP or now - self._raised_at > _MAX_REORDER_TIME
-        )
+        if advertised >= lead:
+            return False
+        return lead - advertised > MAX_TRUSTED_GAP or now - self._raised_at > _MAX_REORDER_TIME
 
     def accepts_spm(self, wire: int) -> bool:
         """Whether to accept an SPM with this sequence number.

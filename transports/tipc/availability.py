@@ -110,7 +110,9 @@ class Availability(Value):
         """Return a human-readable line: node, bearers and links, or what is missing and how to fix it."""
         if not self.available:
             return self.reason
-        name = self.identity or (format_node(self.node) if self.node else "without identity")
+        name = self.identity
+        if not name:
+            name = format_node(self.node) if self.node else "without identity"
         if not self.bearers:
             return (
                 f"TIPC node {name}, no bearer: it works only on this machine; to join a cluster: "

@@ -88,6 +88,7 @@ def _parse_port(endpoint: str, text: str, *, for_bind: bool) -> int:
     if for_bind and text == "*":
         return 0
     port = parse_number(text, 65535)
-    if port is None or (port == 0 and not for_bind):
+    lowest = 0 if for_bind else 1
+    if port is None or port < lowest:
         raise EndpointError(endpoint, f"{text!r} is not a port; use a number from 1 to 65535")
     return port

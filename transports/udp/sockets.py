@@ -141,7 +141,8 @@ class _InterfaceReceiver(DatagramReceiver):
 
     def _move(self, interface: Interface) -> None:
         old = self._tracker.interface
-        if interface.address != old.address or (interface.is_link_local and interface.index != old.index):
+        has_new_zone = interface.is_link_local and interface.index != old.index
+        if interface.address != old.address or has_new_zone:
             self._replace([self._bind(interface.scoped, self.sockets[0].getsockname()[1])])
 
 

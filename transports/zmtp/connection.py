@@ -207,11 +207,12 @@ class Connection:
             if self._legacy_peer is not None and self.state is ConnectionState.HANDSHAKE:
                 self._receive_legacy_identity(self._legacy_peer)
                 return
-            while (
-                self.state is ConnectionState.HANDSHAKE
-                and self._mechanism.state is not MechanismState.AUTHENTICATING
-                and (frame := split_handshake(self._early, self._mechanism)) is not None
-            ):
+            while self.state is ConnectionState.HANDSHAKE:
+                if self._mechanism.state is MechanismState.AUTHENTICATING:
+                    break  # Further commands wait for the authenticator's verdict.
+                frame = split_handshake(self._early, self._mechanism)
+                if frame is None:
+                    break
                 body, self._early = frame
                 self._note_handshake_step(now)
                 self._handshake_command(body)
@@ -306,10 +307,12 @@ class Connection:
             self._admit(metadata.get("Socket-Type", b"").decode("latin-1"), metadata)
 
     def _admit(self, socket_type: str, metadata: Mapping[str, bytes]) -> None:
-        if (socket_type or "Socket-Type" in metadata) and socket_type not in self._config.peer_types:
+        has_named_type = socket_type or "Socket-Type" in metadata
+        if has_named_type and socket_type not in self._config.peer_types:
             theirs = printable(socket_type.encode())
             raise HandshakeFailed(f"a {self._config.socket_type} socket cannot talk to a {theirs} socket")
-        if (listener := self._config.metadata.get(LISTENER)) and metadata.get(LISTENER, listener) != listener:
+        listener = self._config.metadata.get(LISTENER)
+        if listener and metadata.get(LISTENER, listener) != listener:
             raise WrongListener("the connection was meant for another owner of this port")
         self.state = ConnectionState.TRAFFIC
         self._timeout_at = None

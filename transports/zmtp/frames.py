@@ -308,7 +308,9 @@ class FrameDecoder:
         data = self._data
         position = self._position
         layout = layout_of(data, position, self.max_size if self.max_size >= 0 else _RUN_BODY_MAX)
-        if layout is None or (self._is_sealed and len(layout) > 1):
+        if layout is None:
+            return False
+        if self._is_sealed and len(layout) > 1:
             return False
         stride = sum(map(sum, layout))
         count = min((len(data) - position) // stride, limit - len(messages))

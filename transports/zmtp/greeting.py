@@ -63,13 +63,20 @@ class Greeting(Value):
         return cls(mechanism, as_server=bool(data[32]), major=data[10], minor=data[11])
 
 
+def may_be_signature(data: bytes) -> bool:
+    """Whether the bytes that have arrived, at least one, match the start of a ZMTP signature."""
+    if data[0] != 0xFF:
+        return False
+    return len(data) < SIGNATURE_SIZE or bool(data[9] & 1)
+
+
 def check_signature(data: bytes) -> None:
     """Validate as much of the signature as has arrived.
 
     Raises:
         ForeignProtocol: the peer does not speak ZMTP.
     """
-    if data[0] != 0xFF or (len(data) >= SIGNATURE_SIZE and not data[9] & 1):
+    if not may_be_signature(data):
         error = ForeignProtocol("the peer does not speak ZMTP: its first bytes are not a signature")
         error.first_bytes = data[:SIGNATURE_SIZE]
         raise error

@@ -21,7 +21,7 @@ from covey.values import Value
 
 from .constants import GREETING_SIZE, SIGNATURE_SIZE, SOCKET_TYPE_NUMBERS
 from .frames import encode_frame_header
-from .greeting import MECHANISM_END, Greeting, check_signature
+from .greeting import MECHANISM_END, Greeting, check_signature, may_be_signature
 from .legacy import encode_v1
 
 _LEGACY_GREETING_SIZE = 12  # signature, revision, socket type
@@ -95,7 +95,7 @@ class VersionExchange:
             return b"", None
         if not self._may_downgrade:
             check_signature(early[:SIGNATURE_SIZE])
-        elif early[0] != 0xFF or (len(early) >= SIGNATURE_SIZE and not early[9] & 1):
+        elif not may_be_signature(early):
             return self._identity, PeerVersion(1, 0)
         if len(early) < SIGNATURE_SIZE:
             return b"", None

@@ -34,7 +34,8 @@ def __getattr__(name: str) -> Any:
     if name in __all__:
         from .api import blocking
 
-        value = globals()[name] = blocking(value)
+        value = blocking(value)
+        globals()[name] = value
     return value
 
 

@@ -87,7 +87,8 @@ class Blocking:
     def _call(self, name: str, arguments: Iterable[Any], options: dict[str, Any]) -> Any:
         """Call a plain (non-coroutine) method of the asynchronous object."""
         self._settle()
-        method, args, kwargs = getattr(self._inner, name), *_unwrap_all(arguments, options)
+        method = getattr(self._inner, name)
+        args, kwargs = _unwrap_all(arguments, options)
         result = self._wrap(self._program.call(lambda: method(*args, **kwargs)))
         if isinstance(result, Blocking) and result is not self:
             result._label = name, id(self._inner), _name_in(args, kwargs)
@@ -103,7 +104,8 @@ class Blocking:
     ) -> Any:
         """Call a coroutine method of the asynchronous object, and wait for its result."""
         self._settle(timeout if role == "sends" else 0)
-        method, args, kwargs = getattr(self._inner, name), *_unwrap_all(arguments, options)
+        method = getattr(self._inner, name)
+        args, kwargs = _unwrap_all(arguments, options)
         if role == "closes" and self._fast is not None:
             method = self._fast.close_now
         if role == "receives":
@@ -356,7 +358,8 @@ def _blocking_class(kind: type) -> type[Blocking]:
     for name in dir(kind):
         original = inspect.getattr_static(kind, name)
         is_inherited = any(hasattr(base, name) for base in bases) and name not in vars(kind)
-        if is_inherited or (name.startswith("_") and name not in _FORWARDED):
+        is_private = name.startswith("_") and name not in _FORWARDED
+        if is_inherited or is_private:
             continue
         if isinstance(original, (classmethod, staticmethod)):
             members[name] = staticmethod(_factory(getattr(kind, name)))
@@ -373,7 +376,8 @@ def _protocol_methods(kind: type) -> dict[str, Any]:
     members: dict[str, Any] = {}
     if hasattr(kind, "__anext__"):
         fast_path = fast_path_of(kind.__anext__)
-        members["__next__"] = members["next"] = FAST_PATHS[fast_path]() if fast_path else _next
+        members["next"] = FAST_PATHS[fast_path]() if fast_path else _next
+        members["__next__"] = members["next"]
     if hasattr(kind, "next_many"):
         members |= {"next_many": _next_many, "on_message": _on_message}
     if hasattr(kind, "__aiter__"):

@@ -28,7 +28,8 @@ class BurstPredictor:
     def __init__(self) -> None:
         self.continues_until = 0.0
         self._lengths = deque([0] * _HISTORY, maxlen=_HISTORY)
-        self._length = self._predicted = 0
+        self._length = 0
+        self._predicted = 0
 
     def note_call(self, now: float) -> bool:
         """Count a call, and return whether another one is likely to follow at once."""
@@ -38,5 +39,8 @@ class BurstPredictor:
             self._length = 0
             self._predicted = usual if usual >= _MIN_PREDICTED else 0
         self.continues_until = now + MAX_GAP
-        self._length = length = self._length + 1
-        return length < self._predicted or self._predicted != length > _MIN_UNPREDICTED
+        length = self._length + 1
+        self._length = length
+        if length <= self._predicted:
+            return length < self._predicted  # The last call of the burst sends the batch.
+        return length > _MIN_UNPREDICTED

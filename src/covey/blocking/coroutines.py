@@ -127,7 +127,8 @@ class ApplicationLoop:
     def _start(self) -> asyncio.AbstractEventLoop:
         if self._loop is not None:
             return self._loop
-        loop = self._loop = NativeLoop(Selector(lambda select, timeout: select(timeout)))
+        loop = NativeLoop(Selector(lambda select, timeout: select(timeout)))
+        self._loop = loop
         self._running.acquire()
         try:
             start_thread(lambda: self._run_until_stopped(loop), "covey coroutines")

@@ -77,7 +77,8 @@ class Loop(NativeLoop):
         observer: called after the loop has run. If it is set, the helper lets its owner run the loop first.
     """
 
-    _is_initialized = _is_abandoned = False
+    _is_initialized = False
+    _is_abandoned = False
     _yields_to_greenlets = False
     """Whether waits let other greenlets run. Those of the pyzmq backend must not, because libzmq's do not."""
 

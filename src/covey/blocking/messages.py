@@ -24,7 +24,8 @@ _BATCH_LIMIT = MAX_BATCH - 1
 def _make_send() -> Callable[..., None]:
     def send(self: Any, data: Any, *, timeout: float | None = None) -> None:
         fast = self._fast
-        if fast.is_streaming and type(data) is bytes and len(data) < SMALL and len(fast.batch) < _BATCH_LIMIT:
+        may_batch = fast.is_streaming and type(data) is bytes and len(data) < SMALL
+        if may_batch and len(fast.batch) < _BATCH_LIMIT:
             fast.batch.append(data)
             if not fast.is_streaming:
                 fast.begin_stream()
@@ -43,8 +44,10 @@ def _make_send() -> Callable[..., None]:
 def _make_recv() -> Callable[..., bytes]:
     def recv(self: Any, *, timeout: float | None = None) -> bytes:
         fast = self._fast
-        if fast.is_lockstep and timeout is None and (body := fast.exchange_receive()) is not None:
-            return body  # type: ignore[no-any-return]
+        if fast.is_lockstep and timeout is None:
+            body: bytes | None = fast.exchange_receive()
+            if body is not None:
+                return body
         try:
             message = self._received.popleft()
         except IndexError:  # There is none, or another thread took it.
@@ -138,7 +141,9 @@ def _make_publish() -> Callable[..., int]:
             kind, content = encode_value(data)
             with program.lock:
                 table = node._table or node._permitted_table(topic)
-                count: int | None = table and table.collect(topic, content, kind, int(keep) if keep else 0)
+                count: int | None = None
+                if table is not None:
+                    count = table.collect(topic, content, kind, int(keep) if keep else 0)
                 program.uses += 1
                 program.waits += 1  # The helper leaves the batch open while this changes.
             if count is not None:

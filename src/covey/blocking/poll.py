@@ -60,7 +60,8 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
         found = ready_sockets + [
             (item, _bits(events[item])) for item, _ in items if isinstance(item, int) and item in events
         ]
-        if found or (left <= 0 and not has_news):
+        has_timed_out = left <= 0 and not has_news
+        if found or has_timed_out:
             return found
 
 

@@ -20,7 +20,8 @@ from weakref import WeakSet, ref
 _log = logging.getLogger(__name__)
 _MAX_LEFT_OPEN = 2
 """Nodes of earlier runs that may be open without a warning. The newest is about to close, and others may be garbage."""
-_MAX_DEPTH, _MAX_WIDTH = 6, 2000
+_MAX_DEPTH = 6
+_MAX_WIDTH = 2000
 """Limits of the search for an object in a variable: levels, and objects that are opened on each."""
 _IPYTHON_HISTORY = re.compile(r"Out|_oh|_\d*|__.*")
 _OPAQUE_PACKAGES = ("covey.", "IPython.", "ipykernel.")
@@ -71,7 +72,8 @@ def _streamlit_session() -> object:
 
 
 def _is_later_run(run: Run, earlier: Run) -> bool:
-    frame, previous = run.frame, earlier.frame
+    frame = run.frame
+    previous = earlier.frame
     if frame is previous or frame.f_globals.get("__name__") != previous.f_globals.get("__name__"):
         return False
     # IPython executes the statements of a cell one by one, and with the same globals.

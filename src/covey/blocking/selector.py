@@ -64,8 +64,13 @@ def _ready(keys: list[selectors.SelectorKey], timeout: float) -> Ready:
         return []
     readable = {*found[0]}
     writable = {*found[1], *found[2]}
-    ready = [
-        (key, selectors.EVENT_READ * (key.fd in readable) | selectors.EVENT_WRITE * (key.fd in writable))
-        for key in keys
-    ]
-    return [item for item in ready if item[1]]
+    ready = []
+    for key in keys:
+        events = 0
+        if key.fd in readable:
+            events |= selectors.EVENT_READ
+        if key.fd in writable:
+            events |= selectors.EVENT_WRITE
+        if events:
+            ready.append((key, events))
+    return ready

@@ -79,8 +79,10 @@ class BlockingSocket(Generic[S]):
         self._link: StreamLink | None = None
         self._direct = -1
         self._poller: Any = None
-        self._burst_length = self._large_bytes = 0
-        self._last_sent = self._loop_ran_at = 0.0
+        self._burst_length = 0
+        self._large_bytes = 0
+        self._last_sent = 0.0
+        self._loop_ran_at = 0.0
         self._waiting: set[asyncio.Task[Any]] = set()
         self._signal: Signal | None = None
         self._seen = 0
@@ -165,7 +167,8 @@ class BlockingSocket(Generic[S]):
 
     def _flush(self, timeout: float | None, left: int = 0) -> bool:
         """Send the batch until at most `left` messages remain; return False after a timeout."""
-        self._last_sent = now = monotonic()
+        now = monotonic()
+        self._last_sent = now
         while True:
             with self.loop:
                 self._send_batch()
@@ -227,8 +230,10 @@ class BlockingSocket(Generic[S]):
         """Return the next message as `receive` does, but `bytes` if it has one frame."""
         received = self.received
         socket = cast("Any", self.socket)
-        if self.is_lockstep and timeout is None and (body := self.exchange_receive()) is not None:
-            return body
+        if self.is_lockstep and timeout is None:
+            body = self.exchange_receive()
+            if body is not None:
+                return body
         while True:
             try:
                 return received.popleft()
@@ -407,7 +412,8 @@ class BlockingSocket(Generic[S]):
     def _watch(self, link: StreamLink) -> None:
         """Register a connection and the event loop with `_poller`. The loop is readable whenever the connection is."""
         own = self.loop.fileno()
-        self._link, self._direct = link, link.direct_descriptor() if own >= 0 else -1
+        self._direct = link.direct_descriptor() if own >= 0 else -1
+        self._link = link
         if self._direct >= 0:
             self._poller = native("select", "poll")()
             self._poller.register(own, POLLIN)
@@ -477,7 +483,8 @@ class BlockingSocket(Generic[S]):
     def _observe(self) -> None:
         """Make the descriptor readable if the socket has become ready."""
         state = self.state
-        if self._signal is not None and (state & CAN_RECEIVE or state & ~self._seen):
+        is_ready = state & CAN_RECEIVE or state & ~self._seen
+        if is_ready and self._signal is not None:
             self._signal.set()
 
     # -- closing ----------------------------------------------------------------------------------------------

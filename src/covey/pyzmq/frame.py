@@ -59,7 +59,9 @@ class Frame(bytearray):
         if not track:
             return
         threshold = zmq.COPY_THRESHOLD if copy_threshold is None else copy_threshold
-        if copy or (copy is None and view.nbytes < threshold):
+        if copy is None:
+            copy = view.nbytes < threshold
+        if copy:
             self.tracker = zmq._FINISHED_TRACKER
         else:
             self._content_ref = _ContentRef()

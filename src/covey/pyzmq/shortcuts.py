@@ -67,7 +67,8 @@ def _fast_send(sock: Any) -> Any:
         group: str | None = None,
     ) -> Any:
         """Send a frame; see pyzmq's documentation."""
-        if core.is_streaming and type(data) is bytes and not (flags or core.parts):
+        is_single_frame = type(data) is bytes and not flags and not core.parts
+        if is_single_frame and core.is_streaming:
             if len(data) < SMALL and len(batch) < _BATCH_LIMIT:
                 append(data)
                 if not core.is_streaming:
@@ -76,7 +77,6 @@ def _fast_send(sock: Any) -> Any:
             if len(data) <= LARGE:
                 with translated:
                     return core.put(data, core.send_timeout_seconds)
-        is_single_frame = type(data) is bytes and not (flags or core.parts)
         if core.is_lockstep and is_single_frame and core.exchange_send(data):
             return None
         return fallback(_dereference(owner), data, flags, copy, track, routing_id, group)
@@ -94,16 +94,15 @@ def _fast_recv(sock: Any) -> Any:
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
-        if (
-            is_lockstep
-            and copy
-            and not (flags or received or unread_frames or core.is_closed)
-            and core.receive_timeout < 0
-        ):
-            body = core.exchange_receive()
-            if body is not None:
-                return body
-        if received and copy and not unread_frames:
+        if not copy or unread_frames:
+            return fallback(_dereference(owner), flags, copy, track)
+        if is_lockstep and not received:
+            waits_forever = not flags and core.receive_timeout < 0
+            if waits_forever and not core.is_closed:
+                body = core.exchange_receive()
+                if body is not None:
+                    return body
+        if received and not unread_frames:  # Another thread may have begun a message during the wait.
             try:
                 message = received.popleft()
             except IndexError:  # another thread took the message
@@ -127,7 +126,9 @@ def _fast_send_multipart(sock: Any) -> Any:
     ) -> Any:
         """Send a message; see pyzmq's documentation."""
         frames = list(msg_parts)
-        is_unusual = not copy or track or kwargs or flags & _SNDMORE or core.parts or core.is_closed
+        has_options = not copy or track or kwargs
+        is_partial = flags & _SNDMORE or core.parts
+        is_unusual = has_options or is_partial or core.is_closed
         if is_unusual or {*map(type, frames)} != {bytes}:
             return fallback(_dereference(owner), frames, flags, copy, track, **kwargs)
         with translated:
@@ -160,13 +161,15 @@ def _async_send(sock: Any) -> Any:
 
     def send(data: Any, flags: int = 0, copy: bool = True, track: bool = False, **kwargs: Any) -> Any:
         """Send a frame; see pyzmq's documentation."""
-        is_single_frame = type(data) is bytes and not (flags or core.parts)
+        is_single_frame = type(data) is bytes and not flags and not core.parts
         if core.is_lockstep and is_single_frame and core.exchange_send(data):
             sent = get_running_loop().create_future()
             sent.set_result(None)
             return sent
-        is_simple = core.can_batch and is_single_frame and copy and not kwargs
-        if is_simple and len(data) < SMALL and core.socket.can_send and not _dereference(owner)._send_futures:
+        is_simple = is_single_frame and copy and not kwargs
+        fits_batch = is_simple and core.can_batch and len(data) < SMALL
+        # A message must not overtake those that wait in pyzmq's own queue.
+        if fits_batch and core.socket.can_send and not _dereference(owner)._send_futures:
             loop = get_running_loop()
             if not batch:
                 loop.call_soon(core.send_batch)
@@ -195,13 +198,9 @@ def _async_recv(sock: Any) -> Any:
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
-        if (
-            received
-            and copy
-            and not unread_frames
-            and type(received[0]) is bytes
-            and not _dereference(owner)._recv_futures
-        ):
+        has_single_frame = received and not unread_frames and type(received[0]) is bytes
+        # Calls that already wait in pyzmq's own queue come first.
+        if has_single_frame and copy and not _dereference(owner)._recv_futures:
             message = get_running_loop().create_future()
             message.set_result(received.popleft())
             return message

@@ -198,7 +198,8 @@ class ChunkBuilder:
                 encoding = Encoding[text_encoding(data).upper()]
             form = RAW
             is_slow = len(data) >= _MAX_ALWAYS_CONVERTED and encoding == Encoding.MSGPACK
-            if encoding and (not is_slow or monotonic() < until):
+            is_out_of_time = is_slow and monotonic() >= until
+            if encoding and not is_out_of_time:
                 form, data = pack(encoding, data)
             key = (
                 message.topic, sender.uuid.int, encoding, form,

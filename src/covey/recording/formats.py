@@ -93,7 +93,8 @@ def unpack(form: str, encoding: int, content: bytes) -> bytes:
     Raises:
         InvalidValue: the content does not have this form.
     """
-    if form == RAW or (form == OBJECT and encoding == _JSON):
+    is_original_json = form == OBJECT and encoding == _JSON
+    if form == RAW or is_original_json:
         return content
     try:
         value = _from_json(content) if form == OBJECT else _from_wrapper(content).value

@@ -180,7 +180,8 @@ class McapReader(Generic[T]):
         except (McapError, StructError, ValueError) as error:
             raise CorruptFile(f"invalid channel in the record at byte {self._record}") from error
         known = self._channels.get(channel.id)
-        if known is None or (not self._chunks and known[0] != content):
+        is_redefined = known is not None and not self._chunks and known[0] != content
+        if known is None or is_redefined:
             self._channels[channel.id] = content, self._open_channel(channel)
 
     # -- reading
@@ -245,7 +246,8 @@ class McapReader(Generic[T]):
         if len(data) < stored:
             yield records
             raise self._truncated()
-        if len(records) != size or (checksum and zlib.crc32(records) != checksum):
+        is_intact = not checksum or zlib.crc32(records) == checksum  # A writer may omit the checksum.
+        if len(records) != size or not is_intact:
             raise CorruptFile(f"checksum mismatch in the chunk at byte {self._record}")
         yield records
         self._skip(rest)

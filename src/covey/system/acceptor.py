@@ -72,7 +72,8 @@ class Acceptor:
                 return
             try:
                 sock.setblocking(False)
-                refused += not self._accepted(sock, address)
+                if not self._accepted(sock, address):
+                    refused += 1
             except Exception as error:
                 note("an incoming connection, which is closed", error)
                 sock.close()

@@ -49,7 +49,10 @@ def home_folder() -> str:
     home = os.path.expanduser("~")
     if home == "~":  # There is neither HOME nor an account, and this path would depend on the current folder.
         return os.sep
-    return user.home if is_foreign(home) and (user := account(own_uid())) else home
+    if not is_foreign(home):
+        return home
+    user = account(own_uid())
+    return home if user is None else user.home
 
 
 def is_foreign(path: str) -> bool:
@@ -119,12 +122,14 @@ def _read_proc(process: int | str, name: str) -> bytes:
 
 def invoking_account() -> Account | None:
     """Return the account of `invoking_uid`."""
-    return None if (uid := invoking_uid()) is None else account(uid)
+    uid = invoking_uid()
+    return None if uid is None else account(uid)
 
 
 def user_name(uid: int) -> str:
     """Return a user's name, or the id if it has none."""
-    return str(uid) if (user := account(uid)) is None else user.name
+    user = account(uid)
+    return str(uid) if user is None else user.name
 
 
 def group_id(group: str) -> int | None:

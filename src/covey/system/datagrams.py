@@ -126,7 +126,8 @@ def enable_error_queue(sock: socket.socket) -> None:
     """
     if _IS_LINUX:
         is_ipv6 = sock.family == socket.AF_INET6
-        level, option = (socket.IPPROTO_IPV6, _IPV6_RECVERR) if is_ipv6 else (socket.IPPROTO_IP, _IP_RECVERR)
+        level = socket.IPPROTO_IPV6 if is_ipv6 else socket.IPPROTO_IP
+        option = _IPV6_RECVERR if is_ipv6 else _IP_RECVERR
         _try_option(sock, level, option, 1)
 
 

@@ -107,7 +107,8 @@ def _walk(path: str, *, follow: bool) -> tuple[Entry, set[int]]:
                 name = "/" if os.path.isabs(target) else "."
             elif not names:
                 return Entry(folder, name), set(owners)
-            previous, folder = folder, os.open(name, _SEARCH | _FOLDER, dir_fd=folder)
+            previous = folder
+            folder = os.open(name, _SEARCH | _FOLDER, dir_fd=previous)
             os.close(previous)
     except BaseException:
         os.close(folder)
@@ -122,7 +123,8 @@ def _names(path: str) -> list[str]:
 def _is_accessible_to(user: int, entry: Entry, *, for_reading: bool) -> bool:
     status = entry.status()
     folder = entry.folder_status()
-    if user == folder.st_uid or (status is not None and user == status.st_uid):
+    owns_entry = status is not None and user == status.st_uid
+    if owns_entry or user == folder.st_uid:
         return True
     if status is None or not for_reading:
         return for_reading

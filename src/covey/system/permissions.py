@@ -156,7 +156,9 @@ def is_trusted(user: int) -> bool:
     if sys.platform == "win32":
         return True
     own = os.geteuid()
-    return user in (0, own) or (own == 0 and invoking_uid() == user)
+    if user in (0, own):
+        return True
+    return own == 0 and invoking_uid() == user
 
 
 def _user(number: int) -> str:

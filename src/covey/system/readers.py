@@ -262,7 +262,8 @@ def _wait(
 
 
 def _is_ready(number: int, *, to_write: bool) -> bool:
-    reading, writing = ([], [number]) if to_write else ([number], [])
+    reading = [] if to_write else [number]
+    writing = [number] if to_write else []
     return any(select.select(reading, writing, writing, 0))
 
 
