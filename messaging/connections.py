@@ -414,9 +414,9 @@ class Connections:
 
     async def close_all_gracefully(self, linger: int) -> None:
         """Detach every pipe and wait until all messages are sent, or until a positive `linger` (ms) expires."""
-        for pipe in dict.fromkeys([*self.handshakes.waiting, *self.pipes]):  # some are in both
+        for pipe in dict.fromkeys([*self.handshakes.waiting, *self.pipes]):  # Some are in both.
             self.close_gracefully(pipe, _CLOSED, linger)
-        with suppress(TimeoutError, SocketClosed):  # another call has closed it in the meantime
+        with suppress(TimeoutError, SocketClosed):  # Another call has closed it in the meantime.
             async with timers.timeout(linger / 1000 if linger > 0 else None):
                 while self.leaving:
                     await self.changed.wait()

@@ -129,7 +129,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         """Register the peer under its own routing id, or under a generated one."""
         self._add_route(pipe)
         if pipe.link is None:
-            return  # refused
+            return  # The peer was refused.
         super().pipe_opened(pipe)
         if self.router_notify & 1 and self._routes.get(pipe.identity) is pipe:
             self.inject(pipe, [pipe.identity, b""])
@@ -153,7 +153,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     def _add_route(self, pipe: Pipe) -> None:
         identity = pipe.properties.identity if pipe.properties is not None else b""
         if pipe.state is _SUPERSEDED:
-            pipe.state = None  # the pipe has reconnected
+            pipe.state = None  # The pipe has reconnected.
         if pipe.identity and self._routes.get(pipe.identity) is pipe:
             if pipe.state is _LOCAL_ROUTING_ID or identity in (b"", pipe.identity):
                 return

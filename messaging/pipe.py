@@ -343,7 +343,7 @@ class Pipe:
 
     def flush(self) -> None:
         """Pass messages from the outbox to the link until the kernel accepts no more."""
-        self._scheduled = True  # until the link calls back
+        self._scheduled = True  # It stays set until the link calls back.
         link = self.link
         try:
             if link is None:

@@ -272,7 +272,7 @@ class Dish(Receiver[bytes]):
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         if "linger" not in options:
-            options["linger"] = 0  # closing need not wait until JOIN and LEAVE are sent
+            options["linger"] = 0  # Closing need not wait until JOIN and LEAVE are sent.
         super().__init__(**options)
         self._groups: dict[bytes, None] = {}
 

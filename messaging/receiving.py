@@ -202,7 +202,7 @@ class Receiver(Socket, Generic[Item]):
         if len(frames) == 1:
             return frames[0]
         self._ready.appendleft(message)
-        self._readers.wake(1)  # another task may be waiting in recv_multipart
+        self._readers.wake(1)  # Another task may be waiting in recv_multipart.
         raise MultipartMessage(len(frames))
 
     def wraps_entries(self) -> bool:
@@ -219,7 +219,7 @@ class Receiver(Socket, Generic[Item]):
     async def _wait_readable(self) -> None:
         await self._wait(self._readers)
         if self._readers and self._waiting_messages() > 1:
-            self._readers.wake(1)  # messages that arrived after this wake-up did not wake another task
+            self._readers.wake(1)  # Messages that arrived after this wake-up did not wake another task.
 
     def _waiting_messages(self) -> int:
         return len(self._ready) + sum(len(pipe.inbox) for pipe in self._readable)
@@ -232,12 +232,13 @@ class Receiver(Socket, Generic[Item]):
         if not readable:
             return False
         if self.conflates():
-            pipe = readable.popleft()  # only one: newer messages may replace the others
+            pipe = readable.popleft()  # Take only one, because newer messages may replace the others.
             self._ready.append(pipe.inbox.popleft())
             pipe.inbox_consumed()
         elif len(readable) == 1:
             pipe = readable.popleft()
-            pipe.inbox, self.__dict__["_ready"] = self._ready, pipe.inbox  # bypasses the slow `__setattr__`
+            # This bypasses the slow `__setattr__`.
+            pipe.inbox, self.__dict__["_ready"] = self._ready, pipe.inbox
             pipe.inbox_consumed()
         else:
             self._interleave()

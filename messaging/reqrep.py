@@ -118,7 +118,7 @@ class Req(Probing, BalancedSender, _Lockstep):
         if found is None or self.option_values.get("req_correlate"):
             return False
         pipe, link = found
-        state = self.__dict__  # bypasses the slow `__setattr__`
+        state = self.__dict__  # This bypasses the slow `__setattr__`.
         state["_pending_peer"] = pipe
         state["_waiting"] = True
         pipe.send_encoded(link, _EMPTY_FRAME + encode_frame_header(len(data)) + data, [b"", data])
@@ -190,7 +190,7 @@ class Req(Probing, BalancedSender, _Lockstep):
             return False
         self._pending_peer = pipe
         self._waiting = True
-        self._ready.clear()  # earlier messages are not replies to this request
+        self._ready.clear()  # Earlier messages are not replies to this request.
         while self._readable:
             self._readable.popleft().empty_inbox()
         return True
@@ -341,7 +341,7 @@ class Rep(_Lockstep):
 
     def _deliver(self, message: Any) -> list[bytes]:
         body: list[bytes] = message.body
-        if self._request is not None:  # another task received while this one waited
+        if self._request is not None:  # Another task received while this one waited.
             self._ready.appendleft(message)
             self.check_may_receive()
         self.__dict__["_request"] = message

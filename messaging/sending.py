@@ -305,5 +305,5 @@ def _append_pair(pipe: Pipe | None, message: Message) -> bool:
 
 def _any_message(data: Payload | Sequence[Payload]) -> Message:
     if isinstance(data, (bytes, bytearray, memoryview, str)):
-        return as_payload(data)  # raises a clear error for a str
+        return as_payload(data)  # This raises a clear error for a str.
     return as_message(data)

@@ -304,7 +304,7 @@ class Socket(SocketType):
             self._dropped_before = self._connections.dropped
         limit = self.linger if linger is None else linger
         if self._loop is not asyncio.get_running_loop():
-            limit = 0  # nothing can be sent in an event loop that is not running
+            limit = 0  # Nothing can be sent in an event loop that is not running.
         try:
             await self._endpoints.stop_listening()
             if limit != 0:
@@ -354,7 +354,7 @@ class Socket(SocketType):
     ) -> None:
         """Close the socket; after a cancellation, wait for at most one second, whatever `linger` is."""
         if kind is None or issubclass(kind, Exception):
-            self._failure = error  # waiting indefinitely would hide the error
+            self._failure = error  # Waiting indefinitely would hide the error.
             try:
                 await self.close()
             finally:

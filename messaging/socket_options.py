@@ -202,7 +202,7 @@ class SocketOptions(OptionHolder):
         foreign = [name for name in self.metadata if not name.startswith("X-")]
         if foreign:
             raise OptionError("metadata", f"names must begin with X-; got {foreign[0]!r}")
-        encode_metadata(self.metadata)  # raises an error now for values that cannot be sent
+        encode_metadata(self.metadata)  # This raises an error now for values that cannot be sent.
 
     @classmethod
     def hint_for(cls, name: str) -> str:

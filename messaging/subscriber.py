@@ -31,7 +31,7 @@ class _Subscriber(Receiver[Any]):
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         if "linger" not in options:
-            options["linger"] = 0  # as in libzmq: closing need not wait until subscriptions are sent
+            options["linger"] = 0  # As in libzmq, closing need not wait until subscriptions are sent.
         super().__init__(**options)
         self._topics = PrefixSet()
 

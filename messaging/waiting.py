@@ -68,7 +68,7 @@ class WaitQueue:
         while waiters and count > 0:
             waiter = waiters[0]
             if not waiter.done():
-                waiter.set_result(None)  # after an error, the next call tries again
+                waiter.set_result(None)  # After an error, the next call tries again.
                 count -= 1
             waiters.popleft()
 
@@ -114,7 +114,7 @@ class ResumingFuture(asyncio.Future[None]):
                 super().add_done_callback(callback, context=context)
             raise
         except (KeyboardInterrupt, SystemExit) as error:
-            self.get_loop().call_soon(_raise, error)  # stops the loop, not the caller
+            self.get_loop().call_soon(_raise, error)  # This stops the loop, not the caller.
 
 
 def _raise(error: BaseException) -> None:
@@ -142,7 +142,7 @@ class ResumingQueue(WaitQueue):
                     return
             except MemoryError:
                 if not first.done():
-                    waiters.appendleft(first)  # the next call tries again
+                    waiters.appendleft(first)  # The next call tries again.
                 raise
 
 

@@ -66,7 +66,7 @@ def _read_all(file: FileIO, limit: int) -> bytes:
     content = b""
     while len(content) < limit:
         chunk = file.read(limit - len(content))
-        if chunk is None and hasattr(os, "set_blocking"):  # a pipe whose writer has not written yet
+        if chunk is None and hasattr(os, "set_blocking"):  # It is a pipe whose writer has not written yet.
             os.set_blocking(file.fileno(), True)
         elif not chunk:
             break

@@ -24,7 +24,7 @@ def store_secret(name: str, secret: str) -> None:
     keyring = _keyring()
     try:
         keyring.set_password(_SERVICE, name, secret)
-    except Exception as error:  # whatever a backend raises
+    except Exception as error:  # Each backend has its own exceptions.
         raise _store_error(error) from None
 
 
@@ -37,7 +37,7 @@ def fetch_secret(path: str, name: str) -> str:
     keyring = _keyring()
     try:
         secret = keyring.get_password(_SERVICE, name)
-    except Exception as error:  # whatever a backend raises
+    except Exception as error:  # Each backend has its own exceptions.
         raise _store_error(error) from None
     if not isinstance(secret, str):
         raise KeyFileError(
@@ -52,7 +52,7 @@ def delete_secret(name: str) -> None:
     keyring = _keyring()
     try:
         keyring.delete_password(_SERVICE, name)
-    except Exception as error:  # whatever a backend raises
+    except Exception as error:  # Each backend has its own exceptions.
         _log.info("cannot delete an old secret from the key store: %s", type(error).__name__)
 
 

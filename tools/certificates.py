@@ -96,7 +96,7 @@ def save_revocation_list(data: bytes, folder: str, rotation: bytes = b"") -> Non
     """
     path = os.path.join(folder, REVOCATIONS_FILE)
     text = document_text(REVOCATIONS_TITLE, data, rotation)
-    with locked(folder):  # a running node may write an older list
+    with locked(folder):  # A running node may write an older list.
         existing = newer_list(folder, "the new revocation list", text)
         if existing is not None:
             raise click.UsageError(
@@ -146,7 +146,7 @@ def opened_authority(folder: str, passphrases: Callable[[str], bytes]) -> Iterat
         WrongPassphrase: the passphrase is wrong.
     """
     issuer = Issuer.load(folder, passphrases)
-    if not os.access(folder, os.W_OK):  # a read-only medium needs no lock
+    if not os.access(folder, os.W_OK):  # A read-only medium needs no lock.
         yield issuer
         return
     try:
@@ -287,5 +287,5 @@ def date(seconds: float) -> str:
     """Format a Unix time as ISO 8601 in UTC."""
     try:
         return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
-    except (OverflowError, ValueError, OSError):  # the supported range depends on the platform
+    except (OverflowError, ValueError, OSError):  # The supported range depends on the platform.
         return f"{seconds} s after 1970"

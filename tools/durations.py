@@ -13,7 +13,7 @@ _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 31_557_600
 if TYPE_CHECKING:
     IntType = click.ParamType[int]
     FloatType = click.ParamType[float]
-else:  # older click releases are not generic at run time
+else:  # Older click releases are not generic at run time.
     IntType = click.ParamType
     FloatType = click.ParamType
 

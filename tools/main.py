@@ -216,7 +216,7 @@ def run(argv: Sequence[str]) -> int:
 
     Invalid input and OS errors give one line on standard error and status 2, never a traceback.
     """
-    if argv[:1] == ["-m"] and getattr(sys, "frozen", False):  # a child of this program (`children.start`)
+    if argv[:1] == ["-m"] and getattr(sys, "frozen", False):  # This is a child from `children.start`.
         return int(importlib.import_module(argv[1]).main() or 0)
     prepare_streams()
     logging.basicConfig(level=logging.WARNING, handlers=[_Handler()])
@@ -225,7 +225,7 @@ def run(argv: Sequence[str]) -> int:
         stack.callback(settle_streams)
         try:
             status = _covey.main(args=list(argv), prog_name="covey", standalone_mode=False, obj=stack)
-        except BaseException as error:  # unexpected errors are re-raised
+        except BaseException as error:  # Unexpected errors are re-raised.
             return status_of(error)
     return status if isinstance(status, int) else 0
 
@@ -233,7 +233,7 @@ def run(argv: Sequence[str]) -> int:
 def status_of(error: BaseException) -> int:
     """Report an error in one line and return the exit status; re-raise unexpected errors."""
     error = _only_leaf(error)
-    if isinstance(error, SystemExit):  # click exits by itself after shell completion and for a broken pipe
+    if isinstance(error, SystemExit):  # click exits by itself after shell completion and for a broken pipe.
         return error.code if isinstance(error.code, int) else 0
     if isinstance(error, BrokenPipeError):
         return BROKEN_PIPE

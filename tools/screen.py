@@ -95,7 +95,7 @@ def full_screen(press: Callable[[str], None], note: Callable[[str], None]) -> It
         press: called with typed keys.
         note: called with each logged line.
     """
-    console = Console()  # a view that crashed would leave the shared console blocked
+    console = Console()  # A view that crashed would leave the shared console blocked.
     live = Live(console=console, auto_refresh=False, screen=True)
 
     def use_screen(is_ours: bool) -> None:  # noqa: FBT001
@@ -114,7 +114,7 @@ def _logged_to(note: Callable[[str], None]) -> Iterator[None]:
 
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
-            if record.name != "covey.mesh.diagnosis":  # the view shows its message permanently
+            if record.name != "covey.mesh.diagnosis":  # The view shows its message permanently.
                 note(" ".join(self.format(record).split()))
 
     root = logging.getLogger()

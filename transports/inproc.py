@@ -231,7 +231,7 @@ class InprocLink:
         """Pass messages to the owner of this end."""
         try:
             self.owner.link_messages(self, messages)
-        except CoveyError as error:  # the message violates the pattern's rules
+        except CoveyError as error:  # The message violates the pattern's rules.
             self.close()
             self.owner.link_closed(self, error)
 

@@ -65,7 +65,7 @@ class IpcTransport:
             return [_adopt(endpoint, options)]
         if path.startswith("@"):
             return [_listen(endpoint, path, options)]
-        return [await asyncio.to_thread(_listen, endpoint, path, options)]  # files may be on a slow disk
+        return [await asyncio.to_thread(_listen, endpoint, path, options)]  # Files may be on a slow disk.
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
         """Connect to the path."""
@@ -75,7 +75,7 @@ class IpcTransport:
             _set_buffers(sock, options)
             async with timers.timeout(options.connect_timeout or None):
                 await asyncio.get_running_loop().sock_connect(sock, _address(path))
-            sock.getpeername()  # fails if the backlog was full, which connect does not report
+            sock.getpeername()  # This fails if the backlog was full, which connect does not report.
         return sock
 
     def prepare(self, sock: socket.socket, options: StreamOptions) -> None:
@@ -102,7 +102,7 @@ def _set_buffers(sock: socket.socket, options: StreamOptions) -> None:
 def _listen(endpoint: str, path: str, options: StreamOptions) -> ListeningSocket:
     directory = None
     if path == "*":
-        import tempfile  # slow to import
+        import tempfile  # It is slow to import.
 
         directory = tempfile.mkdtemp(prefix="covey-")
         path = os.path.join(directory, "socket")
@@ -126,7 +126,7 @@ def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
         sock.setblocking(False)
         if sock.family != getattr(socket, "AF_UNIX", None):
             raise OSError(errno.EAFNOSUPPORT, "it has another address family")
-        sock.listen(options.backlog)  # even if it is already listening, which macOS does not reveal
+        sock.listen(options.backlog)  # It may be listening already, but macOS does not reveal that.
         name = os.fsdecode(sock.getsockname())
     except (OSError, ValueError) as error:
         if sock is not None:
@@ -171,6 +171,6 @@ def _make_cleanup(path: str, directory: str | None) -> Callable[[], None]:
             if directory is not None:
                 os.rmdir(directory)
         except OSError:
-            return  # already gone, or no longer ours to remove
+            return  # It is already gone, or no longer ours to remove.
 
     return remove

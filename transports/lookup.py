@@ -104,7 +104,7 @@ class _Lookups:
                 try:
                     loop.call_soon_threadsafe(_set_result, future, answer)
                 except RuntimeError:
-                    continue  # that loop has since been closed
+                    continue  # That loop has since been closed.
 
     def _next(self) -> _Query | None:
         """Return the next query that still has waiters. If there is none, the thread exits."""
@@ -122,7 +122,7 @@ def _resolve(host: str, port: int, family: int, kind: int) -> list[SocketAddress
         found = native("socket", "getaddrinfo")(host, port, family=family, type=kind)
     except OSError as error:
         return error
-    except UnicodeError:  # a label that is empty or has more than 63 characters
+    except UnicodeError:  # A label is empty, or has more than 63 characters.
         return socket.gaierror(socket.EAI_NONAME, "not a valid host name")
     return [(entry[0], entry[4]) for entry in found]
 

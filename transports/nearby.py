@@ -34,7 +34,7 @@ class NearbyTransport(TcpTransport):
             return await super().dial(endpoint, options)
         if is_same_user(sock):
             return sock
-        sock.close()  # another user may have taken the name
+        sock.close()  # Another user may have taken the name.
         return await super().dial(endpoint, options)
 
     def peer_address(self, sock: socket.socket) -> str:

@@ -169,7 +169,7 @@ class StreamLink(StreamSender):
     def deliver(self, data: memoryview | None) -> None:
         """Process the data from `read_delimited_body` that was not a body."""
         if data is None:
-            self.read()  # sees the EOF or the error again
+            self.read()  # This sees the EOF or the error again.
         else:
             self.received += len(data)
             self._feed(data)
@@ -194,7 +194,7 @@ class StreamLink(StreamSender):
             self._feed(view[:count])
             if not self._ready:
                 self._throttle_reading()
-        except BaseException as error:  # inlines `closes_on_error` to save a call
+        except BaseException as error:  # This inlines `closes_on_error` to save a call.
             self._fail(error)
             if not isinstance(error, Exception):
                 raise
@@ -206,7 +206,7 @@ class StreamLink(StreamSender):
             while count < len(view) and (more := self._sock.recv_into(view[count:])):
                 count += more
         except OSError:
-            pass  # no data is left, or the next read reports the end of the connection
+            pass  # No data is left, or the next read reports the end of the connection.
         return count
 
     def _throttle_reading(self) -> None:
@@ -226,7 +226,8 @@ class StreamLink(StreamSender):
             messages = core.receive_data(data, self._loop.time(), owner.link_capacity() if self._ready else 1)
             if not self._ready:
                 self._process_handshake_events()
-            if core.out:  # before the owner can write: data must be sent in the order in which it was sealed
+            if core.out:
+                # This precedes the owner's writes, because data must be sent in the order in which it was sealed.
                 self._write_control()
             count = len(messages)
             if count and not self._closed:
@@ -348,7 +349,7 @@ class StreamLink(StreamSender):
             self._owner.link_closed(self, error)
         except Exception as failure:
             note("the end of a connection", failure)
-            self._owner.link_closed(self, error)  # otherwise the socket would never reconnect
+            self._owner.link_closed(self, error)  # Otherwise the socket would never reconnect.
 
     async def finish(self) -> None:
         """Close once the remote host has acknowledged all data, discarding anything received in the meantime.

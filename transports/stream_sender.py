@@ -242,7 +242,7 @@ class StreamSender:
                 if waiting > 1 or self._unsent:  # After blocking, the next batch comes from a long queue.
                     self._adapt_batches(len(batch), sum(map(len, buffers)) or 1)
         except BaseException as error:
-            self._batch = [b""] * (waiting - len(outbox))  # dequeued messages count as lost
+            self._batch = [b""] * (waiting - len(outbox))  # Dequeued messages count as lost.
             self.fail_soon(error)
 
     def send_encoded(self, data: bytes, message: Message) -> None:
@@ -304,14 +304,14 @@ class StreamSender:
         if self._unsent:
             self._unsent.extend(bytes(buffer) if type(buffer) is memoryview else buffer for buffer in buffers)
             return
-        if len(buffers) == 1:  # by far the most common case
+        if len(buffers) == 1:  # This is by far the most common case.
             data = buffers[0]
             try:
                 count = self._sock.send(data)
             except (BlockingIOError, InterruptedError):
                 count = 0
             except OSError as error:
-                self._unsent.append(data)  # so that nothing more is taken from the outbox
+                self._unsent.append(data)  # Now nothing more is taken from the outbox.
                 self._loop.call_soon(self._on_write_error, error)
                 return
             self.sent += count
@@ -374,8 +374,8 @@ class StreamSender:
     def fail_soon(self, error: BaseException) -> None:
         """Stop sending, and close once control returns from the owner. Re-raise anything that is not an `Exception`."""
         if not self._closed:
-            self._written = sys.maxsize  # no message is requeued
-            self._unsent = deque([b""])  # so that nothing more is taken from the outbox
+            self._written = sys.maxsize  # No message is requeued.
+            self._unsent = deque([b""])  # Now nothing more is taken from the outbox.
             self._watcher.remove_writer(self._sock.fileno())
         self._loop.call_soon(self._fail, error)
         if not isinstance(error, Exception):

@@ -129,7 +129,7 @@ def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
     try:
         sock = socket.socket(fileno=options.use_fd)
         sock.setblocking(False)
-        sock.listen(options.backlog)  # even if it is already listening, which macOS does not reveal
+        sock.listen(options.backlog)  # It may be listening already, but macOS does not reveal that.
         host, port = sock.getsockname()[:2]
     except (OSError, ValueError) as error:
         raise ResourceError(endpoint, f"descriptor {options.use_fd} is not a tcp socket: {error}") from error

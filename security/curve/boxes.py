@@ -101,7 +101,7 @@ class BufferedBox(CheckedBox):
         seal = _seal
         for start, size, nonce in regions:
             at = base + start
-            seal(at, at, size, nonce, key)  # cannot fail for 32 bytes or more
+            seal(at, at, size, nonce, key)  # This cannot fail for 32 bytes or more.
 
     def open(self, padded: bytes, nonce: bytes) -> bytes | memoryview:
         """Return the content of a box; see `CheckedBox`."""
@@ -118,7 +118,7 @@ class BufferedBox(CheckedBox):
         self._view = memoryview(buffer)
         self._pointer = _ffi.from_buffer(buffer)
         if size > _MAX_BUFFER_SIZE:
-            self._size = 0  # the next call allocates a new one
+            self._size = 0  # The next call allocates a new one.
 
 
 _lib: Any

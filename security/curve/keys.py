@@ -51,7 +51,7 @@ class CurveKeys:
     @classmethod
     def generate(cls) -> Self:
         """Return a new key pair from the system's random source."""
-        keys = cls.__new__(cls)  # skips the check that the keys match
+        keys = cls.__new__(cls)  # This skips the check that the keys match.
         keys.public_bytes, keys.secret_bytes = new_key_pair()
         return keys
 

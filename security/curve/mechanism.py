@@ -131,10 +131,10 @@ class CurveMechanism(CommandHandshake):
                 if len(body) < _MIN_MESSAGE_SIZE or not body.startswith(_HEAD):
                     raise Tampered(f"CURVE: a frame of {len(body)} bytes that is not a MESSAGE")
                 short = body[8:16]
-                if short <= last:  # equal-length big-endian nonces compare like the numbers they encode
+                if short <= last:  # Equal-length big-endian nonces compare like the numbers they encode.
                     numbers = int.from_bytes(short, "big"), int.from_bytes(last, "big")
                     raise Tampered(f"CURVE: nonce {numbers[0]} after {numbers[1]}: a replay, or out of order")
-                content = open_box(body, prefix + short)  # name and nonce are as long as the padding
+                content = open_box(body, prefix + short)  # Name and nonce are as long as the padding.
                 last = short
                 flags.append(content[0] & _KNOWN_FLAGS)
                 payloads.append(bytes(content[1:]))

@@ -38,7 +38,7 @@ def pack(messages: Sequence[Sequence[bytes]]) -> bytes:
     header = b""
     for group, body in messages:
         size = len(body)
-        if last != (group, size):  # telemetry often has many messages of one group and size
+        if last != (group, size):  # Telemetry often has many messages of one group and size.
             last = group, size
             header = bytes((len(group),)) + group + size.to_bytes(_LENGTH_SIZE, "big")
         out.append(header)

@@ -304,7 +304,7 @@ class HandshakeState(SymmetricState):
 
 def is_public_key(key: bytes) -> bool:
     """Whether the 32-byte `key` is a valid public key: canonically encoded and not of low order."""
-    try:  # any key of ours will do: whether a point is of low order does not depend on it
+    try:  # Any key of ours will do: whether a point is of low order does not depend on it.
         _shared(new_key_pair()[1], key)
     except HandshakeFailed:
         return False

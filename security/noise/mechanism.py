@@ -165,7 +165,7 @@ class NoiseClientMechanism(NoiseMechanism):
     def _dispatch(self, name: bytes, data: bytes) -> None:
         if name == RETRY and self._hello and len(data) == COOKIE_SIZE:
             self._send_hello(data)
-            self._hello = b""  # only once: a conforming server never repeats RETRY
+            self._hello = b""  # A conforming server never repeats RETRY.
             return
         super()._dispatch(name, data)
 

@@ -197,6 +197,6 @@ def secret_in(revocations: RevocationList, keys: CurveKeys) -> EpochSecret | Non
             try:
                 secret = crypto_box_open(box, _NONCE, key_block[:_KEY_SIZE], keys.secret_bytes)
             except CryptoError:
-                continue  # another key with the same short id
+                continue  # It is for another key with the same short id.
             return EpochSecret(revocations.number, secret)
     return None

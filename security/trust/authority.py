@@ -221,10 +221,10 @@ class Authority:
                     is_superseded = (
                         current is not None and current.number > RevocationList.decode(data).number
                     )
-                except KeyFileError as error:  # otherwise the existing one is damaged and gets replaced
+                except KeyFileError as error:  # Otherwise the existing one is damaged and gets replaced.
                     is_superseded = error.reason == _REPLACED
                 if is_superseded:
-                    return  # another program has just stored a newer one, which we will read soon
+                    return  # Another program has just stored a newer one, which we will read soon.
                 write_key_file(path, text, secret=False, overwrite=True)
         except KeyFileError as error:
             try:
@@ -289,7 +289,7 @@ def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
     if not candidate.is_issued_by(keys[-1]):
         raise KeyFileError(path, _REPLACED)
     current = membership.revocations
-    with contextlib.suppress(KeyFileError):  # missing or damaged
+    with contextlib.suppress(KeyFileError):  # The file may be missing or damaged.
         current = _later_list(current, list_path, files.get(list_path, ""), keys)
     return current if current != candidate and _later_list(current, path, text, keys) is current else None
 

@@ -165,7 +165,7 @@ class Issuer:
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
         """Lock the folder against other commands until the block ends, and complete interrupted changes."""
-        if self._journal is not None:  # the lock is already held
+        if self._journal is not None:  # The lock is already held.
             yield
             return
         with locked(self.folder):
@@ -216,7 +216,8 @@ class Issuer:
         if not missing and revoked == current.revoked and number <= current.number:
             return
         if revoked != current.revoked or number > current.number:
-            number = max(number, current.number) + 1  # members may already have another list with that number
+            # Members may already have another list with that number.
+            number = max(number, current.number) + 1
         entry = replace(last, revoked=revoked, number=number)
         self._apply(entry, self._next_list(entry, revoked) if number > current.number else None)
         self.has_withdrawn |= bool(last.certificates and last.revoked)
@@ -227,7 +228,7 @@ class Issuer:
         assert self._journal is not None, "the folder must be locked"
         current = self.revocations()
         new_list = None
-        if entry.number > current.number:  # may fail, so do this before anything is written
+        if entry.number > current.number:  # This may fail, so do this before anything is written.
             new_list = self._next_list(entry, current.revoked | entry.revoked)
         if entry.time < current.issued:
             self.notices.append(

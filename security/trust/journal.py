@@ -115,7 +115,7 @@ class Journal:
                 self.faults.append(f"line {number} cannot be read")
                 continue
             while len(keys) > 1 and not is_signed(keys[0], signature, _PURPOSE, before + text):
-                del keys[0]  # later lines signed with an old key are not accepted
+                del keys[0]  # Later lines signed with an old key are not accepted.
             if not is_signed(keys[0], signature, _PURPOSE, before + text):
                 self.faults.append(f"line {number} was changed, or a line before it was removed")
             else:

@@ -63,7 +63,7 @@ class _Automaton:
             return 0
         stars = self._any | self._segment
         states = self._starts
-        states |= (states & stars) << 1  # a star may match nothing, and no two stars are adjacent
+        states |= (states & stars) << 1  # A star may match nothing, and no two stars are adjacent.
         for byte in text:
             if not states:
                 return 0

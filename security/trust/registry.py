@@ -174,7 +174,7 @@ class MemberRegistry:
             return None
         is_known = received.mesh == self.mesh and received.number <= self.revocations.number
         if is_known and not self._is_outdated:
-            return None  # checked first, because verifying the signature takes longer
+            return None  # This is checked first, because verifying the signature takes longer.
         if received.mesh != self.mesh or not received.is_issued_by(self.authority):
             raise ProtocolError("a revocation list that this authority did not sign")
         self.revocations = received

@@ -221,7 +221,8 @@ class MemberAnnouncements:
         """Return a datagram with `body` for the owner of a key; None if the key is invalid."""
         certificate = self._verdicts.encoded_certificate()
         if len(body) + len(certificate) > _MAX_PAYLOAD_SIZE:
-            certificate = b""  # the certificate grew after `body` was built; members fall back to the old one
+            # The certificate grew after `body` was built; members fall back to the old one.
+            certificate = b""
         content = len(body).to_bytes(2, "big") + len(certificate).to_bytes(2, "big") + body + certificate
         content += bytes(-len(content) % _PADDING_BLOCK)
         nonce, outer = self._sealing.sealing_key(self._random)

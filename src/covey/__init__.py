@@ -163,7 +163,7 @@ else:
             ".security.noise.security": "NoiseClient NoiseServer",
             ".security.plain": "PlainClient PlainServer",
             ".security.sealed_group": "SealedGroup",
-            ".mesh.trust.secret": "Secret",  # loads everything that a node in a secret mesh needs
+            ".mesh.trust.secret": "Secret",  # This loads everything that a node in a secret mesh needs.
             ".security.trust.authority": "Authority",
             ".security.trust.pinned": "Pinned",
             ".recording.recording": "open_recording",

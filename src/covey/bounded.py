@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TypeVar
 
-_store = OrderedDict.__setitem__  # faster than with `super()`
+_store = OrderedDict.__setitem__  # This is faster than a call through `super()`.
 K = TypeVar("K")
 V = TypeVar("V")
 

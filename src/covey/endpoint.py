@@ -119,7 +119,7 @@ def _parse_host_port(text: str, endpoint: str, *, wildcard: bool) -> TcpAddress:
 
 def _ipv6(host: str) -> str | None:
     """Return an IPv6 address as the kernel writes it, with its zone; None if `host` is not one."""
-    from ipaddress import IPv6Address  # few endpoints need it
+    from ipaddress import IPv6Address  # Few endpoints need it.
 
     bare, percent, zone = host.partition("%")
     if percent and not _ZONE.fullmatch(zone):

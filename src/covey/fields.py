@@ -69,7 +69,7 @@ class Fields:
             ProtocolError: the string is too long or not UTF-8.
         """
         at = self._at
-        if size == 1 and at < self._end and limit > 255:  # fast path for the usual case
+        if size == 1 and at < self._end and limit > 255:  # This is a fast path for the usual case.
             at += 1
             length = self._data[at - 1]
         else:

@@ -73,7 +73,7 @@ async def _with_names(node: object, use: Callable[[SocketNames], Coroutine[Any, 
     if node is None:
         running = program()
         return await run_in(running, _with_shared(running, use))
-    node = getattr(node, "_inner", node)  # a node of `covey.blocking`
+    node = getattr(node, "_inner", node)  # A node of `covey.blocking` wraps the real one.
     if not isinstance(node, Node):
         raise OptionError("node", f"must be a covey.Node, not {type(node).__name__}")
     names = await run_in(event_loop_of(node), SocketNames.of(node))

@@ -81,7 +81,7 @@ class Option(Generic[T]):
         self.default = default
         self.doc = doc
         shown = f"{default!r} {unit}" if unit else repr(default)
-        self.__doc__ = f"{doc} Default: {shown}."  # what `help` shows
+        self.__doc__ = f"{doc} Default: {shown}."  # This is what `help` shows.
         self.unit = unit
         self.number = number
         self.low = low
@@ -142,7 +142,7 @@ class OptionHolder:
             declared = self.declared_option(name)
             self.option_values[name] = declared.check(value)
 
-    if not TYPE_CHECKING:  # type checkers would accept any attribute
+    if not TYPE_CHECKING:  # Type checkers would accept any attribute.
 
         def __setattr__(self, name: str, value: object) -> None:
             """Set an option or an attribute of the class.

@@ -53,6 +53,6 @@ def run(
                 raise
             raise SystemExit(128 + signal.SIGTERM) from None
         except KeyboardInterrupt:
-            if debug or hasattr(sys, "ps1"):  # an interactive session must not exit
+            if debug or hasattr(sys, "ps1"):  # An interactive session must not exit.
                 raise
             raise _Interrupted(128 + signal.SIGINT) from None

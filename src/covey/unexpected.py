@@ -148,7 +148,8 @@ async def run_until_one_ends(*coroutines: Coroutine[Any, Any, T]) -> T:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-    results = [task.result() for task in tasks if task in done]  # raises the error of any that has ended
+    # This raises the error of any that has ended.
+    results = [task.result() for task in tasks if task in done]
     return results[0]
 
 
@@ -176,7 +177,7 @@ class ContainedTasks(asyncio.TaskGroup):
         """Start a task; its result is None if it fails."""
         create = asyncio.create_task if self._is_closing else super().create_task  # A finished group raises.
         task = create(_contain(coro), name=name, **options)
-        task.add_done_callback(lambda _: coro.close())  # for a task that is cancelled before it starts
+        task.add_done_callback(lambda _: coro.close())  # The task may be cancelled before it starts.
         self._unfinished.add(task)
         task.add_done_callback(self._unfinished.discard)
         if self._is_closing:

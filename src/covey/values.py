@@ -14,13 +14,13 @@ if TYPE_CHECKING:
 
 @cache
 def _dataclass_fields(cls: type[msgspec.Struct]) -> dict[str, dataclasses.Field[Any]]:
-    import dataclasses  # rarely needed, and takes a millisecond to import
+    import dataclasses  # It is rarely needed, and takes a millisecond to import.
 
     names = cls.__struct_fields__
     defaults = cls.__struct_defaults__
     specs: list[Any] = [(name, object) for name in names[: len(names) - len(defaults)]]
     for name, default in zip(names[len(specs) :], defaults, strict=True):
-        factory = getattr(default, "factory", None)  # msgspec wraps factories
+        factory = getattr(default, "factory", None)  # msgspec wraps factories.
         options = {"default": default} if factory is None else {"default_factory": factory}
         specs.append((name, object, dataclasses.field(**options)))
     equivalent: Any = dataclasses.make_dataclass(cls.__name__, specs)

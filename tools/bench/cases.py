@@ -315,7 +315,7 @@ async def publish_unmatched(adapter: Any, spec: WorkerSpec, reporter: ProgressRe
     for sock, count in ((few, FEW), (many, spec.peers)):
         for _ in range(count):
             await sock.recv()
-    await seconds_per_publish(few, FEW, spec)  # a warm-up
+    await seconds_per_publish(few, FEW, spec)  # This run is a warm-up.
     few_cost = await seconds_per_publish(few, FEW, spec)
     many_cost = await seconds_per_publish(many, spec.peers, spec)
     reporter.result(many_cost / few_cost, few_nanoseconds=few_cost * 1e9, many_nanoseconds=many_cost * 1e9)

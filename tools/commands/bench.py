@@ -81,7 +81,7 @@ def command(cases: tuple[str, ...], svg: str | None, *, as_json: bool, **setting
     ordinary = [name for name in chosen if name in CASES]
     plans = _plans(ordinary, settings)
     if svg:
-        Path(svg).touch()  # fail on an unwritable path now, not minutes later
+        Path(svg).touch()  # Fail on an unwritable path now, not minutes later.
     summaries: list[Summary] = []
 
     def show(summary: Summary) -> None:
@@ -108,7 +108,7 @@ async def _measure(plans: list[Plan], show: Callable[[Summary], None]) -> int:
     for plan in plans:
         try:
             show(await run_case(plan, write_progress))
-        except BenchFailed as failure:  # continue with the other cases
+        except BenchFailed as failure:  # Continue with the other cases.
             write_notice(one_line(failure))
             status = FAILED
     return status

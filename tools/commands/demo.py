@@ -57,7 +57,7 @@ def command(
 
     The exit status is 0 only if each node received all messages from the others, exactly once and in order.
     """
-    current_interfaces(interfaces)  # reject an invalid interface before starting any process
+    current_interfaces(interfaces)  # Reject an invalid interface before starting any process.
     summaries: list[DemoSummary] = []
     with ExitStack() as stack:
         if secret_file is not None:

@@ -67,7 +67,7 @@ def command(
     from covey.tools.doctor.resolver import check_resolver
 
     if logging.getLogger().level == logging.WARNING:
-        logging.getLogger("covey").setLevel(logging.ERROR)  # the findings repeat these warnings
+        logging.getLogger("covey").setLevel(logging.ERROR)  # The findings repeat these warnings.
     ours = own_mesh(options)
     if answers:
         return run_daemon(lambda: _answer(options, ours))

@@ -207,7 +207,7 @@ def _certificates(directory: str) -> list[KeyInfo]:
     found = []
     for path in _files(directory):
         if path.endswith(SECRET_SUFFIX):
-            continue  # a secret file does not make its key trusted
+            continue  # A secret file does not make its key trusted.
         try:
             found.append(describe(path))
         except KeyFileError:

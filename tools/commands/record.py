@@ -121,7 +121,7 @@ def command(
         status = run_daemon(lambda: _record(node, patterns, writer, as_json=as_json))
     finally:
         writer.close()
-        if not writer.messages and sys.exc_info()[0] is not None:  # the node could not start
+        if not writer.messages and sys.exc_info()[0] is not None:  # The node could not start.
             writer.paths[0].unlink()
     _report(writer, as_json=as_json)
     if writer.failure is not None and not status:
@@ -160,7 +160,7 @@ def _kept_topics(node: Node, patterns: _Patterns) -> Callable[[], set[tuple[str,
         query = fetch()
         try:
             return asyncio.run_coroutine_threadsafe(query, loop).result(_DRAIN_TIMEOUT)
-        except Exception:  # for example, the node has left
+        except Exception:  # For example, the node has left.
             query.close()
             return None
 

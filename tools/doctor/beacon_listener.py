@@ -97,7 +97,7 @@ class BeaconListener:
         while (left := deadline - asyncio.get_running_loop().time()) > 0:
             await asyncio.sleep(min(left, _RETRY_DELAY))
             refused = [route for route in uuids if not accepted[route]] if left > _RETRY_DELAY else ()
-            for route in refused:  # a new IPv6 address is not usable for a second or two
+            for route in refused:  # A new IPv6 address is not usable for a second or two.
                 accepted[route] += self._sockets.send(encode(Beacon(uuids[route], 0)), route)
         names = {route: (route.interface.name, route.mode.value) for route in self.routes}
         refusals = self._sockets.refusals

@@ -142,7 +142,8 @@ def _netmask(facts: LanFacts, host: HostFacts) -> Iterator[Finding]:
 
 def _asymmetric_routes(facts: LanFacts, host: HostFacts) -> Iterator[Finding]:
     for address, (heard_on, egress) in facts.asymmetric_routes.items():
-        if heard_on not in {misroute.interface for misroute in host.misroutes}:  # reported already
+        # A wrong route has been reported already.
+        if heard_on not in {misroute.interface for misroute in host.misroutes}:
             text = f"{address} is heard on {heard_on}, but packets to it leave by {egress}"
             yield fault("route", text, vpn_remedy(heard_on, address))
 

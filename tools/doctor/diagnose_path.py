@@ -65,7 +65,7 @@ def _neighbour_path(facts: PathFacts) -> Iterator[Finding]:
     """Yield the faults on the path to one neighbour, causes before their effects."""
     is_cached = facts.cached_mac and facts.cached_mac in facts.macs
     if is_cached and len(facts.macs) == 1 and not facts.udp.arrived:
-        yield from _node(facts)  # the path works; a closed port proves nothing
+        yield from _node(facts)  # The path works; a closed port proves nothing.
         return
     found = list(_reachability(facts))
     if not found and facts.udp.sent:
@@ -190,7 +190,7 @@ def _tcp(facts: PathFacts) -> Iterator[Finding]:
     if facts.tcp == "connected":
         yield ok("tcp", f"TCP to {peer} connects")
     elif facts.tcp == "silent" and facts.udp.arrived and _loss(facts).verdict is Verdict.FAULT:
-        return  # the loss alone explains that connections time out
+        return  # The loss alone explains that connections time out.
     elif facts.udp.arrived:
         text = f"TCP to {peer} is {_OUTCOME_TEXTS.get(facts.tcp, facts.tcp)} in transit, but UDP gets through"
         remedy = (
@@ -324,7 +324,7 @@ def _mtu(facts: PathFacts) -> Iterator[Finding]:
     if series.arrived:
         yield ok("mtu", f"packets of {size} bytes pass both ways")
     elif facts.udp.sent and _loss(facts).verdict is Verdict.FAULT:
-        return  # the general packet loss already explains it
+        return  # The general packet loss already explains it.
     elif 0 < facts.path_mtu < size:
         yield ok(
             "mtu",

@@ -188,7 +188,7 @@ def ping(targets: Collection[str], sizes: Sequence[int], timeout: float = 1.0) -
                 try:
                     icmp.sendto(packet, (target, 0))
                 except OSError:
-                    continue  # it counts as lost
+                    continue  # It counts as lost.
             _collect_echoes(icmp, cookie, sent, found, time.monotonic() + _PING_INTERVAL)
         _collect_echoes(icmp, cookie, sent, found, time.monotonic() + timeout)
     return found
@@ -200,7 +200,7 @@ def _echo_socket() -> socket.socket:
         icmp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP)
     except OSError:
         icmp = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)
-    allow_fragments(icmp)  # the other end may have to fragment the echo
+    allow_fragments(icmp)  # The other end may have to fragment the echo.
     return icmp
 
 
@@ -230,7 +230,7 @@ def _collect_echoes(
             packet, (source, _) = icmp.recvfrom(65535)
         except OSError:
             continue
-        if packet and packet[0] >> 4 == 4:  # some sockets and systems include the IP header
+        if packet and packet[0] >> 4 == 4:  # Some sockets and systems include the IP header.
             packet = packet[(packet[0] & 0x0F) * 4 :]
         if len(packet) < _ECHO_LAYOUT.size:
             continue

@@ -110,7 +110,7 @@ async def examine_path(
     try:
         return await _query_responder(facts, f"tcp://{TcpAddress(target, PORT)}", listener, key)
     except _BAD_REPLY:
-        return facts  # no doctor answered: `handshake` stays false
+        return facts  # No doctor answered: `handshake` stays false.
 
 
 def _with_zone(address: str, interfaces: Sequence[Interface]) -> str:
@@ -355,7 +355,7 @@ def _probe_mtu(facts: PathFacts, own: int) -> PathFacts:
     if large or own < size:
         return replace(facts, own_mtu=own)
     recheck = ping([target], [_SMALL_SIZE] * _SMALL_COUNT, _ECHO_TIMEOUT)[target]
-    if len(recheck) < _SMALL_COUNT or max(recheck.values()) > _QUEUEING_DELAY:  # the link is overloaded
+    if len(recheck) < _SMALL_COUNT or max(recheck.values()) > _QUEUEING_DELAY:  # The link is overloaded.
         return replace(
             facts,
             large=ProbeResults(),

@@ -103,7 +103,7 @@ def route_to(address: str, source: str = "") -> KernelRoute | None:
     request = _REQUEST.pack(*head, *(0,) * 6) + payload
     try:
         with open_socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
-            kernel.sendto(request, (0, 0))  # the answer is ready when this returns
+            kernel.sendto(request, (0, 0))  # The answer is ready when this returns.
             return _decode_route(kernel.recv(8192))
     except (OSError, ProtocolError):
         return None
@@ -229,7 +229,7 @@ def _hosts_file_entries() -> Iterator[str]:
         try:
             yield socket.inet_ntoa(socket.inet_aton(row[0]))
         except (OSError, IndexError):
-            continue  # an empty line, or IPv6
+            continue  # The line is empty, or for IPv6.
 
 
 _REJECT_INTERFACE = "*"
@@ -293,7 +293,7 @@ def misroutes(interfaces: Sequence[Interface]) -> tuple[Misroute, ...]:
 def _find_misroute(
     host: str, network: IPv4Network, interface: Interface, on_link: set[str]
 ) -> Misroute | None:
-    for source in ("", interface.address):  # some rules depend on it
+    for source in ("", interface.address):  # Some rules depend on it.
         route = route_to(host, source)
         if route is None:
             continue

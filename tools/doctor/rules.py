@@ -115,7 +115,7 @@ def value_of(left: object, packet: SamplePacket) -> _Value | None:
         return _meta(str(meta.get("key")), packet)
     if isinstance(state := left.get("ct"), dict):
         known = {"state": "new", "status": "", "direction": "original", "protocol": packet.protocol}
-        return known.get(str(state.get("key")))  # a packet without earlier marks or state
+        return known.get(str(state.get("key")))  # A sample packet has no earlier marks or state.
     if isinstance(route := left.get("fib"), dict):
         return _address_type(route, packet)
     if isinstance(parts := left.get("concat"), list):
@@ -311,7 +311,7 @@ def _applies(chain: Mapping[str, Any], family: str, packet: SamplePacket) -> boo
     hooks = _INPUT_HOOKS if packet.is_incoming else _OUTPUT_HOOKS
     if chain.get("hook") not in hooks or chain.get("type") == "nat":
         return False
-    devices = chain.get("dev", packet.interface)  # older versions do not report the device
+    devices = chain.get("dev", packet.interface)  # Older versions do not report the device.
     has_device = packet.interface in (devices if isinstance(devices, list) else [devices])
     families = ("netdev", packet.family) if packet.family == "arp" else ("netdev", "inet", packet.family)
     return has_device and family in families

@@ -166,7 +166,7 @@ class StatusPage:
             async for message in messages:
                 try:
                     await response.write(b"data: " + msgspec.json.encode(message) + b"\n\n")
-                except ConnectionError:  # the page was closed
+                except ConnectionError:  # The page was closed.
                     break
         return response
 

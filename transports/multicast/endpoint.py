@@ -194,7 +194,7 @@ def _matches(wanted: str, row: Interface) -> bool:
     address = ipaddress.ip_address(row.address.partition("%")[0])
     bare, _, scope = wanted.partition("%")
     if scope and scope not in (row.name, str(row.index)):
-        return False  # several interfaces may have the same link-local address
+        return False  # Several interfaces may have the same link-local address.
     try:
         if "/" in bare:
             return address in ipaddress.ip_network(bare, strict=False)

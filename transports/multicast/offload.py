@@ -75,7 +75,7 @@ class OffloadedSender:
                     self._batches = False
                     continue
                 if isinstance(error, ConnectionError):
-                    continue  # this error is about an earlier datagram; the current one was not sent
+                    continue  # This error is about an earlier datagram; the current one was not sent.
                 self.refused += 1
                 self._position += self._segment
         self._data = b""

@@ -48,7 +48,7 @@ class SiblingSocket:
         else:
             self.sock = open_socket(socket.AF_INET, socket.SOCK_DGRAM)
             self.sock.bind(("127.0.0.1", 0))
-            self.sock.connect(self.sock.getsockname())  # so that no other socket can send to it
+            self.sock.connect(self.sock.getsockname())  # Now no other socket can send to it.
 
     def _name(self, tsi: bytes) -> str | bytes:
         return private_name(f"covey-pgm-{self._port}-{tsi.hex()}")
@@ -68,7 +68,7 @@ class SiblingSocket:
         except (ConnectionRefusedError, FileNotFoundError):
             self._forward_to_foreign_senders(packet)
         except OSError:
-            return True  # its buffer is full: the receiver will send the NAK again
+            return True  # Its buffer is full: the receiver will send the NAK again.
         return True
 
     def _forward_to_foreign_senders(self, packet: bytes) -> None:

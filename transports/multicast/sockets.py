@@ -174,7 +174,7 @@ def open_group_socket(
     _bind(endpoint, sock, interface, group if BINDS_TO_GROUPS else anything, 0 if raw else port)
     try:
         set_receive_buffer(sock, options.rcvbuf if options.rcvbuf >= 0 else _WANTED_RECEIVE_BUFFER)
-        set_multicast(sock, interface, options)  # on Windows, the receiver controls multicast loopback
+        set_multicast(sock, interface, options)  # On Windows, the receiver controls multicast loopback.
         join_group(sock, group, interface.address, interface.index)
     except OSError as error:
         sock.close()

@@ -182,7 +182,7 @@ def _parse_service(endpoint: str, text: str) -> ServiceRange | ServiceAddress:
         return ServiceRange(kind, lower, upper, scope)
     if match := _SERVICE.match(text):
         kind, instance = (_uint32(endpoint, number) for number in match.groups())
-        if kind <= RESERVED_TYPES:  # libzmq refuses 64 itself here, though not in a range
+        if kind <= RESERVED_TYPES:  # libzmq refuses 64 itself here, though not in a range.
             raise EndpointError(endpoint, f"service types up to {RESERVED_TYPES} cannot be used in this form")
         return ServiceAddress(kind, instance, domain, scope)
     raise EndpointError(

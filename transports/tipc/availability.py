@@ -149,7 +149,7 @@ def probe() -> Availability:
             bearers=tuple(bearers),
             links=tuple(links),
         )
-    except (OSError, ProtocolError, KeyError):  # sockets work even if this kernel's netlink differs
+    except (OSError, ProtocolError, KeyError):  # Sockets work even if this kernel's netlink differs.
         return Availability(available=True, module_installed=True, node=node)
 
 

@@ -216,7 +216,7 @@ class TipcGroupLink(BaseGroupLink):
             try:
                 taken = self.send_nowait(group, body)  # type: ignore[arg-type]
             except ResourceError:
-                taken = True  # refused permanently; continue with the next message
+                taken = True  # It was refused permanently, so continue with the next message.
             if not taken:
                 self._blocked = True
                 self.call_when_writable(self._unblocked)
@@ -294,7 +294,7 @@ class TipcGroupLink(BaseGroupLink):
         if self._socket is not None:
             self._owner.link_messages(self, arrived)
             if self._owner.link_capacity() > 0:
-                self.resume_reading()  # the owner stored fewer than arrived: it drops other groups' messages
+                self.resume_reading()  # The owner stored fewer than arrived: it drops other groups' messages.
 
 
 def _group_request(address: ServiceAddress) -> bytes:

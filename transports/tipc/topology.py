@@ -150,7 +150,7 @@ class TopologyClient:
     def subscribe(self, service_type: int) -> None:
         """Subscribe to ServicePublished and ServiceWithdrawn."""
         if self._socket is not None:
-            try:  # never blocks: the connection is local to this node
+            try:  # This never blocks: the connection is local to this node.
                 self._socket.send(encode_subscription(service_type))
             except OSError as error:
                 self._fail(error)

@@ -183,7 +183,7 @@ class UdpDgramLink(UdpReader):
     def _read_datagram(self, datagram: bytes, source: Any) -> Message | None:
         host, port = source[:2]
         if len(source) == 4 and source[3] and "%" not in host:
-            host = f"{host}%{source[3]}"  # a link-local address needs its interface, for replies
+            host = f"{host}%{source[3]}"  # A link-local address needs its interface, for replies.
         return [(f"[{host}]:{port}" if ":" in host else f"{host}:{port}").encode(), datagram]
 
     def transmit(self, outbox: deque[Message]) -> None:

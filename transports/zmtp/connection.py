@@ -288,7 +288,7 @@ class Connection:
             identity, self._early = parts
         self._admit(peer.socket_type, {"Identity": identity})
         if peer.consumed == 0 and self._config.takes_subscriptions:
-            self._injected.append(b"\x01")  # a ZMTP 1.0 SUB needs all messages, and filters them itself
+            self._injected.append(b"\x01")  # A ZMTP 1.0 SUB needs all messages, and filters them itself.
 
     def _handshake_command(self, body: bytes) -> None:
         try:
@@ -438,7 +438,7 @@ class Connection:
     @property
     def is_plain(self) -> bool:
         """Whether frames are ZMTP 3, unsealed and unlimited in size, and the next byte starts a message."""
-        decoder: Any = self._decoder  # a FrameDecoder, as the frames are plain
+        decoder: Any = self._decoder  # It is a FrameDecoder, as the frames are plain.
         return self._has_plain_frames and not self._early and decoder.is_between_messages
 
     @property

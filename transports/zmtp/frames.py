@@ -88,7 +88,7 @@ def encode_messages(messages: Sequence[Message]) -> list[bytes]:
         try:
             return [header + header.join(cast("Sequence[bytes]", messages))]
         except TypeError:
-            pass  # some messages have several frames
+            pass  # Some messages have several frames.
     kinds = [*map(type, messages)]
     if kinds.count(bytes) == len(kinds):
         return _encode_columns([cast("Sequence[bytes]", messages)])
@@ -408,7 +408,7 @@ class FrameDecoder:
         if not self._skips or self._body_flags != LONG or not is_long_enough:
             self._body.write(piece)
             return
-        start = bytes(self._body.getbuffer()[:_SKIP_START])  # a buffer that fails to grow loses its content
+        start = bytes(self._body.getbuffer()[:_SKIP_START])  # A buffer that fails to grow loses its content.
         try:
             self._body.write(piece)
         except MemoryError:

@@ -281,7 +281,7 @@ class _Attribute:
         self.__doc__ = _without_await(getattr(original, "__doc__", None)) if not _is_plain(original) else None
 
     def __get__(self, instance: Blocking | None, owner: type) -> Any:
-        if instance is None:  # for help(), and for constants of classes
+        if instance is None:  # This serves help(), and constants of classes.
             original = inspect.getattr_static(self._kind, self._name)
             return original if _is_plain(original) else self
         instance._settle()
@@ -301,7 +301,8 @@ def _wrapped(value: Any, keep_alive: object) -> Any:
     if isinstance(value, Blocking) or not is_asynchronous(kind):
         return value
     if hasattr(kind, "__aiter__"):
-        program().call(value.__aiter__)  # a subscription gets messages from now on, not from the first `next`
+        # A subscription gets messages from now on, not from the first `next`.
+        program().call(value.__aiter__)
     wrapper = _blocking_class(kind)
     return wrapper.__new__(wrapper)._attach(value, keep_alive)
 
@@ -397,7 +398,8 @@ def _factory(method: Callable[..., Any]) -> Callable[..., Any]:
         args, kwargs = _unwrap_all(arguments, options)
         wrapper = _wrapped(program().call(lambda: method(*args, **kwargs)), (arguments, options))
         if isinstance(wrapper, Blocking):
-            wrapper._label = type(wrapper).__name__, _name_in(args, kwargs)  # as for its constructor
+            # Its constructor sets the same label.
+            wrapper._label = type(wrapper).__name__, _name_in(args, kwargs)
         return wrapper
 
     return make

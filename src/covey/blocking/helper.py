@@ -85,7 +85,7 @@ class Helper:
         while True:
             try:
                 self._step()
-            except Exception as error:  # all other loops need this thread
+            except Exception as error:  # All other loops need this thread.
                 note("an event loop in the background", error)
                 native("time", "sleep")(TICK)
 
@@ -150,7 +150,7 @@ class Helper:
                 self._watch(loop, waits)
             else:
                 self._unwatch(loop)
-            if not loop.has_waiter and loop.waits != waits:  # a thread has just waited in it
+            if not loop.has_waiter and loop.waits != waits:  # A thread has just waited in it.
                 self.schedule_check(loop)
 
     def _watch(self, loop: ServicedLoop, waits: int) -> None:
@@ -159,10 +159,10 @@ class Helper:
             return
         try:
             descriptor = loop.fileno()
-            if descriptor in self._selector.get_map():  # still registered for a closed loop
+            if descriptor in self._selector.get_map():  # It is still registered for a closed loop.
                 self._selector.unregister(descriptor)
             self._selector.register(descriptor, selectors.EVENT_READ, loop)
-        except (OSError, ValueError, KeyError):  # the loop has just been closed
+        except (OSError, ValueError, KeyError):  # The loop has just been closed.
             return
         self._watched[loop] = waits
         self._descriptors[loop] = descriptor

@@ -111,14 +111,14 @@ class Loop(NativeLoop):
         self._selecting = Selector(self._select)
         super().__init__(self._selecting)
         self._descriptor: int = self.fileno()
-        self.set_debug(False)  # asyncio's debug mode allows only one thread
+        self.set_debug(False)  # asyncio's debug mode allows only one thread.
         self._is_initialized = True
 
     def close(self) -> None:
         """Close the loop. No thread may be waiting in it."""
         if self.is_inherited:
-            return  # it would stop watching descriptors for the parent, too
-        with self.lock:  # the helper may be running it
+            return  # It would stop watching descriptors for the parent, too.
+        with self.lock:  # The helper may be running it.
             if self._leader and self._descriptor < 0:  # Its dedicated thread closes it.
                 self.end()
                 self.wake()
@@ -131,7 +131,7 @@ class Loop(NativeLoop):
 
     def abandon(self) -> None:
         """Disable the loop in a forked child, because it belongs to the parent."""
-        self.lock = Lock()  # another thread of the parent may have held it
+        self.lock = Lock()  # Another thread of the parent may have held it.
         self._is_abandoned = True
 
     def is_closed(self) -> bool:
@@ -184,7 +184,7 @@ class Loop(NativeLoop):
                 if self.observer is not None:
                     self.observer()
                 if self.pollers:
-                    self.wake()  # the data that they are waiting for may just have been read
+                    self.wake()  # The data that they are waiting for may just have been read.
 
     def run_if_idle(self) -> bool:
         """Run the loop for the helper, unless a thread is waiting in it; return whether it was idle."""
@@ -471,7 +471,7 @@ class Loop(NativeLoop):
 
     def _close_if_requested(self) -> None:
         if self._should_close and self.pollers:
-            self.wake()  # the last of them closes the loop
+            self.wake()  # The last of them closes the loop.
         elif self._should_close and not self._leader:
             self.close()
 

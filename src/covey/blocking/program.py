@@ -78,7 +78,7 @@ class Program(Loop):
         self.bursts = BurstPredictor()
         self.reruns = Reruns(lambda subscription: self.spawn(subscription.aclose()), self._close_one)
         self.main_blocks: set[int] = set()
-        self.hand_to_helper()  # other event loops may use it before any thread does
+        self.hand_to_helper()  # Other event loops may use it before any thread does.
         threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
         if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
             self._add_finalizer()

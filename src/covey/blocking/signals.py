@@ -98,7 +98,7 @@ class Signals:
         try:
             if self._depth == 1 and [*map(_get_handler, _DEFERRED_SIGNALS)] != self._installed:
                 self._replace()
-        except BaseException:  # from a handler that was not replaced yet
+        except BaseException:  # It comes from a handler that was not replaced yet.
             self.release()
             raise
 
@@ -120,7 +120,7 @@ class Signals:
         try:
             if not self._keeps_wrappers:
                 self._restore_handlers()
-        finally:  # the handler of a signal that has just arrived may raise
+        finally:  # The handler of a signal that has just arrived may raise.
             self._depth = 0
             if self.has_deferred:
                 self._call_deferred()
@@ -138,7 +138,7 @@ class Signals:
             try:
                 _start_thread(self._watch, ())
                 self._keeps_wrappers = True
-            except RuntimeError:  # the program is exiting, or has too many threads
+            except RuntimeError:  # The program is exiting, or has too many threads.
                 self._stop_listening()
         self._since = now
 
@@ -165,7 +165,7 @@ class Signals:
 
     def _watch(self) -> None:
         """Wait until the program pauses, and notify the main thread. Runs in a background thread."""
-        calls = -1  # so that it waits at least once
+        calls = -1  # This makes it wait at least once.
         while calls != self._calls:
             calls = self._calls
             _sleep(_PAUSE)

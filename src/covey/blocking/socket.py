@@ -192,7 +192,7 @@ class BlockingSocket(Generic[S]):
             pipes[0].write_many(messages)
             return
         pipes = [*pipes] if is_large else ()
-        for pipe in pipes:  # one system call for several messages
+        for pipe in pipes:  # Several messages share one system call.
             pipe._scheduled = True
         sent = socket.send_many_nowait(messages)
         for pipe in pipes:
@@ -237,7 +237,7 @@ class BlockingSocket(Generic[S]):
         while True:
             try:
                 return received.popleft()
-            except IndexError:  # there is none, or another thread took it
+            except IndexError:  # There is none, or another thread took it.
                 pass
             if not socket.can_receive:
                 socket.check_may_receive()
@@ -309,7 +309,7 @@ class BlockingSocket(Generic[S]):
                 rest = answer
                 answer = None
                 with loop:
-                    link.deliver(rest)  # something else has arrived, which is received as usual
+                    link.deliver(rest)  # Something else has arrived, which is received as usual.
         except BaseException:  # Ctrl-C
             if answer is not None:
                 self.put_back(answer)
@@ -569,7 +569,7 @@ class Signal:
     def close(self) -> None:
         """Close our own descriptors; the watched one stays open."""
         with self._lock:
-            self._is_set = True  # prevents further writes
+            self._is_set = True  # This prevents further writes.
             self._selector.close()
             self._reader.close()
             self._writer.close()

@@ -84,7 +84,7 @@ class Core(BlockingSocket[Any]):
         except OSError as error:
             context_state.remove(self)
             raise ZMQError(error.errno) from None
-        self.socket.warns_of_unsent = False  # as with libzmq
+        self.socket.warns_of_unsent = False  # libzmq does not warn either.
         self.context_state = context_state
         self.kind = kind
         self.number = next(_numbers)
@@ -107,7 +107,7 @@ class Core(BlockingSocket[Any]):
         """Add a frame to the message; the last frame sends it."""
         self.check()
         if flags & _SNDMORE:
-            parts = self.parts.setdefault(get_ident(), [])  # each thread has its own message
+            parts = self.parts.setdefault(get_ident(), [])  # Each thread has its own message.
             if not parts and flags & _DONTWAIT and not self.poll_events() & CAN_SEND:
                 raise WouldBlock("no peer has room")
             parts.append(frame)
@@ -118,11 +118,12 @@ class Core(BlockingSocket[Any]):
         """Send a whole message."""
         self.check()
         if self._is_local and (flags & _DONTWAIT or self.kind in _PUBLISHERS):
-            self.poll_events()  # with `inproc://`, disconnections and subscriptions must take effect immediately
+            # With `inproc://`, disconnections and subscriptions must take effect immediately.
+            self.poll_events()
         if self.kind == SocketType.ROUTER and len(frames) == 1:
             if self.socket.router_mandatory:
                 raise ZMQError(errno.EHOSTUNREACH)
-            return  # as in libzmq, which finds no peer of that name
+            return  # libzmq drops it too, because it finds no peer of that name.
         self.send(frames, _seconds(0 if flags & _DONTWAIT else self.send_timeout))
 
     @property

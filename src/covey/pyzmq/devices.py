@@ -58,7 +58,7 @@ def _forward(
                 continue
             target, prefix = routes[source]
             frames = source.recv_multipart()
-            if swaps_ids:  # the target ROUTER expects its own peer's address first
+            if swaps_ids:  # The target ROUTER expects its own peer's address first.
                 frames[:2] = frames[1::-1]
             if capture is not None:
                 capture.send_multipart([*prefix, *frames])

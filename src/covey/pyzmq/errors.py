@@ -67,7 +67,7 @@ def _translate(error: CoveyError) -> ZMQError:
         return Again()
     if isinstance(error, (EndpointError, OptionError)):
         text = f"{strerror(number)}: {error.reason}"
-    elif number == errno.ENOTSUP:  # libzmq has no such error, so only the text says what is wrong
+    elif number == errno.ENOTSUP:  # libzmq has no such error, so only the text says what is wrong.
         text = str(error)
     return ZMQError(number, text)
 

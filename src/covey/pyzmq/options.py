@@ -73,7 +73,7 @@ def _check_type(number: int, value: Any) -> None:
     try:
         wants_bytes = SocketOption(number)._opt_type == _OptType.bytes
     except ValueError:
-        wants_bytes = False  # an option from a later version, which is treated as a number
+        wants_bytes = False  # An option from a later version is treated as a number.
     if wants_bytes and not isinstance(value, bytes):
         raise TypeError(f"expected bytes, got: {value!r}")
     if not wants_bytes and not isinstance(value, int):

@@ -21,7 +21,7 @@ def zmq_poll(sockets: Sequence[tuple[Any, int]], timeout: int = -1) -> list[tupl
         sockets: sockets, descriptors, and objects with a descriptor, each with events.
         timeout: in milliseconds; negative for no limit.
     """
-    if len(sockets) == 1 and isinstance(sockets[0][0], Socket):  # fast path for the usual case
+    if len(sockets) == 1 and isinstance(sockets[0][0], Socket):  # This is a fast path for the usual case.
         only, events = sockets[0]
         with translated:
             ready = only._open().wait(int(events), None if timeout < 0 else timeout / 1000)
@@ -31,7 +31,7 @@ def zmq_poll(sockets: Sequence[tuple[Any, int]], timeout: int = -1) -> list[tupl
     for target, events in sockets:
         item = _item(target)
         given[item] = target if isinstance(target, Socket) else item
-        items.append((item, int(events)))  # operations on enums take ten times as long
+        items.append((item, int(events)))  # Operations on enums take ten times as long.
     if not items:
         return []
     with translated:

@@ -76,7 +76,7 @@ class Credentials:
             server_key = values[SocketOption.CURVE_SERVERKEY].decode()
             try:
                 return covey.CurveClient(keys, server_key)
-            except OptionError:  # no server has such a key: as in libzmq, connecting never succeeds
+            except OptionError:  # No server has such a key: as in libzmq, connecting never succeeds.
                 return covey.CurveClient(keys, CurveKeys.generate().public)
         if self.mechanism == SecurityMechanism.PLAIN:
             if values[SocketOption.PLAIN_SERVER]:

@@ -105,7 +105,7 @@ def _fast_recv(sock: Any) -> Any:
         if received and not unread_frames:  # Another thread may have begun a message during the wait.
             try:
                 message = received.popleft()
-            except IndexError:  # another thread took the message
+            except IndexError:  # Another thread took the message.
                 return recv(flags, copy, track)
             if type(message) is bytes:
                 return message
@@ -184,7 +184,7 @@ def _async_send(sock: Any) -> Any:
                 core.put(data, 0)
                 return sent
             except WouldBlock:
-                pass  # pyzmq's method waits for room
+                pass  # pyzmq's method waits for room.
         return fallback(_dereference(owner), data, flags, copy, track, **kwargs)
 
     return send

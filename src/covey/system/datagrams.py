@@ -182,7 +182,7 @@ def set_receive_buffer(sock: socket.socket, size: int) -> None:
     if _IS_LINUX and _try_option(sock, socket.SOL_SOCKET, _SO_RCVBUFFORCE, size):
         return
     while not _try_option(sock, socket.SOL_SOCKET, socket.SO_RCVBUF, size) and size > _MIN_BUFFER_SIZE:
-        size //= 2  # macOS refuses sizes that are too large, other systems clamp them
+        size //= 2  # macOS refuses sizes that are too large, other systems clamp them.
 
 
 def join_group(sock: socket.socket, group: str, interface: str, index: int) -> None:

@@ -34,7 +34,7 @@ class FileThread:
         """Close the file and end the thread. Cancel: still waits, so that the file can be opened again."""
         try:  # Not a task, which the end of `asyncio.run` could cancel before it starts.
             closing = asyncio.get_running_loop().run_in_executor(self._executor, self._cleanup.close)
-        except RuntimeError:  # as in `run`
+        except RuntimeError:  # The interpreter is shutting down.
             self._cleanup.close()
             return
         closing.add_done_callback(lambda _: self._executor.shutdown(wait=False))

@@ -45,8 +45,8 @@ def sync_file(descriptor: int) -> None:
     if sys.platform == "darwin":
         from fcntl import F_FULLFSYNC, fcntl
 
-        with contextlib.suppress(OSError):  # not every file system supports it
-            fcntl(descriptor, F_FULLFSYNC)  # with a plain `fsync`, data may still be in the disk's cache
+        with contextlib.suppress(OSError):  # Not every file system supports it.
+            fcntl(descriptor, F_FULLFSYNC)  # With a plain `fsync`, data may still be in the disk's cache.
             return
     os.fsync(descriptor)
 
@@ -106,7 +106,7 @@ def _lock(descriptor: int) -> None:
             try:
                 msvcrt.locking(descriptor, msvcrt.LK_LOCK, 1)
             except OSError as error:
-                if error.errno == errno.EDEADLK:  # another process has held it for ten seconds
+                if error.errno == errno.EDEADLK:  # Another process has held it for ten seconds.
                     continue
             return
     else:

@@ -145,7 +145,7 @@ else:
             if self._keyboard is not None:
                 self._loop.remove_reader(self._keyboard)
                 if is_in_foreground(self._screen):
-                    with suppress(termios.error):  # it was closed
+                    with suppress(termios.error):  # It was closed.
                         termios.tcsetattr(self._keyboard, termios.TCSADRAIN, self._settings)
 
         def _suspend(self) -> None:
@@ -162,7 +162,7 @@ else:
             self.acquire()
 
         def _read(self, keyboard: int) -> None:
-            if not is_in_foreground(self._screen):  # reading would stop the program
+            if not is_in_foreground(self._screen):  # Reading would stop the program.
                 self._on_continue()
             elif data := os.read(keyboard, 1024):
                 self._press(self._decoder.decode(data))

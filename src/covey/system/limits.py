@@ -30,11 +30,11 @@ def file_limit() -> int | None:
 def raise_file_limit() -> None:
     """Raise the open-file limit if it is low and the OS allows it. The default on macOS is 256."""
     if sys.platform == "win32":
-        return  # this system has no such limit
+        return  # This system has no such limit.
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, _MAX_FILES)
     if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # a sandbox may forbid it
+        with suppress(OSError, ValueError):  # A sandbox may forbid it.
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 

@@ -174,7 +174,7 @@ class _ThreadWatcher:
 
     @staticmethod
     def _call(calls: _Calls, number: int, call: _Call) -> None:
-        if calls.get(number) is call:  # it may have been removed meanwhile
+        if calls.get(number) is call:  # It may have been removed meanwhile.
             call[0](*call[1])
 
     def _resume(self, thread: _Thread) -> None:
@@ -233,7 +233,7 @@ class _Thread:
                     self._loop.call_soon_threadsafe(
                         self._report, self, _subset(readers, readable), _subset(writers, writable), closed
                     )
-                except RuntimeError:  # the loop was closed
+                except RuntimeError:  # The loop was closed.
                     return
 
 

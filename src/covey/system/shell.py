@@ -8,7 +8,7 @@ import sys
 
 def shell_command(*words: str) -> str:
     """Return a command quoted for the shell; on Windows for both of its shells."""
-    import shlex  # only needed for errors
+    import shlex  # Only errors need it.
 
     return " ".join(map(_quote_for_windows, words)) if sys.platform == "win32" else shlex.join(words)
 

@@ -66,7 +66,7 @@ def knows_tipc() -> bool:
 def open_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
     """Return a new non-blocking socket."""
     sock = create_socket(family, kind, protocol)
-    sock.setblocking(False)  # gevent's sockets ignore SOCK_NONBLOCK
+    sock.setblocking(False)  # gevent's sockets ignore SOCK_NONBLOCK.
     return sock
 
 
@@ -139,11 +139,11 @@ def set_traffic_class(sock: socket.socket, value: int) -> None:
 
 def keep_alive(sock: socket.socket, *, count: int = -1, idle: int = -1, interval: int = -1) -> None:
     """Set the number of keep-alive probes and the seconds before and between them; -1 keeps the default."""
-    if sys.platform == "win32" and not hasattr(socket, _KEEPIDLE):  # before Windows 10 1709
+    if sys.platform == "win32" and not hasattr(socket, _KEEPIDLE):  # Windows 10 has it since version 1709.
         if idle > 0 or interval > 0:
             pause = 1000 * (idle if idle > 0 else 7200)
             repeat = 1000 * (interval if interval > 0 else 1)
-            inner: socket.socket = getattr(sock, "_sock", sock)  # asyncio's transports wrap their socket
+            inner: socket.socket = getattr(sock, "_sock", sock)  # asyncio's transports wrap their socket.
             inner.ioctl(socket.SIO_KEEPALIVE_VALS, (1, pause, repeat))
         return
     for name, value in (("TCP_KEEPCNT", count), (_KEEPIDLE, idle), ("TCP_KEEPINTVL", interval)):
@@ -238,7 +238,7 @@ def limit_unsent(sock: socket.socket, size: int) -> None:
 def unacknowledged(sock: socket.socket) -> int:
     """Return the number of bytes that the remote host has not acknowledged; 1 if the system does not count them."""
     if sock.family not in (socket.AF_INET, socket.AF_INET6):
-        return 0  # a Unix socket delivers to the peer immediately
+        return 0  # A Unix socket delivers to the peer immediately.
     try:
         if sys.platform == "darwin":
             return sock.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)

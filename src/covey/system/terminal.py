@@ -34,7 +34,7 @@ def is_in_foreground(stream: TextIO) -> bool:
         return True
     try:
         return os.tcgetpgrp(stream.fileno()) == os.getpgrp()
-    except OSError:  # it is not a terminal, or has no job control
+    except OSError:  # It is not a terminal, or has no job control.
         return True
 
 

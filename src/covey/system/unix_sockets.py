@@ -45,7 +45,7 @@ def private_name(name: str) -> str | bytes:
     """Return the address for a socket that is only meant for other covey programs on this machine."""
     if HAS_ABSTRACT_NAMES:
         return b"\0" + name.encode()
-    import tempfile  # slow to import
+    import tempfile  # It is slow to import.
 
     return os.path.join(tempfile.gettempdir(), name)
 

@@ -367,7 +367,7 @@ def run_multicast(
         for scenario in scenarios:
             try:
                 show(await measure_scenario(segment, scenario, pythons, rounds, seconds, report))
-            except PeerFailed as failure:  # continue with the other cases
+            except PeerFailed as failure:  # Continue with the other cases.
                 write_notice(one_line(failure))
                 status = FAILED
         return status

@@ -100,7 +100,7 @@ def pattern_of(name: str) -> str:
         elif level == "+" or "*" in level:
             levels[index] = "*"
     if "*" not in "".join(levels):
-        levels.append("**")  # matches the topic itself, too
+        levels.append("**")  # This matches the topic itself, too.
     pattern = "/".join(levels)
     if len(pattern.encode()) <= _MAX_PATTERN:
         return pattern
