@@ -53,7 +53,8 @@ async def attack(
     """
     scene = await _Scene.prepare(lan, trust, count)
     scene.give_addresses(addresses)
-    quiet, attacked = list[_Round](), list[_Round]()
+    quiet = list[_Round]()
+    attacked = list[_Round]()
     while len(attacked) < rounds or sum(took for took, _ in attacked) < seconds:
         quiet.append(await scene.round(count))
         attacked.append(await scene.round_under_attack(count, rates))

@@ -54,7 +54,8 @@ def contradictions_in(events: list[dict[str, Any]]) -> list[str]:
     suspected: set[str] = set()
     wrong = []
     for event in events:
-        kind, who = event["event"], event.get("uuid", "")
+        kind = event["event"]
+        who = event.get("uuid", "")
         if kind == "Entered":
             wrong += [f"{event['name']} entered twice"] * (who in groups)
             groups[who] = set()

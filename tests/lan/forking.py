@@ -76,21 +76,24 @@ class ForkedProcess:
         for descriptor in (their_input, their_output, their_report):
             os.close(descriptor)
         self = cls()
-        self.stdin, self.stdout = await self._writer(stdin), await self._reader(stdout, limit)
+        self.stdin = await self._writer(stdin)
+        self.stdout = await self._reader(stdout, limit)
         lines = await self._reader(report, limit)
         self.pid = int(await lines.readline())
         self._exit = asyncio.create_task(self._read_status(lines))
         return self
 
     async def _reader(self, descriptor: int, limit: int) -> asyncio.StreamReader:
-        reader, pipe = asyncio.StreamReader(limit), os.fdopen(descriptor, "rb", 0)
+        reader = asyncio.StreamReader(limit)
+        pipe = os.fdopen(descriptor, "rb", 0)
         protocol = asyncio.StreamReaderProtocol(reader)
         transport, _ = await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, pipe)
         self.pipes.append(transport)
         return reader
 
     async def _writer(self, descriptor: int) -> asyncio.StreamWriter:
-        loop, pipe = asyncio.get_running_loop(), os.fdopen(descriptor, "wb", 0)
+        loop = asyncio.get_running_loop()
+        pipe = os.fdopen(descriptor, "wb", 0)
         transport, protocol = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, pipe)
         self.pipes.append(transport)
         return asyncio.StreamWriter(transport, protocol, None, loop)

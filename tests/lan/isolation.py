@@ -71,7 +71,8 @@ def isolate(*, again: bool = False) -> None:
     if lacking := [tool for tool in _TOOLS if shutil.which(tool) is None]:
         raise LanUnavailable(f"the test LAN needs these programs: {', '.join(lacking)}")
     wanted = _NEW_NETWORK | _NEW_MOUNTS | _NEW_HOSTNAME
-    user, group = os.geteuid(), os.getegid()
+    user = os.geteuid()
+    group = os.getegid()
     if user != 0 or _libc.unshare(wanted) != 0:
         _probe_user_namespace()
         if _libc.unshare(wanted | _NEW_USER) != 0:

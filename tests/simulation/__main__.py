@@ -55,7 +55,8 @@ class Outcome(NamedTuple):
 
 def play(seed, options, folder):
     """Run a scenario. It needs a process of its own, because it changes the environment and leaves tasks behind."""
-    started, world = time.process_time(), World(seed)
+    started = time.process_time()
+    world = World(seed)
     timeline = Timeline(world, folder, prints=options.timeline, prints_packets=options.packets)
     logging.basicConfig(handlers=[timeline], format="%(message)s", force=True)
     logging.getLogger("covey").setLevel(logging.DEBUG if options.debug else logging.WARNING)
@@ -67,7 +68,9 @@ def play(seed, options, folder):
     signal.signal(signal.SIGPROF, _interrupt)
     signal.setitimer(signal.ITIMER_PROF, _MAX_CPU_TIME)
     os.environ.update(HOME=folder, XDG_CONFIG_HOME=folder, COVEY_STATE_DIR=folder)
-    drills = options.drills or ([] if _shapes_faults(options) else drills_of(seed))
+    drills = options.drills or []
+    if not drills and not _shapes_faults(options):
+        drills = drills_of(seed)
     scenario = Scenario(
         world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief, drills=drills
     )
@@ -93,7 +96,9 @@ def _shapes_faults(options):
 
 def play_all(options):
     """Yield the outcome of each seed as it ends. A pool would wait forever for a process that is killed."""
-    context, waiting, running = multiprocessing.get_context("fork"), deque(options.seeds), {}
+    context = multiprocessing.get_context("fork")
+    waiting = deque(options.seeds)
+    running = {}
 
     def work(seed, writer):
         # The parent handles the terminal's signals. A closed pipe must not raise an error inside a node.
@@ -109,9 +114,11 @@ def play_all(options):
         try:
             while waiting or running:
                 while waiting and len(running) < (1 if options.timeline else options.processes):
-                    seed, (reader, writer) = waiting.popleft(), context.Pipe(duplex=False)
+                    seed = waiting.popleft()
+                    reader, writer = context.Pipe(duplex=False)
                     with writer, _signals_deferred():
-                        (process := context.Process(target=work, args=(seed, writer))).start()
+                        process = context.Process(target=work, args=(seed, writer))
+                        process.start()
                         running[reader] = seed, process
                 for reader in wait(list(running)):
                     yield _outcome_of(reader, *running.pop(reader))
@@ -213,7 +220,9 @@ def parse_arguments():
 
 def explore(options, outcomes):
     """Play the seeds, print their outcomes, and add them to a list."""
-    started, total, failed = time.monotonic(), len(options.seeds), 0
+    started = time.monotonic()
+    total = len(options.seeds)
+    failed = 0
 
     def show_progress(text=""):
         if sys.stderr.isatty() and not options.timeline:
@@ -247,7 +256,8 @@ def main():
     for name in options.undo:
         OLD_BUGS[name].inject()
     gc.freeze()  # A collection would make each forked process copy the memory that it shares.
-    outcomes, status = [], 0
+    outcomes = []
+    status = 0
     try:
         for number in _STOP_SIGNALS:
             is_under_nohup = number == signal.SIGHUP and signal.getsignal(number) == signal.SIG_IGN

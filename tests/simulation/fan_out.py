@@ -85,7 +85,8 @@ class Subscriber:
     @property
     def is_healthy(self):
         """Whether it could always keep up with a feed."""
-        return self.port >= 1000 and not (self.work or self.stall or self.cut or self.loss)
+        is_impaired = self.work or self.stall or self.cut or self.loss
+        return self.port >= 1000 and not is_impaired
 
 
 @dataclass(frozen=True)
@@ -115,7 +116,8 @@ class Outcome:
 
     def arrival(self, topic, number):
         """Return when a message, or a newer one of its topic, arrived."""
-        index, times = bisect_left(self.numbers.get(topic, []), number), self.times.get(topic, [])
+        index = bisect_left(self.numbers.get(topic, []), number)
+        times = self.times.get(topic, [])
         return times[index] if index < len(times) else inf
 
 
@@ -139,9 +141,15 @@ def generate(seed, max_bytes=4_000_000):
     if seed % 20 == 13:
         return camera(seed, max_bytes)
     chance = random.Random(f"fan-out {seed}")
-    choose, happens = chance.choice, lambda probability: chance.random() < probability
-    seconds, topics = choose((3, 6, 10)), ["t/a", "t/b"][: choose((1, 1, 2))]
-    budget, streams = max_bytes // len(topics), []
+    choose = chance.choice
+
+    def happens(probability):
+        return chance.random() < probability
+
+    seconds = choose((3, 6, 10))
+    topics = ["t/a", "t/b"][: choose((1, 1, 2))]
+    budget = max_bytes // len(topics)
+    streams = []
     for topic in topics:
         size = choose((200, 1024, 8000, 65_536, 150_000, 500_000))
         most = max(2, min(budget // size, 400))
@@ -161,8 +169,10 @@ def generate(seed, max_bytes=4_000_000):
         begin = chance.uniform(-0.5, seconds / 2)
         return begin, begin + choose((0.15, 0.4, 1.5, 5))
 
-    latest, oddity = choose((0, 0, 0, 0.5, 1)), choose((0.1, 0.25, 0.6))
-    is_root, subscribers = choose((0, 0, 0.5, 1)), []
+    latest = choose((0, 0, 0, 0.5, 1))
+    oddity = choose((0.1, 0.25, 0.6))
+    is_root = choose((0, 0, 0.5, 1))
+    subscribers = []
     for _ in range(choose((4, 5, 6, 8))):
         traits = {"latest": happens(latest), "is_root": happens(is_root)}
         while happens(oddity):
@@ -191,7 +201,8 @@ def camera(seed, max_bytes=4_000_000):
     It has several times `max_bytes`, because a lower frame rate shows only after some seconds.
     """
     choose = random.Random(f"detectors {seed}").choice
-    size, interval = choose((100_000, 200_000, 300_000, 500_000)), choose((0.02, 0.033, 0.05, 0.1))
+    size = choose((100_000, 200_000, 300_000, 500_000))
+    interval = choose((0.02, 0.033, 0.05, 0.1))
     loads = choose(((0, 0.6, 1.2, 1.8), (0, 1.2, 1.8, 3, 5), (0.6, 0.6, 2.2), (1.2,)))
     subscribers = [
         Subscriber(latest=True, work=min(0.25, interval * choose(loads))) for _ in range(choose((4, 5, 6)))
@@ -206,14 +217,18 @@ def _overload(scenario, max_bytes):
     is_starved, is_flooded = chance.choice(
         ((False, False),) * 9 + ((True, False), (False, True), (True, True))
     )
-    streams, subscribers, uplink = scenario.streams, [*scenario.subscribers], scenario.uplink
+    streams = scenario.streams
+    subscribers = [*scenario.subscribers]
+    uplink = scenario.uplink
     if is_starved:
         for index in chance.sample(range(len(subscribers)), chance.choice((1, 2, len(subscribers)))):
-            begin, length = chance.uniform(0, 1), chance.choice((0.05, 0.1, 0.2))
+            begin = chance.uniform(0, 1)
+            length = chance.choice((0.05, 0.1, 0.2))
             every = length * chance.choice((2, 4))
             subscribers[index] = replace(subscribers[index], stall=(begin, begin + length), stall_every=every)
     if is_flooded:
-        size, uplink = chance.choice((30_000, 150_000)), chance.choice((10, 20))
+        size = chance.choice((30_000, 150_000))
+        uplink = chance.choice((10, 20))
         interval = size / (uplink * MBIT * chance.choice((1.2, 3)))
         streams = (
             Stream(size=size, interval=interval, count=int(max_bytes / (uplink * MBIT) * 2 / interval)),
@@ -234,12 +249,14 @@ def run(scenario, *, multicast):
 
 class _Play:
     def __init__(self, scenario, multicast):
-        self.scenario, self.multicast = scenario, multicast
+        self.scenario = scenario
+        self.multicast = multicast
         self.result = Run([Outcome() for _ in scenario.subscribers])
         self._by_node = {}
 
     async def run(self, world):
-        self.world, self.secret = world, covey.Secret.generate()
+        self.world = world
+        self.secret = covey.Secret.generate()
         self.link = world.link()
         self.link.leave_latency = 2.0
         host = world.host("publisher", self.link)
@@ -271,7 +288,9 @@ class _Play:
         while True:
             await asyncio.sleep(_SAMPLE_INTERVAL)
             table = publisher.node._table
-            for subscriber in table.subscribers.values() if table else ():
+            if table is None:
+                continue
+            for subscriber in table.subscribers.values():
                 if subscriber.feed_slot is not None and subscriber.feed_slot.is_admitted:
                     self._by_node[subscriber.node].in_feed.append(self._now)
 
@@ -286,10 +305,12 @@ class _Play:
         await asyncio.sleep(moment - self._now)
 
     async def _start(self, index):
-        traits, outcome = self.scenario.subscribers[index], self.result.outcomes[index]
+        traits = self.scenario.subscribers[index]
+        outcome = self.result.outcomes[index]
         host = self.world.host(f"s{index}", self.link)
         host.is_root = traits.is_root
-        host.interface.bandwidth, host.interface.queue_size = traits.port * MBIT, traits.port_buffer
+        host.interface.bandwidth = traits.port * MBIT
+        host.interface.queue_size = traits.port_buffer
         if traits.port < self.scenario.uplink:
             # A lost segment delays whichever message it hits by a whole queue, so chance would decide the comparison.
             # With this window, the port overflows only if multicast adds to the connection's traffic.
@@ -373,8 +394,10 @@ def _losses(traits, outcome, tested):
             yield f"got messages of {topic} twice or out of order"
         elif numbers[-1:] != [len(times) - 1]:
             yield f"lacks the last message of {topic}"
-        elif not traits.latest and len(numbers) != len(times) - (0 if is_from_start else numbers[0]):
-            yield f"lacks messages of {topic}"
+        elif not traits.latest:
+            first = 0 if is_from_start else numbers[0]
+            if len(numbers) != len(times) - first:
+                yield f"lacks messages of {topic}"
 
 
 def _late_returns(scenario, traits, outcome, tested):
@@ -388,7 +411,8 @@ def _late_returns(scenario, traits, outcome, tested):
     is_alike = len({one.pattern for one in scenario.subscribers}) == 1
     if traits.is_healthy or traits.work or not others:
         return
-    for topic in outcome.numbers if is_alike else {"t/a"} & {*outcome.numbers}:
+    topics = outcome.numbers if is_alike else {"t/a"} & {*outcome.numbers}
+    for topic in topics:
         for number in range(outcome.numbers[topic][0], len(tested.published[topic])):
             due = max(other.arrival(topic, number) for other in others) + MAX_DELAY
             published = tested.published[topic][number]
@@ -434,7 +458,8 @@ def main():
     parser.add_argument(
         "-v", "--verbose", action="store_true", help="print the scenario and the publisher's log"
     )
-    arguments, failed = parser.parse_args(), []
+    arguments = parser.parse_args()
+    failed = []
     if arguments.verbose:
         _log_virtual_time()
     for seed in range(arguments.first, arguments.end or arguments.first + 1):

@@ -26,9 +26,14 @@ class Mesh:
     """
 
     def __init__(self, world, layout, *, seeds=1, **options):
-        self.world, self.layout, self.options = world, layout, options
+        self.world = world
+        self.layout = layout
+        self.options = options
         self.seed_hosts = [world.host(f"seed{n}", world.backbone) for n in range(seeds * (layout != "link"))]
-        self.seeds, self.members, self.exits, self.suspicions = [], [], [], []
+        self.seeds = []
+        self.members = []
+        self.exits = []
+        self.suspicions = []
         self._links = [world.link(nat=layout == "sites") for _ in range(2)]
         self._count = 0
 
@@ -49,7 +54,8 @@ class Mesh:
         self._count += 1
         host = host or self.world.host(f"m{self._count}", self.new_link())
         options.setdefault("gossip_connect", [seed.name for seed in self.seed_hosts])
-        self.members.append(member := await self._start(host, **options))
+        member = await self._start(host, **options)
+        self.members.append(member)
         await member.enter(member.node.serve(member.name, lambda call: call.value))
         return member
 

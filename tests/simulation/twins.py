@@ -47,7 +47,8 @@ class Real:
     """Two hosts in network namespaces."""
 
     def __init__(self, lan, remote):
-        self.hosts, self._remote = lan(hosts=2).hosts, remote
+        self.hosts = lan(hosts=2).hosts
+        self._remote = remote
 
     def socket(self, at, kind):
         return self.hosts[at].socket(socket.AF_INET, kind)
@@ -84,7 +85,9 @@ def opened(network, stack, at, kind=socket.SOCK_STREAM):
 
 
 async def connected(network, stack):
-    loop, listener, client = asyncio.get_running_loop(), opened(network, stack, 1), opened(network, stack, 0)
+    loop = asyncio.get_running_loop()
+    listener = opened(network, stack, 1)
+    client = opened(network, stack, 0)
     listener.bind(("", 7000))
     listener.listen()
     await loop.sock_connect(client, (network.hosts[1].address, 7000))

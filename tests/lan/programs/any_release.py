@@ -31,7 +31,8 @@ async def until(condition):
 
 class Member:
     def __init__(self, node, peers):
-        self.node, self.peers = node, peers
+        self.node = node
+        self.peers = peers
         self.stopping = False
         self.numbers = {peer: [] for peer in peers}
         self.stopped_peers = set()
@@ -41,18 +42,22 @@ class Member:
 
     async def publish_numbers(self):
         await self.node.wait_subscribed("numbers", len(self.peers))
-        number, last = 0, False
+        number = 0
+        last = False
         while not last:
-            last, fill = self.stopping, bytes(30_000 * (number % 10 == 0))
+            last = self.stopping
+            fill = bytes(30_000 * (number % 10 == 0))
             if self.oversized:
-                fill, self.oversized = bytes(self.oversized), 0
+                fill = bytes(self.oversized)
+                self.oversized = 0
             await self.node.publish("numbers", {"number": number, "last": last, "fill": fill})
             number += 1
             await asyncio.sleep(0.05)
 
     async def read_numbers(self, messages):
         async for message in messages:
-            numbers, number = self.numbers[message.sender.name], message.value["number"]
+            numbers = self.numbers[message.sender.name]
+            number = message.value["number"]
             if numbers and number - numbers[-1] - 1 != message.missed:
                 self.miscounted.append([message.sender.name, numbers[-1], number, message.missed])
             numbers.append(number)
@@ -67,7 +72,8 @@ class Member:
 
     async def ask(self):
         """Use every peer's service, and get the kept values."""
-        answers, results = {}, {}
+        answers = {}
+        results = {}
         for peer in self.peers:
             service = f"double/{peer}"
             await self.node.wait_for_service(service)

@@ -61,7 +61,9 @@ class Member:
         if data == _DONE:
             self.done.set()
             return
-        number, text, left = data[:8], data[8:-8].strip(b"."), data[-8:]
+        number = data[:8]
+        text = data[8:-8].strip(b".")
+        left = data[-8:]
         if int(number, 16) != self.heard % (1 << 32) or text != _TEXT:
             self.anomalies.append(f"{data[:40]!r} instead of number {self.heard}")
         self.heard += 1

@@ -31,10 +31,13 @@ async def requests():
 
 class Publisher:
     def __init__(self, node):
-        self.node, self.published, self.streaming = node, 0, None
+        self.node = node
+        self.published = 0
+        self.streaming = None
 
     async def publish(self, size):
-        number, self.published = self.published, self.published + 1
+        number = self.published
+        self.published += 1
         await self.node.publish("cam/frames", payload(number, size))
 
     async def stream(self, size, rate):
@@ -78,15 +81,19 @@ async def publish(options):
 
 class Subscriber:
     def __init__(self, node, subscription):
-        self.node, self.subscription = node, subscription
-        self.received, self.last, self.wrong = 0, -1, 0
+        self.node = node
+        self.subscription = subscription
+        self.received = 0
+        self.last = -1
+        self.wrong = 0
 
     async def read(self):
         async for message in self.subscription:
             number, rest = message.data.split(b" ", 1)
             is_intact = rest.rstrip(b".") == MARKER and message.sender.name == "camera"
             self.wrong += not is_intact or int(number) <= self.last
-            self.received, self.last = self.received + 1, int(number)
+            self.received += 1
+            self.last = int(number)
 
     def state(self):
         counters = self.node.statistics()

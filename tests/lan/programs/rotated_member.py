@@ -14,7 +14,8 @@ async def main():
     async with covey.Node("member", secret=secret, **json.loads(sys.argv[1])) as node:
         await node._running.discovery.wait_complete()
         await asyncio.sleep(1)
-        now, secret = int(time.time()), node._config.trust.secret
+        now = int(time.time())
+        secret = node._config.trust.secret
         secret.succeed(Successor(b"\1" * 32, now, now), now)
         node._config.trust._turn(now)
         async with node.serve("echo", lambda call: call.value):

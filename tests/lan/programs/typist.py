@@ -17,7 +17,8 @@ _UNASKED = 70
 
 def main() -> int:
     at = sys.argv.index("--")
-    pairs, command = sys.argv[1:at], sys.argv[at + 1 :]
+    pairs = sys.argv[1:at]
+    command = sys.argv[at + 1 :]
     script = list(zip(pairs[::2], pairs[1::2], strict=True))
     child, terminal = pty.fork()
     if not child:

@@ -36,7 +36,9 @@ def _drill(method):
 
 class Drills:
     def __init__(self, scenario, members):
-        self._scenario, self._world, self._faults = scenario, scenario.world, scenario.faults
+        self._scenario = scenario
+        self._world = scenario.world
+        self._faults = scenario.faults
         self._invariants = scenario.invariants
         self._members = members
         self._random = random.Random(f"drills {scenario.seed}")
@@ -179,7 +181,8 @@ class Drills:
     async def strangers(self):
         """In a large mesh, members without a common topic have no connection, also after a subscription has closed."""
         inboxes = [[programs.go_online, interest.read_inbox(member)] for member in self._members]
-        usual, self._scenario.small_meshes = self._scenario.small_meshes, (0,)
+        usual = self._scenario.small_meshes
+        self._scenario.small_meshes = (0,)
         runs = await self._start(*inboxes)
         self._scenario.small_meshes = usual
         reading = runs[0].add(programs.subscribe("k/**"))
@@ -223,7 +226,8 @@ class Drills:
     async def latest(self):
         """A slow reader, or one behind a slow port, gets the newest message and a count of the others."""
         reader, publisher = await self._start([], [])
-        topic, count = f"s/{publisher.member.name}/frames", self._random.randint(20, 40)
+        topic = f"s/{publisher.member.name}/frames"
+        count = self._random.randint(20, 40)
         subscription = await reader.enter(reader.node.subscribe, topic, latest=True)
         await self._settle()
         with self._faults.limiting(reader.host, self._random.choice((None, 1e5))):
@@ -244,7 +248,8 @@ class Drills:
         patterns = ["s/*/alarm", *random.choice((["s/*/frames"], ["s/"], ["s/*/frames", ""]))]
         reader, publisher = await self._start([programs.subscribe(pattern) for pattern in patterns], [])
         alarm, frames = (f"s/{publisher.member.name}/{name}" for name in ("alarm", "frames"))
-        size, waits = random.choice((20_000, 200_000, 900_000)), random.random() < 0.3
+        size = random.choice((20_000, 200_000, 900_000))
+        waits = random.random() < 0.3
         bandwidth = 500_000
         with self._faults.limiting(random.choice((reader, publisher)).host, bandwidth):
             filming = publisher.do(
@@ -267,10 +272,8 @@ class Drills:
     async def max_age(self):
         """After an outage, a subscription with `max_age` gets only fresh messages, and counts the others."""
         reader, publisher = await self._start([], [])
-        topic, max_age = (
-            f"s/{publisher.member.name}/drive",
-            self._random.choice((0.3, 1)) + self._invariants.slack,
-        )
+        topic = f"s/{publisher.member.name}/drive"
+        max_age = self._random.choice((0.3, 1)) + self._invariants.slack
         subscription = await reader.enter(reader.node.subscribe, topic, max_age=max_age)
         stream = Stream(reader, subscription, max_age=max_age)
         reader.do(programs.read(reader, stream, subscription))
@@ -315,7 +318,8 @@ class Drills:
     async def flush(self):
         """`flush` returns only when a subscriber that was stopped or cut off has the messages."""
         reader, publisher = await self._start([programs.subscribe("s/")], [programs.go_online])
-        topic, count = f"s/{publisher.member.name}/flushed", self._random.randint(1, 20)
+        topic = f"s/{publisher.member.name}/flushed"
+        count = self._random.randint(1, 20)
         kind = self._random.choice(("stop", "silence"))
         fault = asyncio.create_task(self._faults.apply(kind, reader.member, self._random.uniform(1, 2)))
         await asyncio.sleep(0.1)
@@ -358,7 +362,8 @@ class Drills:
         """A traffic watch shows what was published, without being a subscriber."""
         watcher, publisher, _ = await self._start([], [], [programs.subscribe("s/")])
         watch = await watcher.enter(watcher.node.traffic, "s/")
-        topic, count = f"s/{publisher.member.name}/left", self._random.randint(1, 50)
+        topic = f"s/{publisher.member.name}/left"
+        count = self._random.randint(1, 50)
         for _ in range(count):
             await publisher.do(publisher.publish(topic, 96))
         await self._settle()
@@ -373,7 +378,8 @@ class Drills:
         if self._scenario.mode == "open" or self._scenario.layout.kind != "link":
             return
         sender, *listeners = await self._start([], [], [])
-        endpoint, heard = "udp://239.192.1.1:5555", {run: [] for run in listeners}
+        endpoint = "udp://239.192.1.1:5555"
+        heard = {run: [] for run in listeners}
 
         async def listen(run, has_left):
             async with run.node.sealed_group("weather") as group:
@@ -483,10 +489,8 @@ class Drills:
         caller, worker = await self._start([], [programs.work])
         if self._random.random() < 0.7:
             await caller.do(caller.requests.call_worker(0, timeout=_PATIENCE))
-        kind, seconds = (
-            self._random.choice(("stop", "block", "silence", "suspend")),
-            self._random.uniform(3, 12),
-        )
+        kind = self._random.choice(("stop", "block", "silence", "suspend"))
+        seconds = self._random.uniform(3, 12)
         fault = asyncio.create_task(self._faults.apply(kind, worker.member, seconds))
         await asyncio.sleep(0.01)
         await asyncio.gather(*(caller.do(self._call(caller, 0, timeout=timeout)) for timeout in (0.3, 1, 20)))

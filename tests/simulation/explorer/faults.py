@@ -66,7 +66,9 @@ class _Disturbance:
     def is_between(self, first, second):
         """Return whether it affects the direct path between two hosts."""
         left, right = self.sides
-        if (first in left and second in right) or (first in right and second in left):
+        if first in left and second in right:
+            return True
+        if first in right and second in left:
             return True
         links = first.interface.link, second.interface.link
         routers = [] if links[0] is links[1] else [link.router for link in links]
@@ -80,7 +82,9 @@ def _overlap(first, second):
 
 class Faults:
     def __init__(self, scenario, random, kinds=None):
-        self._scenario, self._world, self._random = scenario, scenario.world, random
+        self._scenario = scenario
+        self._world = scenario.world
+        self._random = random
         self._note = scenario.timeline.note
         self._disturbances = []
         self.last_datagram_at = {}
@@ -97,7 +101,8 @@ class Faults:
 
     async def run(self, seconds):
         """Start faults for this long, and return when all have ended."""
-        random, deadline = self._random, self._world.now + seconds
+        random = self._random
+        deadline = self._world.now + seconds
         interval = random.choice((0.7, 1.5) if self._scenario.is_brief else (1.5, 3, 6))
         async with asyncio.TaskGroup() as group:
             group.create_task(self._change_keys(seconds))
@@ -127,9 +132,10 @@ class Faults:
             if fault.harm is Harm.SEVERE and is_vital:
                 return True
             others = [other for other in recent if other is not fault and _overlap(fault, other)]
-            if fault.harm is not Harm.NONE and others and (is_direct or needs_seed):
+            is_compounded = fault.harm is not Harm.NONE and others
+            if is_compounded and (is_direct or needs_seed):
                 return True
-            if fault.harm is not Harm.NONE and any(one.is_between(first.host, second.host) for one in others):
+            if is_compounded and any(one.is_between(first.host, second.host) for one in others):
                 return True
         return False
 
@@ -172,7 +178,8 @@ class Faults:
             second.announced_silence + 2,
         )
         # A goodbye that was lost shows only when the peer expires, which a restarting seed delays.
-        horizon, recent = min(self._world.now, second.left_at) - aftermath, []
+        horizon = min(self._world.now, second.left_at) - aftermath
+        recent = []
         for fault in sorted(self._affecting(first, second), key=lambda fault: -fault.ended):
             if fault.ended > horizon:
                 recent.append(fault)
@@ -213,7 +220,8 @@ class Faults:
         self._taken.remove(claim)
 
     async def _aim(self):
-        random, moment = self._random, self._random.choice(_MOMENTS)
+        random = self._random
+        moment = self._random.choice(_MOMENTS)
         reached = self._scenario.next_signal(moment)
         if moment == "handshake":
             self._countdown = [None, random.randint(0, 7)]
@@ -253,7 +261,8 @@ class Faults:
                 connection[0] is packet.process or packet.source[1] == connection[1]
             )
         if self._countdown[0] is not None and left <= 0:
-            process, self._countdown = self._countdown[0][0], None
+            process = self._countdown[0][0]
+            self._countdown = None
             self._scenario.signal("handshake", self._scenario.runs[process.name])
 
     @contextmanager
@@ -270,7 +279,8 @@ class Faults:
         usual = interface.bandwidth, interface.queue_size
         with self.disturbing(host, harm=Harm.MILD):
             if bandwidth is not None:
-                interface.bandwidth, interface.queue_size = min(bandwidth, usual[0] or inf), 65_536
+                interface.bandwidth = min(bandwidth, usual[0] or inf)
+                interface.queue_size = 65_536
             yield
             interface.bandwidth, interface.queue_size = usual
 
@@ -325,7 +335,8 @@ class Faults:
         await self._cut(member, seconds, one_way=True)
 
     async def _cut_protocol(self, member, seconds):
-        protocol, others = self._random.choice((TCP, UDP)), list(self._world.hosts.values())
+        protocol = self._random.choice((TCP, UDP))
+        others = list(self._world.hosts.values())
         self._note(f"    the protocol is {protocol}")
         rule = self._world.cut(member.host, others, protocol=protocol)
         harm = Harm.severe_if(protocol is TCP, Harm.MILD)
@@ -349,7 +360,8 @@ class Faults:
 
     async def _delay(self, member, seconds):
         """Let one protocol overtake the other. That is no reason for an exit."""
-        protocol, host = self._random.choice((TCP, TCP, UDP)), member.host
+        protocol = self._random.choice((TCP, TCP, UDP))
+        host = member.host
 
         def matches(packet, to):
             return packet.protocol is protocol and host in (packet.sender, to)
@@ -381,17 +393,20 @@ class Faults:
 
     async def _drop_handshakes(self, member, seconds):
         """Let no new connection through in one direction, while the existing ones work."""
-        host, is_outgoing = member.host, self._random.random() < 0.5
+        host = member.host
+        is_outgoing = self._random.random() < 0.5
 
         def matches(packet, to):
             is_opening = packet.protocol is TCP and packet.header.kind is SYN
-            return is_opening and host is (packet.sender if is_outgoing else to)
+            end = packet.sender if is_outgoing else to
+            return is_opening and end is host
 
         await asyncio.gather(self._during(self._world.drop(matches), seconds, host), self._provoke("restart"))
 
     async def _flap(self, member, seconds):
         """Break a host's connections again and again, each time after a random number of bytes."""
-        host, random = member.host, self._random
+        host = member.host
+        random = self._random
         deadline = self._world.now + min(seconds, 3 if self._scenario.sends_little else 15)
         with self.disturbing(host):
             while self._world.now < deadline:
@@ -495,7 +510,8 @@ class Faults:
     # Keys
 
     async def _change_keys(self, seconds):
-        scenario, random = self._scenario, self._random
+        scenario = self._scenario
+        random = self._random
         if random.random() < 0.6:
             return
         await asyncio.sleep(random.uniform(0, seconds))

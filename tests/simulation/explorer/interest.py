@@ -38,7 +38,8 @@ async def give_orders(run):
 
 async def give_order(run, member, count, size=8):
     """Publish on a new topic and return it. The result of `publish` counts subscribers, whether connected or not."""
-    scenario, topic = run.scenario, new_order(member)
+    scenario = run.scenario
+    topic = new_order(member)
     others = [other for other in scenario.runs.values() if other is not run]
     # A node learns the patterns of its peers only once it has begun to publish.
     began_at = min((log[0][0] for log in run.published.values() if log), default=inf)

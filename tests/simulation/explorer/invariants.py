@@ -61,7 +61,8 @@ class Invariants:
 
     def __init__(self, scenario):
         self._scenario = scenario
-        self._note, self._fail = scenario.timeline.note, scenario.timeline.violation
+        self._note = scenario.timeline.note
+        self._fail = scenario.timeline.violation
         round_trip = scenario.layout.round_trip
         self.slowness = max(1.0, round_trip / 0.4)
         """The factor by which the times of failure detection grow."""
@@ -104,7 +105,8 @@ class Invariants:
         run.entries[name] = self._scenario.now
 
     def check_exit(self, run, event):
-        scenario, name = self._scenario, event.peer.name
+        scenario = self._scenario
+        name = event.peer.name
         self._note(f"{run.name}: {name} exited ({event.reason})")
         if name not in run.present:
             self._fail("views", f"{name} exited at {run.name} without having entered")
@@ -164,9 +166,12 @@ class Invariants:
     def _exit_time(self, run, peer):
         """Return the seconds after which the manual lets a dead peer exit."""
         layout = self._scenario.layout
-        killed, vanished = (
-            (2.5, 5.0) if layout.needs_relays else (2.0, 11.0 if layout.kind == "no udp" else 4.0)
-        )
+        if layout.needs_relays:
+            killed = 2.5
+            vanished = 5.0
+        else:
+            killed = 2.0
+            vanished = 11.0 if layout.kind == "no udp" else 4.0
         if "ports" in peer.member.options and 0 <= peer.member.run.started_at - peer.killed_at < killed:
             killed = 3.0  # "It is killed, and a new node takes its port."
         # "A distant peer takes up to four round trips more."
@@ -215,7 +220,8 @@ class Invariants:
                 self._fail("permissions", f"{run.name} has not expelled {name} in time")
 
     def check_whisper(self, run, event):
-        sender, number = self._scenario.runs[event.peer.name], int.from_bytes(event.data)
+        sender = self._scenario.runs[event.peer.name]
+        number = int.from_bytes(event.data)
         last, received_at = run.whispers.get(sender, (-1, 0.0))
         sent_at = sender.whispered_at.get((run.name, last + 1), inf)
         has_exited = (
@@ -226,7 +232,8 @@ class Invariants:
         run.whispers[sender] = number, self._scenario.now
 
     def check_shout(self, run, event):
-        sender, number = self._scenario.runs[event.peer.name], int.from_bytes(event.data)
+        sender = self._scenario.runs[event.peer.name]
+        number = int.from_bytes(event.data)
         numbers = run.shouts[sender]
         if numbers and number <= numbers[-1]:
             self._fail("whispers", f"{run.name} got shout {number} after {numbers[-1]} from {sender.name}")
@@ -351,7 +358,8 @@ class Invariants:
         return any("work" in run.node.own_services for run in runs)
 
     def _check_view(self, run, runs):
-        expected, seen = {other.name for other in runs} - {run.name}, {peer.name for peer in run.node.peers()}
+        expected = {other.name for other in runs} - {run.name}
+        seen = {peer.name for peer in run.node.peers()}
         if revoked := [name for name in seen if self._scenario.runs[name].member.revoked_at < inf]:
             self._fail("permissions", f"{run.name} still has the revoked {revoked[0]} as a peer")
         elif seen != expected:
@@ -449,7 +457,8 @@ class Invariants:
                 continue
             if topic == SHARED_TOPIC and stream.subscription.latest:
                 continue  # It skips all but the newest, which `check_current` expects.
-            last, sent_at = stream.last.get((publisher, topic), -1), publisher.published[topic][number][0]
+            last = stream.last.get((publisher, topic), -1)
+            sent_at = publisher.published[topic][number][0]
             # An earlier message may have been lost, with no later one on its topic to report that.
             is_due = topic.startswith("k/") or sent_at > self._checked_at - 5
             if last < number and is_due and self.may_receive(run, publisher, topic, sent_at):
@@ -503,7 +512,8 @@ class Invariants:
                 topic = f"s/{other.member.name}/last"
                 if other is run or not stream.matches(topic) or stream.subscription.latest:
                     continue
-                sent, received = len(other.published.get(topic, ())), stream.received[other, topic]
+                sent = len(other.published.get(topic, ()))
+                received = stream.received[other, topic]
                 if other.waits_at_end and received != sent:
                     self._fail("ending", f"{stream} has {received} of the last {sent} of {other.name}")
                 if not other.has_lost_output:  # "Its machine fails while the kernel still holds them."

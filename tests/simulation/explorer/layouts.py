@@ -37,9 +37,14 @@ class Layout:
         if size == 2 and self.kind != "two links":  # There is no room for a seed.
             self.kind = "link"
         self.is_local = self.kind in ("link", "two links")
-        self.slow_host, self._added_round_trip, self._is_narrow = None, 0.0, False
-        self.seeds, self.hosts, self.links = [], [], []
-        self._world, self._random = world, random
+        self.slow_host = None
+        self._added_round_trip = 0.0
+        self._is_narrow = False
+        self.seeds = []
+        self.hosts = []
+        self.links = []
+        self._world = world
+        self._random = random
         if self.is_local:
             self._build_local(size)
         else:
@@ -54,8 +59,12 @@ class Layout:
             host.interface.is_wifi = random.random() < 0.1 and not for_drills
         # Everything takes longer on a slow path, so a larger mesh would cost several times the usual CPU time.
         may_be_slow = size <= 3 or for_drills
-        if random.random() < (0.4 if for_drills or has_sensor else 0.15) and may_be_slow:
-            self._slow_down(random.choice([*self.hosts[:3], *[self.sensor_host] * 2 * has_sensor]))
+        slow_share = 0.4 if for_drills or has_sensor else 0.15
+        if random.random() < slow_share and may_be_slow:
+            candidates = list(self.hosts[:3])
+            if has_sensor:
+                candidates += [self.sensor_host] * 2
+            self._slow_down(random.choice(candidates))
         self.has_clock_offsets = random.random() < 0.3
         if self.has_clock_offsets:
             for host in [*self.hosts, *[self.sensor_host] * has_sensor]:
@@ -77,7 +86,8 @@ class Layout:
     def needs_seed(self, first, second):
         """Return whether two hosts may be unable to reach each other without a seed."""
         is_apart = first.interface.link is not second.interface.link
-        return self.needs_relays and is_apart and first not in self.seeds and second not in self.seeds
+        has_seed = first in self.seeds or second in self.seeds
+        return self.needs_relays and is_apart and not has_seed
 
     @property
     def max_latency(self):
@@ -108,16 +118,20 @@ class Layout:
         return f"{self.kind}, {self._added_round_trip:g} s round trip{', 250 kbit/s' * self._is_narrow}"
 
     def _slow_down(self, host):
-        self.slow_host, self._added_round_trip = host, self._random.choice((0.15, 0.3, 0.6, 1.3, 2))
+        self.slow_host = host
+        self._added_round_trip = self._random.choice((0.15, 0.3, 0.6, 1.3, 2))
         self._world.delay(self._added_round_trip / 2, lambda packet, to: host in (packet.sender, to))
         self._is_narrow = self._random.random() < 0.4
         if self._is_narrow:
             for interface in host.interfaces:
-                interface.bandwidth, interface.queue_size = _NARROW, _NARROW_QUEUE
+                interface.bandwidth = _NARROW
+                interface.queue_size = _NARROW_QUEUE
 
     def _link(self, **options):
-        latency, reordering = self._random.choice((1e-4, 3e-4, 2e-3)), self._random.choice((0, 0, 0.02))
-        self.links.append(link := self._world.link(latency=latency, reordering=reordering, **options))
+        latency = self._random.choice((1e-4, 3e-4, 2e-3))
+        reordering = self._random.choice((0, 0, 0.02))
+        link = self._world.link(latency=latency, reordering=reordering, **options)
+        self.links.append(link)
         return link
 
     def _build_local(self, size):
@@ -128,7 +142,8 @@ class Layout:
             self.hosts.append(self._world.host(name, *self._random.sample(links, len(links))))
 
     def _build_sites(self, size, min_members):
-        world, random = self._world, self._random
+        world = self._world
+        random = self._random
         world.backbone.latency = random.choice((0.002, 0.01, 0.04))
         world.backbone.jitter = world.backbone.latency / 4
         count = min(random.choice((1, 1, 2)), size - min_members)
@@ -161,7 +176,8 @@ def limits(world, *, tight):
             (manager, "MAX_QUEUED_FRAMES", 120),
         ]
         for host in world.hosts.values():
-            host.max_buffer_size, host.tcp_buffer_size = 65_536, _TIGHT_TCP_BUFFER
+            host.max_buffer_size = 65_536
+            host.tcp_buffer_size = _TIGHT_TCP_BUFFER
     patches = Patches()
     for module, name, value in values:
         assert hasattr(module, name), f"{module.__name__} no longer has {name}"

@@ -68,10 +68,12 @@ async def retried_attempts(process, departed, found):
     Without an answer, each takes nearly the whole interval, so that occasional samples see one endless task.
     """
     checks = running = {one for one in found if "the check of a port" in one or "a lookup at hubs" in one}
-    pauses, deadline = Counter(), process.host.loop.now + 2 * _RETRY_INTERVAL
+    pauses = Counter()
+    deadline = process.host.loop.now + 2 * _RETRY_INTERVAL
     while checks and process.host.loop.now < deadline:
         await asyncio.sleep(0.01)
-        before, running = running, checks.intersection(references_to(process, departed))
+        before = running
+        running = checks.intersection(references_to(process, departed))
         pauses.update(before - running)
     return {check for check in checks if pauses[check] in (2, 3)}
 
@@ -88,7 +90,8 @@ def _bound_to(callback):
 
 def _frames_of(task):
     """Return `self` and the other arguments of covey's coroutines in a task."""
-    values, coroutine = [], task.get_coro()
+    values = []
+    coroutine = task.get_coro()
     while (frame := getattr(coroutine, "cr_frame", None)) is not None:
         if frame.f_globals["__name__"].startswith("covey"):
             values += [
@@ -102,11 +105,12 @@ def _owner(values, departed):
     """Return the name of a departed node that one of the values, or one of their attributes, stands for."""
     for value in values:
         is_ours = type(value).__module__.startswith("covey")
-        attributes = (
-            (vars(value).values() if hasattr(value, "__dict__") else gc.get_referents(value))
-            if is_ours
-            else ()
-        )
+        if not is_ours:
+            attributes = ()
+        elif hasattr(value, "__dict__"):
+            attributes = vars(value).values()
+        else:
+            attributes = gc.get_referents(value)
         for candidate in (value, *attributes):
             if type(candidate).__name__ in ("Peer", "PeerRecord"):
                 candidate = candidate.uuid

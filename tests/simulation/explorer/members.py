@@ -33,8 +33,12 @@ class Member:
     """
 
     def __init__(self, scenario, name, host, programs, options, *, is_restricted=False):
-        self.scenario, self.name, self.host = scenario, name, host
-        self.programs, self.options, self.is_restricted = programs, options, is_restricted
+        self.scenario = scenario
+        self.name = name
+        self.host = host
+        self.programs = programs
+        self.options = options
+        self.is_restricted = is_restricted
         self.is_seed = "gossip_bind" in options
         self.revoked_at = inf
         self.runs = []
@@ -45,7 +49,8 @@ class Member:
 
     def start(self, **options):
         """Start a new run, whose node also gets these arguments."""
-        self.runs.append(run := Run(self, self.options | options))
+        run = Run(self, self.options | options)
+        self.runs.append(run)
         self.scenario.runs[run.name] = run
 
 
@@ -80,13 +85,22 @@ class Run:
 
     def __init__(self, member, options):
         self.options = options
-        self.member, self.scenario, self.host = member, member.scenario, member.host
+        self.member = member
+        self.scenario = member.scenario
+        self.host = member.host
         self.name = f"{member.name}{'.' * member.name[-1].isdigit()}{len(member.runs) + 1}"
         self.random = random.Random(f"{self.scenario.seed} {self.name}")
-        self.node = self.uuid = self.note = None
-        self.started_at, self.left_at = self.scenario.now, inf
-        self.killed_at, self.has_vanished, self.has_lost_output = inf, False, False
-        self.died_at, self.is_keeper, self.waits_at_end = inf, False, False
+        self.node = None
+        self.uuid = None
+        self.note = None
+        self.started_at = self.scenario.now
+        self.left_at = inf
+        self.killed_at = inf
+        self.has_vanished = False
+        self.has_lost_output = False
+        self.died_at = inf
+        self.is_keeper = False
+        self.waits_at_end = False
         self.has_missed_revocation = self.scenario.security.is_outdated(member.name)
         self.published = defaultdict(list)
         self.unnumbered_topics = set()
@@ -94,14 +108,24 @@ class Run:
         self.connected_at_end = set()
         """The nodes to which it could say goodbye over a connection."""
         self.ended_at = inf
-        self.present, self.entries, self.exits, self.exit_counts = set(), {}, {}, Counter()
-        self.losses, self.services, self.shouts = Counter(), set(), defaultdict(list)
+        self.present = set()
+        self.entries = {}
+        self.exits = {}
+        self.exit_counts = Counter()
+        self.losses = Counter()
+        self.services = set()
+        self.shouts = defaultdict(list)
         self.always_has_last_words = self.random.random() < 0.3
-        self.whispers, self.whispered_at = {}, {}
-        self.streams, self.all_streams, self.will_readers, self.pending = [], [], [], {}
+        self.whispers = {}
+        self.whispered_at = {}
+        self.streams = []
+        self.all_streams = []
+        self.will_readers = []
+        self.pending = {}
         self.requests = Requests(self)
         self.wants_burst = asyncio.Event()
-        self._group, self._tasks = asyncio.TaskGroup(), []
+        self._group = asyncio.TaskGroup()
+        self._tasks = []
         self._ending = asyncio.get_running_loop().create_future()
         self.process = self.host.start(self._main(), self.name)
 
@@ -124,7 +148,8 @@ class Run:
 
     def do(self, coroutine):
         """Run a coroutine as a program, and return its task."""
-        self._tasks.append(task := self.process.call(self._group.create_task, coroutine))
+        task = self.process.call(self._group.create_task, coroutine)
+        self._tasks.append(task)
         return task
 
     async def enter(self, create, *arguments, **options):

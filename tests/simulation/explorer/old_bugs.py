@@ -59,7 +59,8 @@ def _reword(path, fixed, faulty):
     source = textwrap.dedent(inspect.getsource(function))
     assert source.count(fixed) == 1, f"{path} has changed; update {__file__}"
     code = compile(source.replace(fixed, faulty), f"<{path}>", "exec", __future__.annotations.compiler_flag)
-    exec(code, function.__globals__, defined := {})
+    defined = {}
+    exec(code, function.__globals__, defined)
     function.__code__ = defined[function.__name__].__code__
 
 
@@ -217,7 +218,8 @@ def unneeded_connections_stay_open():
 @_bug("calls", "--drills lost-provider")
 def calls_outlive_their_provider():
     def without_calls(exited, caller, uuid):
-        waiting, caller._waiting = caller._waiting, {}
+        waiting = caller._waiting
+        caller._waiting = {}
         exited(caller, uuid)
         caller._waiting = waiting
 

@@ -62,7 +62,9 @@ async def go_online(run):
 
 
 async def publish(run):
-    name, random, node = run.member.name, run.random, run.node
+    name = run.member.name
+    random = run.random
+    node = run.node
     rates = (0.3, 8), (0.5, 8), (0.5, 500), (0.3, 20_000), (1, 100_000)
     interval, size = random.choice(rates[:3] if run.scenario.layout.is_thin else rates)
     await go_online(run)
@@ -75,7 +77,9 @@ async def publish(run):
             case "three":
                 await run.publish(f"k/{name}/three", 8, keep=3, properties=PROPERTIES)
             case "many":
-                log, count = run.published[topic := f"s/{name}/right"], random.randint(2, 8)
+                topic = f"s/{name}/right"
+                log = run.published[topic]
+                count = random.randint(2, 8)
                 values = [payload(len(log) + n, 8) for n in range(count)]
                 log += [(run.scenario.now, 8)] * count
                 await node.publish_many(topic, values)
@@ -96,7 +100,8 @@ async def publish_reliably(run):
 
 async def publish_bursts(run):
     """Publish more than tight buffers hold, or fast enough for multicast, whenever a fault asks for it."""
-    random, name = run.random, run.member.name
+    random = run.random
+    name = run.member.name
     while True:
         await run.wants_burst.wait()
         size, interval = random.choice(
@@ -154,7 +159,8 @@ async def trickle(run):
 
 async def read(run, stream, subscription, delay=0.0):
     while True:
-        for message in await subscription.next_many() if delay else [await anext(subscription)]:
+        messages = await subscription.next_many() if delay else [await anext(subscription)]
+        for message in messages:
             stream.check(message)
         if delay:
             await asyncio.sleep(delay)
@@ -180,7 +186,8 @@ async def configure(run):
 
 async def subscribe_fresh(run):
     max_age = run.random.choice((0.2, 1, 5))
-    pattern, latest = run.random.choice(("k/**", "s/*/left", "s/*/mixed")), run.random.random() < 0.2
+    pattern = run.random.choice(("k/**", "s/*/left", "s/*/mixed"))
+    latest = run.random.random() < 0.2
     async with run.node.subscribe(pattern, latest=latest, max_age=max_age) as subscription:
         await read(run, Stream(run, subscription, max_age=max_age), subscription, run.random.choice((0, 2)))
 
@@ -191,7 +198,8 @@ def subscribe(pattern, *, latest=False, delay=0.0, is_late=False):
             await asyncio.sleep(run.random.uniform(0, 15))
             await call_publisher(run)  # The HELLO of this connection says that nothing is subscribed.
         async with run.node.subscribe(pattern, latest=latest) as subscription:
-            run.streams.append(stream := Stream(run, subscription, is_slow=delay > 0))
+            stream = Stream(run, subscription, is_slow=delay > 0)
+            run.streams.append(stream)
             await read(run, stream, subscription, delay)
 
     program.__name__ = f"subscribe({pattern!r}{', latest' * latest})"
@@ -248,7 +256,8 @@ async def call_publisher(run):
 
 async def work(run):
     """Offer a service that takes some time, and one that streams."""
-    limit, running = run.random.choice((1, 4)), Counter()
+    limit = run.random.choice((1, 4))
+    running = Counter()
 
     @contextmanager
     def handling(call):
@@ -286,13 +295,15 @@ async def call_workers(run):
     random = run.random
     while not run.scenario.is_healed:
         run.pending["work"] = "call to a worker"
-        seconds, timeout = random.choice((0.5, 3, 8)), random.choice((2, 12))
+        seconds = random.choice((0.5, 3, 8))
+        timeout = random.choice((2, 12))
         with suppress(TimeoutError):
             async with asyncio.timeout(random.choice((None, None, 1))):
                 if random.random() < 0.5:
                     await run.requests.call_worker(seconds, timeout=timeout)
                 else:
-                    size, wanted = random.choice((8, 8, 50_000)), random.choice((inf, inf, 3))
+                    size = random.choice((8, 8, 50_000))
+                    wanted = random.choice((inf, inf, 3))
                     await run.requests.stream(8, seconds / 8, timeout=timeout, size=size, wanted=wanted)
         del run.pending["work"]
         await run.pause(1)
@@ -360,7 +371,8 @@ def choose_programs(random, count, *, are_disjoint=False):
             if are_disjoint and random.random() < 0.8:
                 patterns = _patterns_for("a" if index == 1 else random.choice(NAMES[:count]))
             for pattern in random.sample(patterns, random.choice((1, 1, 2, 3))):
-                latest, delay = random.random() < 0.15, random.choice((0, 0, READING_PAUSE))
+                latest = random.random() < 0.15
+                delay = random.choice((0, 0, READING_PAUSE))
                 programs.append(subscribe(pattern, latest=latest, delay=delay, is_late=is_late))
         optional = subscribe_briefly, call, whisper, shout, change_groups
         programs += [program for program in optional if random.random() < 0.3]

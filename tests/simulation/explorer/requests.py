@@ -57,7 +57,8 @@ class Requests:
     """Makes and checks the calls and jobs of one run."""
 
     def __init__(self, run):
-        self._run, self._scenario = run, run.scenario
+        self._run = run
+        self._scenario = run.scenario
         self._invariants = run.scenario.invariants
         self._fail = run.scenario.timeline.violation
         self._requests = []
@@ -72,7 +73,12 @@ class Requests:
         return self.last
 
     def _describe(self, request):
-        kind = "job" if request.is_job else "stream" if request.item_count else "call"
+        if request.is_job:
+            kind = "job"
+        elif request.item_count:
+            kind = "stream"
+        else:
+            kind = "call"
         return f"{kind} {request.number} of {self._run.name}"
 
     # At the provider
@@ -80,7 +86,8 @@ class Requests:
     @contextmanager
     def handling(self, worker, call):
         """Check a handler that runs at `worker` for this run. Yields the request."""
-        request, started_at = self._requests[call.value], self._scenario.now
+        request = self._requests[call.value]
+        started_at = self._scenario.now
         request.workers.append(worker)
         self._check_starts(request)
         self._check_deadline(request, worker, call)
@@ -105,7 +112,8 @@ class Requests:
         """No call starts after its timeout. The tolerance is a round trip, which a fault may have prolonged."""
         if request.is_job:
             return  # Its timeout counts from the start of its handler.
-        now, invariants = self._scenario.now, self._invariants
+        now = self._scenario.now
+        invariants = self._invariants
         is_settled = invariants.is_settled(self._run, worker, request.began_at)
         tolerance = invariants.slack + (0 if is_settled else _SLOW_ROUND_TRIP)
         if request.has_timed_out and now > request.ended_at + tolerance:
@@ -126,7 +134,8 @@ class Requests:
                 )
 
     def _check_starts(self, request):
-        starts, allowed = len(request.workers), request.allowed_starts
+        starts = len(request.workers)
+        allowed = request.allowed_starts
         if starts > allowed:
             self._fail("handlers", f"{self._describe(request)} ran {starts} times, not {allowed}")
 
@@ -139,7 +148,8 @@ class Requests:
 
     def _check_cancellation(self, request, worker, started_at, cancelled_at):
         """A handler is cancelled only if its caller has gone or stopped waiting, or if draining takes too long."""
-        caller, slack = self._run, self._invariants.slack
+        caller = self._run
+        slack = self._invariants.slack
         deadline = (started_at if request.is_job else request.began_at) + request.timeout
         is_abandoned = (
             min(request.ended_at, deadline - slack, caller.left_at, caller.killed_at) <= cancelled_at
@@ -239,7 +249,8 @@ class Requests:
             self._fail("calls", f"{self._describe(request)} fails without a fault: {error!r}")
 
     def _explains_call(self, request, error, providers):
-        caller, invariants = self._run, self._invariants
+        caller = self._run
+        invariants = self._invariants
         # A dead provider may stay listed until the longest timeouts have passed.
         since = request.began_at - invariants.CLEANUP_TIME
         if any(since < run.killed_at < inf for run in providers):
@@ -262,11 +273,9 @@ class Requests:
     def note_exit(self, worker):
         """Check that the calls fail whose provider has just exited."""
         for request in self._requests:
-            if (
-                request.ended_at == inf
-                and worker in request.workers
-                and not (request.is_job or request.is_paused)
-            ):
+            if request.is_job or request.is_paused:
+                continue
+            if request.ended_at == inf and worker in request.workers:
                 self._run.soon(self._check_ended, request, worker)
 
     def _check_ended(self, request, worker):
@@ -290,7 +299,8 @@ class Requests:
         jobs = [
             self._create(timeout, self._run.random.choice((0, 0.1, 1.5)), **options) for _ in range(count)
         ]
-        numbers, results = [job.number for job in jobs], Counter()
+        numbers = [job.number for job in jobs]
+        results = Counter()
         async for result in self._run.node.map("work", numbers, retry=retry, timeout=timeout):
             results[result.job] += 1
             job = self._requests[result.job]

@@ -22,13 +22,17 @@ from .sensors import Sensor
 from .trials import Trial
 
 _MODES = ("open", "secret", "pinned", "authority", "open", "secret", "open")
-_BY_INTEREST, _MIXED, _USUAL = (0,), (0, 2, 3, SMALL_MESH), (SMALL_MESH,)
+_BY_INTEREST = (0,)
+_MIXED = (0, 2, 3, SMALL_MESH)
+_USUAL = (SMALL_MESH,)
 """The sizes of the mesh above which nodes connect by interest. Mixed meshes cross them as members come and go."""
 _FAULT_TIME = 30.0
-_LONG_OUTAGE, _LONG_OUTAGE_EVERY = 3600.0, 100
+_LONG_OUTAGE = 3600.0
+_LONG_OUTAGE_EVERY = 100
 """Every hundredth seed has an outage of an hour, in a small mesh."""
 _MAX_DRILL_TIME = 900.0
-_DRILLS_EVERY, _DRILL_COUNT = 4, 7
+_DRILLS_EVERY = 4
+_DRILL_COUNT = 7
 """Every fourth seed plays some drills instead of random faults."""
 
 
@@ -59,9 +63,13 @@ class Scenario:
     """
 
     def __init__(self, world, timeline, folder, size=None, faults=None, *, is_brief=False, drills=()):
-        self.world, self.timeline, self.folder, self.seed = world, timeline, folder, world.seed
+        self.world = world
+        self.timeline = timeline
+        self.folder = folder
+        self.seed = world.seed
         self.random = random.Random(f"scenario {self.seed}")
-        self.is_brief, self.drills = is_brief, drills
+        self.is_brief = is_brief
+        self.drills = drills
         self.has_long_outage = self.seed % _LONG_OUTAGE_EVERY == 0 and not is_brief
         usual_size = self.random.choice((2, 3) if self.has_long_outage else (2, 2, 3, 3, 3, 4, 6))
         if drills:
@@ -82,10 +90,16 @@ class Scenario:
         self.has_disjoint_topics = self.random.random() < share and not (drills or is_brief)
         self.faults = Faults(self, random.Random(f"faults {self.seed}"), faults)
         self.invariants = Invariants(self)
-        self.security, self.sensor, self.has_relays = None, None, False
-        self.members, self.runs = [], {}
-        self.is_healed, self.dozing_until, self.tcp_delay = False, 0.0, 0.0
-        self.departures_at = self.cpu_time_at_departures = None
+        self.security = None
+        self.sensor = None
+        self.has_relays = False
+        self.members = []
+        self.runs = {}
+        self.is_healed = False
+        self.dozing_until = 0.0
+        self.tcp_delay = 0.0
+        self.departures_at = None
+        self.cpu_time_at_departures = None
         self._waiters = defaultdict(list)
 
     def __str__(self):
@@ -124,7 +138,8 @@ class Scenario:
             waiter.set_result(run)
 
     def next_signal(self, moment):
-        self._waiters[moment].append(waiter := self.world.loop.create_future())
+        waiter = self.world.loop.create_future()
+        self._waiters[moment].append(waiter)
         return waiter
 
     async def play(self):
@@ -135,7 +150,11 @@ class Scenario:
                 await asyncio.sleep(self.random.expovariate(50))
             watching = asyncio.create_task(self.invariants.watch_views())
             await asyncio.sleep(self.random.choice((0, 0.01, 3, 3)))
-            seconds = _FAULT_TIME / (6 if self.is_brief else 3 if self.has_long_outage else 1)
+            seconds = _FAULT_TIME
+            if self.is_brief:
+                seconds /= 6
+            elif self.has_long_outage:
+                seconds /= 3
             async with asyncio.TaskGroup() as group:
                 group.create_task(self.faults.run(seconds))
                 if self.sensor is not None:
@@ -226,7 +245,8 @@ class Scenario:
             await self._check_healing(watching, trial.catch_up_time)
 
     def _create_members(self):
-        layout, self.security = self.layout, MODES[self.mode](self.folder)
+        layout = self.layout
+        self.security = MODES[self.mode](self.folder)
         options = {"multicast": self.random.choice((None, True, False))}
         options["relay"] = self.has_relays = layout.needs_relays or self.random.random() < 0.6
         for host in layout.seeds:
@@ -274,7 +294,8 @@ class Scenario:
     async def _depart(self):
         """End all but one member and the seeds, in order or not, and check that nothing is left of them."""
         self.timeline.note("DEPARTURES")
-        self.departures_at, self.cpu_time_at_departures = self.now, time.process_time()
+        self.departures_at = self.now
+        self.cpu_time_at_departures = time.process_time()
         members = [member for member in self.members if not member.is_seed]
         admitted = [member for member in members if member.revoked_at == inf]
         survivor = self.random.choice(admitted)

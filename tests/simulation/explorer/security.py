@@ -20,7 +20,9 @@ _DAY = 86_400
 class Open:
     """No encryption. The other modes override what they support."""
 
-    can_rotate = can_revoke = can_restrict = False
+    can_rotate = False
+    can_revoke = False
+    can_restrict = False
     informed = None
     """The member from which a revocation has to spread; None if all members read it from the same folder."""
 
@@ -72,7 +74,8 @@ class PinnedKeys(Open):
 
     def __init__(self, folder):
         super().__init__(folder)
-        self._pins, self._keys = Pins(folder), {}
+        self._pins = Pins(folder)
+        self._keys = {}
 
     def enroll(self, name, *, restricted):
         self._keys[name] = self._pins.member(name).keys
@@ -85,7 +88,8 @@ class PinnedKeys(Open):
 
 
 class Certificates(Open):
-    can_revoke = can_restrict = True
+    can_revoke = True
+    can_restrict = True
 
     def __init__(self, folder):
         super().__init__(folder)

@@ -14,7 +14,8 @@ class Sensor:
 
     def __init__(self, scenario, member):
         self.member = member
-        self._scenario, self._invariants = scenario, scenario.invariants
+        self._scenario = scenario
+        self._invariants = scenario.invariants
         self._random = random.Random(f"sensor {scenario.seed}")
         self._topic = f"s/{member.name}/reading"
         self._claims = []
@@ -29,7 +30,9 @@ class Sensor:
 
     async def report(self):
         """Run once. Every subscriber that no fault has affected must have the readings afterwards."""
-        scenario, count, has_published = self._scenario, self._random.choice((1, 1, 20)), asyncio.Event()
+        scenario = self._scenario
+        count = self._random.choice((1, 1, 20))
+        has_published = asyncio.Event()
 
         async def publish(run):
             for _ in range(count):
@@ -38,7 +41,8 @@ class Sensor:
 
         self.member.programs = [programs.watch, publish]
         self.member.start()
-        run, streams = self.member.run, self._running_subscriptions()
+        run = self.member.run
+        streams = self._running_subscriptions()
         async with asyncio.timeout(self._invariants.LEAVING_TIME):
             await has_published.wait()
         peers = set(run.present)

@@ -25,7 +25,9 @@ class Stream:
     """Checks the messages of one subscription."""
 
     def __init__(self, run, subscription, *, is_slow=False, max_age=None):
-        self.subscription, self.is_slow, self._max_age = subscription, is_slow, max_age
+        self.subscription = subscription
+        self.is_slow = is_slow
+        self._max_age = max_age
         self.received = Counter()
         """The number of messages, by publisher and topic."""
         self.last = {}
@@ -38,16 +40,24 @@ class Stream:
         """How often each publisher's last words have arrived, other than from a keeper."""
         self.wills = Counter()
         """The same for last words on a topic of their own."""
-        self.current = self.newest = None
+        self.current = None
+        self.newest = None
         """The last message on the shared topic, and the newest one by `sent`."""
         self._unexplained_repeats = 0
         self.longest_delay = 0.0
-        self._skipped, self._live_count, self._timestamps = 0, 0, {}
-        self.run, self._scenario = run, run.scenario
+        self._skipped = 0
+        self._live_count = 0
+        self._timestamps = {}
+        self.run = run
+        self._scenario = run.scenario
         self._label = f"{run.name} {subscription.pattern!r}{' latest' * subscription.latest}"
-        self._reported, self._total_reported = Counter(), 0
-        self._counting, self._repeated_at = set(), {}
-        self._met_at, self.opened_at, self.closed_at = {}, run.scenario.now, inf
+        self._reported = Counter()
+        self._total_reported = 0
+        self._counting = set()
+        self._repeated_at = {}
+        self._met_at = {}
+        self.opened_at = run.scenario.now
+        self.closed_at = inf
         run.all_streams.append(self)
         self._scenario.timeline.note(f"{self._label} subscribes")
 
@@ -65,7 +75,8 @@ class Stream:
         return self.received[publisher, topic] == count
 
     def check(self, message):
-        scenario, topic = self._scenario, message.topic
+        scenario = self._scenario
+        topic = message.topic
         publisher = scenario.runs[message.publisher.name]
         if not message.stored and publisher not in self._met_at:
             self._met_at[publisher] = scenario.now
@@ -82,7 +93,8 @@ class Stream:
             if message.value == "offline":
                 self._check_last_words(message, publisher)
             return
-        key, number = (publisher, topic), number_of(message)
+        key = (publisher, topic)
+        number = number_of(message)
         last = self.last.get(key, -1)
         if number != last + 1 or message.missed or message.kept:
             scenario.timeline.note(self._describe(message, number, last))
@@ -128,7 +140,8 @@ class Stream:
 
     def _is_repeated_current(self, message):
         """Track the values of the shared topic. Return whether this one repeats the newest after an older one."""
-        previous, newest = self.current, self.newest
+        previous = self.current
+        newest = self.newest
         self.current = message
         is_update = newest is None or message.publisher == newest.publisher
         if is_update or message.sent >= newest.sent:
@@ -146,7 +159,8 @@ class Stream:
         return True
 
     def _check_last_words(self, message, publisher):
-        run, invariants = self.run, self._scenario.invariants
+        run = self.run
+        invariants = self._scenario.invariants
         if message.stored:
             run.soon(invariants.check_stored_last_words, self, publisher)
         else:
@@ -175,14 +189,16 @@ class Stream:
 
     def _may_repeat(self, publisher, topic, number):
         """Allow a kept value again after its publisher's exit, and once more if a fault may have interrupted that."""
-        scenario, exited_at = self._scenario, self.run.exits.get(publisher.name, -inf)
+        scenario = self._scenario
+        exited_at = self.run.exits.get(publisher.name, -inf)
         previous = self._repeated_at.get((publisher, topic, number), -inf)
         self._repeated_at[publisher, topic, number] = scenario.now
         settled_at = scenario.faults.calm_since(self.run, publisher) + scenario.invariants.meeting_time
         return exited_at >= self.opened_at and previous <= max(exited_at, settled_at)
 
     def _check_gap(self, message, key, number, sent_at):
-        reported, is_mixed = self._reported.pop(key), key[1].endswith("/mixed")
+        reported = self._reported.pop(key)
+        is_mixed = key[1].endswith("/mixed")
         is_continuous = key[0].name not in self.run.exits and key in self._counting and not message.stored
         if self.subscription.latest and is_continuous and not message.kept:
             self._skipped += number - self.last[key] - 1
@@ -203,7 +219,8 @@ class Stream:
 
     def _was_open_before(self, publisher, topic):
         """Return whether a topic began while this subscription was established, whatever has happened since."""
-        scenario, log = self._scenario, publisher.published[topic]
+        scenario = self._scenario
+        log = publisher.published[topic]
         began_at = log[0][0] if log else scenario.now
         since = began_at - scenario.invariants.connecting_time - _ANNOUNCING_TIME
         met_at = max(self.run.entries.get(publisher.name, inf), publisher.entries.get(self.run.name, inf))

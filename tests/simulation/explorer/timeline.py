@@ -42,7 +42,8 @@ class Timeline(logging.Handler):
         self.violations.setdefault(invariant, f"at {self._world.now:.1f} s, {detail}")
 
     def emit(self, record):
-        name = process.name if (process := PROCESS.get()) else "-"
+        process = PROCESS.get()
+        name = process.name if process else "-"
         if self._prints:
             self.show(f"    {name} {record.levelname} {record.name}: {self.format(record)}")
         if record.levelno >= logging.WARNING and "is open and unprotected" not in record.getMessage():

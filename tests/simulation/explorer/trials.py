@@ -23,8 +23,11 @@ TRANSITIONS = ("first-catch-up", "resumption", "change-of-interest", "replay", "
 
 class Trial:
     def __init__(self, scenario, publisher, newcomer):
-        self._scenario, self._world, self._faults = scenario, scenario.world, scenario.faults
-        self._publisher, self._newcomer = publisher, newcomer
+        self._scenario = scenario
+        self._world = scenario.world
+        self._faults = scenario.faults
+        self._publisher = publisher
+        self._newcomer = newcomer
         self._random = random.Random(f"trial {scenario.seed}")
         self._has_flooded = False
 
@@ -113,11 +116,13 @@ class Trial:
 
     async def _new_topic(self):
         """Publish the first messages that a subscriber wants, just before or during an outage that replay covers."""
-        random, invariants = self._random, self._scenario.invariants
+        random = self._random
+        invariants = self._scenario.invariants
         await self._join()
         self._newcomer.run.add(interest.read_inbox(self._newcomer))
         await asyncio.sleep(invariants.meeting_time + invariants.connecting_time)
-        publisher, reader = self._publisher.run, self._newcomer.run
+        publisher = self._publisher.run
+        reader = self._newcomer.run
 
         async def interrupt():
             await asyncio.sleep(
@@ -183,7 +188,8 @@ class Trial:
     async def _leave_before_direct_attempt(self):
         """Move the pair to a hub, and let the newcomer leave just before it tries UDP again."""
         await asyncio.sleep(1)
-        world, hosts = self._world, (self._newcomer.host, self._publisher.host)
+        world = self._world
+        hosts = (self._newcomer.host, self._publisher.host)
         attempts = [0.0, 0.0]
 
         def is_attempt(packet, to):
@@ -204,7 +210,8 @@ class Trial:
 
     async def _join(self):
         self._newcomer.start()
-        run, deadline = self._newcomer.run, self._world.now + 3
+        run = self._newcomer.run
+        deadline = self._world.now + 3
         while run.node is None or (
             self._publisher.run.name not in run.present and self._world.now < deadline
         ):
@@ -222,8 +229,10 @@ class Trial:
 
     async def _interrupt(self):
         """Begin an outage after a random number of bytes. The connections do not survive it."""
-        random, newcomer = self._random, self._newcomer
-        size, seconds = int(10 ** random.uniform(3.5, 5)), random.choice((0.1, 3, 8, 12))
+        random = self._random
+        newcomer = self._newcomer
+        size = int(10 ** random.uniform(3.5, 5))
+        seconds = random.choice((0.1, 3, 8, 12))
         with self._faults.disturbing(newcomer.host), self._faults.cut_after(newcomer.host, size) as was_cut:
             await asyncio.wait([was_cut], timeout=1.5)
             await asyncio.sleep(0.5)  # The last bytes are still queued for the port.

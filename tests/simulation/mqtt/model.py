@@ -40,7 +40,8 @@ class Job:
 
 
 def matches(name, topic):
-    wanted, levels = name.split("/"), topic.split("/")
+    wanted = name.split("/")
+    levels = topic.split("/")
     if wanted[-1] == "#":
         wanted.pop()
         levels = levels[: len(wanted)]
@@ -73,13 +74,17 @@ class Model:
         if not continues:
             self.end(client)
         session = self.sessions.setdefault(client, Session(version, is_persistent))
-        session.is_persistent, session.is_connected, session.will = is_persistent, True, will
+        session.is_persistent = is_persistent
+        session.is_connected = True
+        session.will = will
         self.states += [will] if will else []
         return continues
 
     def disconnect(self, client, *, sends_will):
         session = self.sessions[client]
-        will, session.will, session.is_connected = session.will, None, False
+        will = session.will
+        session.will = None
+        session.is_connected = False
         if not session.is_persistent:
             self.end(client)
         if will is not None and sends_will:

@@ -74,7 +74,9 @@ class Device:
                     self._replies.put_nowait(content)
 
     def _receive(self, first, content):
-        end, qos, found = 2 + int.from_bytes(content[:2]), first >> 1 & 3, {}
+        end = 2 + int.from_bytes(content[:2])
+        qos = first >> 1 & 3
+        found = {}
         topic = content[2:end].decode()
         if qos:
             self._client.send(bytes(((0x40, 0x50)[qos - 1], 2)) + content[end : end + 2])

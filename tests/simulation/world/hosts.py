@@ -41,7 +41,8 @@ class Interface:
         self.groups = Counter()
         self.forwarded_until = {}
         """When the switch stops forwarding each group that the host has left."""
-        self.sending_until = self.receiving_until = 0.0
+        self.sending_until = 0.0
+        self.receiving_until = 0.0
 
     def __repr__(self):
         return f"<Interface {self.name} of {self.host.name}, {self.address}>"
@@ -74,9 +75,13 @@ class Interface:
     def describe(self):
         flags = system.Flag.UP | system.Flag.MULTICAST | system.Flag.RUNNING * self.is_plugged
         if self.link is None:
-            flags, hardware, prefix_length = flags | system.Flag.LOOPBACK, system.Hardware.LOOPBACK, 8
+            flags = flags | system.Flag.LOOPBACK
+            hardware = system.Hardware.LOOPBACK
+            prefix_length = 8
         else:
-            flags, hardware, prefix_length = flags | system.Flag.BROADCAST, system.Hardware.ETHERNET, 24
+            flags = flags | system.Flag.BROADCAST
+            hardware = system.Hardware.ETHERNET
+            prefix_length = 24
         return system.Interface(
             self.name, self.index, flags, hardware, 4, self.address, prefix_length, label=self.name
         )
@@ -99,7 +104,9 @@ class Host:
 
     def __init__(self, world, name):
         self.name = name
-        self.loop, self.network, self.random = world.loop, world.network, world.random
+        self.loop = world.loop
+        self.network = world.network
+        self.random = world.random
         self.firewall = None
         self.clock_offset = 0.0
         self.is_root = False
@@ -117,7 +124,8 @@ class Host:
         self._by_address = {}
         self.loopback = Interface(self, "lo", None, "127.0.0.1")
         for name in ("owns", "next_hop", "source_for", "find_interface"):
-            setattr(self, name, lookup := cache(getattr(self, name)))
+            lookup = cache(getattr(self, name))
+            setattr(self, name, lookup)
             self.network.lookups.append(lookup)
 
     def __repr__(self):
@@ -127,7 +135,8 @@ class Host:
 
     def process(self, name=None):
         """Return a new process that runs nothing yet."""
-        self.processes.append(process := Process(self, name or self.name))
+        process = Process(self, name or self.name)
+        self.processes.append(process)
         return process
 
     def start(self, coroutine, name=None):
@@ -169,7 +178,8 @@ class Host:
         return self.interface.address
 
     def add_interface(self, link, address=None, *, name=None, wifi=False):
-        name = name or f"{'wlan' if wifi else 'eth'}{self._last_index - 1}"
+        kind = "wlan" if wifi else "eth"
+        name = name or f"{kind}{self._last_index - 1}"
         interface = Interface(self, name, link, address or link.new_address(), wifi=wifi)
         link.interfaces[interface.address] = interface
         self.interfaces.append(interface)

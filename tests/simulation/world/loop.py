@@ -63,7 +63,8 @@ class _Handle(Struct, eq=False):
 
     def cancel(self):
         self.is_cancelled = True
-        self.callback = self.arguments = None
+        self.callback = None
+        self.arguments = None
 
     def cancelled(self):
         return self.is_cancelled
@@ -110,9 +111,8 @@ class Loop(BaseSelectorEventLoop):
     def call_soon(self, callback, *arguments, context=None):
         if self._closed:
             raise RuntimeError("Event loop is closed")
-        self._ready.append(
-            handle := _Handle(callback, arguments, copy_context() if context is None else context)
-        )
+        handle = _Handle(callback, arguments, copy_context() if context is None else context)
+        self._ready.append(handle)
         return handle
 
     def schedule(self, when, function, *arguments):
@@ -157,16 +157,17 @@ class Loop(BaseSelectorEventLoop):
 
     def _was_interrupted(self, process, uptime):
         """Return whether a process or the run ended before another task could retrieve an exception of that uptime."""
-        return (
-            process is not None
-            and process.uptime < uptime + _RETRIEVAL_TIME
-            and process in self.tasks.values()
-            and (process.is_dead or self.has_due_callbacks(process))
-        )
+        if process is None or process.uptime >= uptime + _RETRIEVAL_TIME:
+            return False
+        if process not in self.tasks.values():
+            return False
+        return process.is_dead or self.has_due_callbacks(process)
 
     def _run_once(self):
         """Run iterations until the loop stops, which saves two calls for each."""
-        ready, events, computed = self._ready, self._events, {}
+        ready = self._ready
+        events = self._events
+        computed = {}
         while True:
             self._iterations += 1
             if self._iterations % _COLLECT_INTERVAL == 0:
@@ -183,7 +184,8 @@ class Loop(BaseSelectorEventLoop):
                 if process is None or process.is_running:
                     self.now += _CALLBACK_TIME
                     try:
-                        handle.context.run(callback := handle.callback, *handle.arguments)
+                        callback = handle.callback
+                        handle.context.run(callback, *handle.arguments)
                     except (SystemExit, KeyboardInterrupt):
                         raise
                     except BaseException as error:
@@ -193,7 +195,9 @@ class Loop(BaseSelectorEventLoop):
                         computed[process] = computed.get(process, 0.0) + process.callback_time
                 elif type(handle) is not _SocketHandle:  # A socket that is still ready is reported again.
                     process.held.append(handle)
-            handle = callback = None  # They must not keep objects alive.
+            # They must not keep objects alive.
+            handle = None
+            callback = None
             if computed:
                 for process, seconds in computed.items():
                     process.block(seconds)
@@ -203,7 +207,8 @@ class Loop(BaseSelectorEventLoop):
 
     def _advance(self):
         """Move the clock until there is something to run. Queue the callbacks of sockets, and then the due timers."""
-        events, timers = self._events, []
+        events = self._events
+        timers = []
         while True:
             while events and events[0][0] <= self.now:
                 _, _, function, argument = heappop(events)
@@ -223,9 +228,11 @@ class Loop(BaseSelectorEventLoop):
             self.now = events[0][0]
 
     def _poll(self):
-        sockets, self.changed = self.changed.values(), {}
+        sockets = self.changed.values()
+        self.changed = {}
         if len(sockets) > 1:
-            self._random.shuffle(sockets := list(sockets))
+            sockets = list(sockets)
+            self._random.shuffle(sockets)
         for sock in sockets:
             if not sock.process.is_running:
                 continue

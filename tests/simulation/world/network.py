@@ -10,7 +10,9 @@ from functools import lru_cache
 
 from msgspec import Struct
 
-TCP, UDP, ICMP = "tcp", "udp", "icmp"
+TCP = "tcp"
+UDP = "udp"
+ICMP = "icmp"
 MTU = 1500
 _HEADER_SIZE = 66
 _LOOPBACK_DELAY = 2e-5
@@ -88,10 +90,12 @@ class Link:
         self.loss = loss
         self.reordering = reordering
         self.reordering_delay = 0.01
-        self.duplication = self.leave_latency = 0.0
+        self.duplication = 0.0
+        self.leave_latency = 0.0
         self.bandwidth = bandwidth
         """The bandwidth that new interfaces get."""
-        self.carries_multicast = self.carries_broadcast = True
+        self.carries_multicast = True
+        self.carries_broadcast = True
         self.router = None
         self.is_backbone = False
         self.interfaces = {}
@@ -151,7 +155,8 @@ class Network:
 
     def send(self, host, packet, interface=None, *, loops_back=True):
         """Send a packet, through a certain interface if it is for many; return when it will have left the host."""
-        now, address = self._loop.now, packet.destination[0]
+        now = self._loop.now
+        address = packet.destination[0]
         packet.sender = host
         self.packets[packet.protocol] += 1
         for tap in self.taps:
@@ -194,8 +199,8 @@ class Network:
         interface, neighbour = host.next_hop(packet.destination[0])
         if neighbour is None or hops > _MAX_HOPS:
             return when
-        is_ideal = interface.is_plugged and not interface.loss and interface.bandwidth is None
-        if is_ideal or (left_at := self._leave(packet, interface, when)) == when:
+        left_at = self._leave(packet, interface, when)
+        if left_at == when:
             self._pass_on(when, packet, neighbour, hops)
         elif left_at is not None:
             self._continue_at(left_at, self._pass_on, packet, neighbour, hops)

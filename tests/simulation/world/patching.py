@@ -52,7 +52,9 @@ def _defaults_of(function):
 
 def _rebind(replacements):
     """Replace objects, given by id, in the globals and default arguments of covey's modules."""
-    for module in covey_modules() if replacements else ():
+    if not replacements:
+        return
+    for module in covey_modules():
         names = vars(module)
         if not replacements.keys().isdisjoint(map(id, names.values())):
             names.update({name: replacements.get(id(value), value) for name, value in names.items()})

@@ -40,7 +40,8 @@ class Process:
         self._is_stopped = False
         self._blocked_until = -inf
         self._entered = []
-        self._uptime, self._changed_at = 0.0, host.loop.now
+        self._uptime = 0.0
+        self._changed_at = host.loop.now
 
     def __repr__(self):
         return f"<Process {self.name}>"
@@ -68,7 +69,8 @@ class Process:
 
     async def enter(self, manager):
         """Enter an asynchronous context manager, such as a subscription, and stay in it until `exit`."""
-        entered, released = self._loop.create_future(), asyncio.Event()
+        entered = self._loop.create_future()
+        released = asyncio.Event()
 
         async def hold():
             try:
@@ -119,18 +121,23 @@ class Process:
 
     def revive(self):
         """Let even a killed process run again, so that its tasks can be cancelled when the world ends."""
-        self.is_dead, self._blocked_until, self.callback_time = False, -inf, 0.0
+        self.is_dead = False
+        self._blocked_until = -inf
+        self.callback_time = 0.0
         self.resume()
 
     def _set_running(self, is_running):
-        self._uptime, self._changed_at = self.uptime, self._loop.now
+        self._uptime = self.uptime
+        self._changed_at = self._loop.now
         self.is_running = is_running
 
     def _continue(self, timers_first=False):
-        if self.is_running or self.is_dead or self._is_stopped or self._loop.now < self._blocked_until:
+        is_paused = self._is_stopped or self._loop.now < self._blocked_until
+        if self.is_running or self.is_dead or is_paused:
             return
         self._set_running(True)
-        held, self.held = self.held, []
+        held = self.held
+        self.held = []
         for sock in self.sockets:
             sock.wake()
         for handle in held:

@@ -63,5 +63,6 @@ class Router(Host):
             port = packet.source[1] if self.nat == "cone" else self.random.randrange(1024, 65536)
             while (protocol, port) in self._inner_ends:
                 port = self.random.randrange(1024, 65536)
-            self._public_ports[key], self._inner_ends[protocol, port] = port, packet.source
+            self._public_ports[key] = port
+            self._inner_ends[protocol, port] = packet.source
         return self._public_ports[key]

@@ -20,7 +20,8 @@ _FIRST_DESCRIPTOR = 1 << 24
 _SO_RCVBUFFORCE = 33
 _RTM_NEWADDR = 20
 _HOST_NAMES = {"": ANY, "localhost": "127.0.0.1", "<broadcast>": "255.255.255.255"}
-_family_of, _kind_of = cache(socket.AddressFamily), cache(socket.SocketKind)
+_family_of = cache(socket.AddressFamily)
+_kind_of = cache(socket.SocketKind)
 
 
 def failure(code):
@@ -31,10 +32,16 @@ class Socket:
     protocol = None
 
     def __init__(self, process, family, kind, proto=0):
-        self.process, self.host, self.loop = process, process.host, process.host.loop
-        self.family, self.type, self.proto = _family_of(family), _kind_of(kind), proto
-        self.reader = self.writer = None
-        self.local = self.remote = None
+        self.process = process
+        self.host = process.host
+        self.loop = process.host.loop
+        self.family = _family_of(family)
+        self.type = _kind_of(kind)
+        self.proto = proto
+        self.reader = None
+        self.writer = None
+        self.local = None
+        self.remote = None
         self.options = {}
         self.error = 0
         self.is_closed = False
@@ -80,7 +87,8 @@ class Socket:
     def close(self):
         if not self.is_closed:
             self.is_closed = True
-            self.reader = self.writer = None
+            self.reader = None
+            self.writer = None
             del self.loop.sockets[self.descriptor]
             self.release()
 
@@ -108,7 +116,8 @@ class Socket:
         if level == SOL_SOCKET and name == _SO_RCVBUFFORCE:
             if not self.host.is_root:
                 raise failure(errno.EPERM)
-            name, value = SO_RCVBUF, 2 * value
+            name = SO_RCVBUF
+            value = 2 * value
         elif level == SOL_SOCKET and name in (SO_RCVBUF, SO_SNDBUF):
             value = max(2 * min(value, self.host.max_buffer_size), 4096)
         self.options[level, name] = value
@@ -117,7 +126,8 @@ class Socket:
         self._check_open()
         if level == SOL_SOCKET:
             if name == socket.SO_ERROR:
-                error, self.error = self.error, 0
+                error = self.error
+                self.error = 0
                 return error
             if name in (SO_RCVBUF, SO_SNDBUF):
                 return self.buffer_size(name)
@@ -140,7 +150,8 @@ class Socket:
         for other in self.host.bound[self.protocol].get(port, ()):
             if (host == other.local[0] or ANY in (host, other.local[0])) and not self._may_share_port(other):
                 raise failure(errno.EADDRINUSE)
-        self.local, self._is_bound = (host, port), True
+        self.local = (host, port)
+        self._is_bound = True
         self.host.bound[self.protocol].setdefault(port, []).append(self)
 
     def getsockname(self):
@@ -166,7 +177,8 @@ class Socket:
             raise failure(errno.EBADF)
 
     def _raise_pending_error(self):
-        error, self.error = self.error, 0
+        error = self.error
+        self.error = 0
         raise failure(error)
 
 

@@ -27,13 +27,15 @@ class StreamSocket(Socket):
         super().__init__(*arguments)
         self.connection = None
         self.backlog = None
-        self._backlog_size = self._peer_pid = 0
+        self._backlog_size = 0
+        self._peer_pid = 0
 
     def release(self):
         super().release()
         if self.connection is not None:
             self.connection.close(abort=self.options.get((SOL_SOCKET, socket.SO_LINGER)) == _NO_LINGER)
-        backlog, self.backlog = self.backlog, None
+        backlog = self.backlog
+        self.backlog = None
         for sock in backlog or ():
             sock.abort()
 
@@ -85,7 +87,8 @@ class StreamSocket(Socket):
             overlaps = self.local[0] == other.local[0] or ANY in (self.local[0], other.local[0])
             if other is not self and other.backlog is not None and overlaps:
                 raise failure(errno.EADDRINUSE)
-        self.backlog, self._backlog_size = self.backlog or deque(), backlog
+        self.backlog = self.backlog or deque()
+        self._backlog_size = backlog
 
     def answer(self, packet):
         """Answer a SYN, unless the backlog is full."""
@@ -93,7 +96,9 @@ class StreamSocket(Socket):
             return
         sock = StreamSocket(self.process, self.family, self.type, self.proto)
         del self.process.sockets[sock]  # It is the kernel's until it is accepted.
-        sock.options, sock.local, sock.remote = dict(self.options), packet.destination, packet.source
+        sock.options = dict(self.options)
+        sock.local = packet.destination
+        sock.remote = packet.source
         sock._peer_pid = packet.process.pid
         sock.connection = Connection(sock, sock.local, sock.remote)
         sock.connection.open(self._queue, packet.header)

@@ -63,7 +63,8 @@ def _process():
 
 
 def _replace_clocks(patches, loop):
-    get_ident, thread = threading.get_ident, threading.get_ident()
+    get_ident = threading.get_ident
+    thread = threading.get_ident()
 
     def replace(name, function):
         original = getattr(time, name)
@@ -82,7 +83,8 @@ def _replace_clocks(patches, loop):
         return int(loop.now * 1e9)
 
     def time_ns():
-        offset = process.host.clock_offset if (process := PROCESS.get()) else 0
+        process = PROCESS.get()
+        offset = process.host.clock_offset if process else 0
         return _EPOCH * 10**9 + int((loop.now + offset) * 1e9)
 
     def sleep(seconds):
@@ -118,11 +120,9 @@ def _replace_randomness(patches, entropy):
 
 def _remember_signatures(patches):
     """Skip the verification of what this world has just signed with the same key. Anything else is verified."""
-    real_sign, real_open, messages = (
-        nacl.bindings.crypto_sign,
-        nacl.bindings.crypto_sign_open,
-        BoundedTable(1024),
-    )
+    real_sign = nacl.bindings.crypto_sign
+    real_open = nacl.bindings.crypto_sign_open
+    messages = BoundedTable(1024)
 
     def sign(message, secret):
         signed = real_sign(message, secret)
@@ -258,7 +258,8 @@ def _is_hashed_by_address(kind):
 
 def _replace_hashes(patches):
     """Hash covey's objects by number instead of address, so that sets of them have the same order in every run."""
-    numbers, keep = {}, []
+    numbers = {}
+    keep = []
 
     def number_of(instance):
         try:

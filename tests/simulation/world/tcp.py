@@ -16,7 +16,13 @@ from msgspec import Struct
 from .network import TCP, Packet, subnet_of
 from .sockets import ANY
 
-SYN, SYN_ACK, DATA, FIN, ACK, PROBE, RESET = "SYN", "SYN-ACK", "DATA", "FIN", "ACK", "PROBE", "RESET"
+SYN = "SYN"
+SYN_ACK = "SYN-ACK"
+DATA = "DATA"
+FIN = "FIN"
+ACK = "ACK"
+PROBE = "PROBE"
+RESET = "RESET"
 
 _MSS = 1448
 SEGMENT_SIZES = (_MSS, 11 * _MSS, 45 * _MSS, 45 * _MSS)
@@ -24,8 +30,11 @@ SEGMENT_SIZES = (_MSS, 11 * _MSS, 45 * _MSS, 45 * _MSS)
 _INITIAL_WINDOW = 10 * _MSS
 _SMALL_QUEUE = 128 << 10
 """Bytes that a connection may have waiting for its interface, as with Linux's TCP small queues."""
-_SYN_TIMEOUT, _MIN_TIMEOUT, _MAX_TIMEOUT = 1.0, 0.2, 120.0
-_SYN_RETRIES, _ORPHAN_RETRIES = 6, 8
+_SYN_TIMEOUT = 1.0
+_MIN_TIMEOUT = 0.2
+_MAX_TIMEOUT = 120.0
+_SYN_RETRIES = 6
+_ORPHAN_RETRIES = 8
 _GIVE_UP_AFTER = 924.6
 _ARP_TIMEOUT = 3.0
 _FIN_WAIT = 60.0
@@ -65,29 +74,42 @@ class Connection:
 
     def __init__(self, sock, local, remote):
         self.sock = sock
-        self.is_established = self.is_over = self.has_received_fin = self.is_shut_down = False
+        self.is_established = False
+        self.is_over = False
+        self.has_received_fin = False
+        self.is_shut_down = False
         self.received = bytearray()
         self.unsent = bytearray()
-        self.retries = self.probes = 0
+        self.retries = 0
+        self.probes = 0
         self.in_flight = deque()
         """The kind, sequence number and data of each unacknowledged segment."""
         self.heard_at = sock.loop.now
-        self._host, self._loop, self._ends = sock.host, sock.loop, (local, remote)
-        self._on_established = self._syn_sent_at = None
-        self._is_orphan = self._has_sent_fin = False
-        self._next = self._acknowledged = self._expected = 0
+        self._host = sock.host
+        self._loop = sock.loop
+        self._ends = (local, remote)
+        self._on_established = None
+        self._syn_sent_at = None
+        self._is_orphan = False
+        self._has_sent_fin = False
+        self._next = 0
+        self._acknowledged = 0
+        self._expected = 0
         self._early = {}
         self._leaving = deque()
         """The departure time and sequence number of each segment that waits for the interface."""
         self._is_throttled = False
-        self._peer_limit = self._advertised = 0
-        self._congestion_window, self._threshold = _INITIAL_WINDOW, inf
+        self._peer_limit = 0
+        self._advertised = 0
+        self._congestion_window = _INITIAL_WINDOW
+        self._threshold = inf
         self._recovering_until = 0
         self._undo = None
         """The time of an unanswered retransmission timeout, and the congestion window and threshold before it."""
         self.round_trip = 0.0
         self._waiting_since = self._opened_at = self._probed_at = self._loop.now
-        self._retransmit_at = self._timer_at = inf
+        self._retransmit_at = inf
+        self._timer_at = inf
         self._host.connections[self._ends] = self
 
     @property
@@ -148,7 +170,9 @@ class Connection:
     # Sending
 
     def _send(self, kind, sequence=0, data=b"", echo=None):
-        host, sock, (local, remote) = self._host, self.sock, self._ends
+        host = self._host
+        sock = self.sock
+        local, remote = self._ends
         if not host.owns(local[0]):
             return self._loop.now
         if (window := sock.buffer_size(SO_RCVBUF) - len(self.received)) < 0:
@@ -164,10 +188,9 @@ class Connection:
         if self.retries and self.in_flight:  # After a timeout, Linux's window holds only the retransmission.
             return
         while unsent:
-            size = min(
-                len(unsent), min(self._peer_limit, self._acknowledged + self._congestion_window) - self._next
-            )
-            if size <= 0 or (self._leaving and self._throttle()):
+            limit = min(self._peer_limit, self._acknowledged + self._congestion_window)
+            size = min(len(unsent), limit - self._next)
+            if size <= 0 or self._throttle():
                 break
             if size > _MSS:
                 size = min(size, self._host.random.choice(self._host.segment_sizes))
@@ -181,9 +204,11 @@ class Connection:
             self._restart_retransmission()
 
     def _send_new(self, kind, data):
-        self.in_flight.append((kind, sequence := self._next, data))
+        sequence = self._next
+        self.in_flight.append((kind, sequence, data))
         self._next += len(data) or 1
-        if (left_at := self._send(kind, sequence, data)) > self._loop.now:
+        left_at = self._send(kind, sequence, data)
+        if left_at > self._loop.now:
             self._leaving.append((left_at, sequence))
 
     def _throttle(self):
@@ -213,7 +238,8 @@ class Connection:
             self._syn_sent_at = header.timestamp
             self._send(ACK if self.is_established else SYN_ACK, echo=header.timestamp)
             return
-        self.heard_at, self.probes = self._loop.now, 0
+        self.heard_at = self._loop.now
+        self.probes = 0
         if not self.is_established and not self._establish(header):
             return
         if (limit := header.acknowledged + header.window) > self._peer_limit:
@@ -231,8 +257,7 @@ class Connection:
         if self._undo and header.acknowledged > self._acknowledged:
             self._undo_if_spurious(header.timestamp if header.echo is None else header.echo)
         self._handle_acknowledgement(header.acknowledged, has_gap=kind is ACK and header.sequence)
-        if self.has_received_fin:
-            self._end_if_finished()
+        self._end_if_finished()
 
     def _establish(self, header):
         if self._on_established is None and header.kind is not SYN_ACK:
@@ -244,7 +269,8 @@ class Connection:
             self.round_trip = self._loop.now - header.echo
         elif not self.retries:
             self.round_trip = self._loop.now - self._opened_at
-        self.retries, self._retransmit_at = 0, inf
+        self.retries = 0
+        self._retransmit_at = inf
         self.set_timer()
         self.sock.wake()
         if self._on_established is not None:
@@ -262,7 +288,8 @@ class Connection:
 
     def _undo_if_spurious(self, echo):
         """End the recovery if a segment was only delayed, as Linux does (RFC 3522)."""
-        (timed_out_at, *before), self._undo = self._undo, None
+        timed_out_at, *before = self._undo
+        self._undo = None
         if echo < timed_out_at:
             self._congestion_window, self._threshold = before
             self._recovering_until = 0
@@ -270,7 +297,9 @@ class Connection:
     def _handle_acknowledgement(self, acknowledged, has_gap):
         in_flight = self.in_flight
         if (progress := acknowledged - self._acknowledged) > 0:
-            self._acknowledged, self.retries, self._retransmit_at = acknowledged, 0, inf
+            self._acknowledged = acknowledged
+            self.retries = 0
+            self._retransmit_at = inf
             while in_flight and in_flight[0][1] < acknowledged:
                 kind, sequence, data = in_flight.popleft()
                 # A fault can truncate a segment, so that only its start is acknowledged.
@@ -285,7 +314,8 @@ class Connection:
         elif has_gap and in_flight and acknowledged >= self._recovering_until:
             self._retransmit()
         if not in_flight and self._peer_limit > self._next:
-            self.retries, self._retransmit_at = 0, inf
+            self.retries = 0
+            self._retransmit_at = inf
         if in_flight or self.unsent or self.is_shut_down:
             self._send_more()
 
@@ -321,7 +351,8 @@ class Connection:
             return self.heard_at + _FIN_WAIT
         if not self.sock.options.get((SOL_SOCKET, socket.SO_KEEPALIVE)):
             return inf
-        idle, interval = self._option(socket.TCP_KEEPIDLE, 7200), self._option(socket.TCP_KEEPINTVL, 75)
+        idle = self._option(socket.TCP_KEEPIDLE, 7200)
+        interval = self._option(socket.TCP_KEEPINTVL, 75)
         return self._probed_at + interval if self.probes else self.heard_at + idle
 
     def _deadline(self):
@@ -346,11 +377,12 @@ class Connection:
         self.set_timer()
 
     def _repeat_handshake(self):
-        address, waited = self._ends[1][0], self._loop.now - self._opened_at
+        address = self._ends[1][0]
+        waited = self._loop.now - self._opened_at
         interface, neighbour = self._host.next_hop(address)
         is_on_link = interface is not None and interface.link.subnet == subnet_of(address)
-        is_absent = is_on_link and not (neighbour and neighbour.is_plugged and interface.is_plugged)
-        if is_absent and waited >= _ARP_TIMEOUT:
+        is_present = neighbour and neighbour.is_plugged and interface.is_plugged
+        if is_on_link and not is_present and waited >= _ARP_TIMEOUT:
             self.discard(errno.EHOSTUNREACH)
         elif self.retries >= _SYN_RETRIES or waited >= self._option(socket.TCP_USER_TIMEOUT, inf) / 1000:
             self.discard(errno.ETIMEDOUT)
@@ -388,5 +420,6 @@ class Connection:
             self._probe()
 
     def _probe(self):
-        self.probes, self._probed_at = self.probes + 1, self._loop.now
+        self.probes += 1
+        self._probed_at = self._loop.now
         self._send(PROBE)

@@ -24,9 +24,11 @@ _BINDTODEVICE = SOL_SOCKET, 25
 _FILTER = SOL_SOCKET, 26
 _RXQ_OVFL = SOL_SOCKET, 40
 _SEGMENT = 17, 103
-_SIOCGSTAMPNS, _TIOCOUTQ = 0x8907, 0x5411
+_SIOCGSTAMPNS = 0x8907
+_TIOCOUTQ = 0x5411
 _PKTINFO_FORMAT = struct.Struct("@i4s4s")
-_MAX_SIZE, _HEADER_SIZE = 65_507, 8
+_MAX_SIZE = 65_507
+_HEADER_SIZE = 8
 _OVERHEAD = 768
 """Bytes that a datagram takes in a socket's buffer beyond its data."""
 
@@ -83,7 +85,8 @@ class DatagramSocket(Socket):
         self.overflows = 0
         self._received = deque()
         self._received_size = 0
-        self._last_arrival = self._filter = None
+        self._last_arrival = None
+        self._filter = None
         self._leaving = deque()
         """The departure time and size of each datagram that still takes room in the send buffer."""
         self._leaving_size = 0
@@ -105,7 +108,8 @@ class DatagramSocket(Socket):
         source = self._choose_source(remote[0], None, None)[0]
         if self.local is None:
             self.bind_end(source, 0)
-        self.local, self.remote = (source, self.local[1]), remote
+        self.local = (source, self.local[1])
+        self.remote = remote
 
     def getpeername(self):
         if self.remote is None:
@@ -138,7 +142,8 @@ class DatagramSocket(Socket):
 
     def _interface_in(self, request):
         """Return the interface that an address and an optional index select."""
-        index, address = int.from_bytes(request[4:8], "little"), socket.inet_ntoa(request[:4])
+        index = int.from_bytes(request[4:8], "little")
+        address = socket.inet_ntoa(request[:4])
         if not index and address == ANY:
             return self.host.interface
         if (interface := self.host.find_interface(index or address)) is None:
@@ -174,7 +179,9 @@ class DatagramSocket(Socket):
         data = b"".join(buffers)
         destination = self.remote if address is None else self._parse(address)
         self._check_sendable(data, destination)
-        interface, source, step = None, None, len(data) or 1
+        interface = None
+        source = None
+        step = len(data) or 1
         for level, kind, value in ancillary:
             if (level, kind) == _PKTINFO:
                 index, packed, _ = _PKTINFO_FORMAT.unpack(value)
@@ -212,13 +219,9 @@ class DatagramSocket(Socket):
 
     def _choose_source(self, destination, source, interface):
         host = self.host
-        if (
-            source is None
-            and self.local is not None
-            and self.local[0] != ANY
-            and not is_for_many(self.local[0])
-        ):
-            source = self.local[0]
+        bound = ANY if self.local is None else self.local[0]
+        if source is None and bound != ANY and not is_for_many(bound):
+            source = bound
         if source is not None and not host.owns(source):
             raise failure(errno.ENETUNREACH)
         if is_for_many(destination):
@@ -237,7 +240,11 @@ class DatagramSocket(Socket):
         if is_multicast(destination) and _MULTICAST_IF in self.options:
             return self.options[_MULTICAST_IF]
         on_link = [one for one in host.interfaces if one.link.subnet == subnet_of(destination)]
-        return next(iter(on_link or ([host.interface_at(source)] if source else host.interfaces)), None)
+        if on_link:
+            return on_link[0]
+        if source:
+            return host.interface_at(source)
+        return next(iter(host.interfaces), None)
 
     def _unsent_size(self):
         while self._leaving and self._leaving[0][0] <= self.loop.now:

@@ -125,8 +125,10 @@ class World:
 
     def _clean_up(self):
         """Cancel all tasks, so that none is finalized during a later test. What they report meanwhile is ignored."""
-        errors, self.errors = self.errors, []
-        error_count, log_level = unexpected.count(), logging.root.manager.disable
+        errors = self.errors
+        self.errors = []
+        error_count = unexpected.count()
+        log_level = logging.root.manager.disable
         logging.disable()
         self.network.taps.clear()
         self.network.rules[:] = []
@@ -146,13 +148,15 @@ class World:
         finally:
             self.loop.close()
             logging.disable(log_level)
-            self.errors, unexpected._error_count = errors, error_count
+            self.errors = errors
+            unexpected._error_count = error_count
             self.loop.set_exception_handler(lambda *_: None)
 
 
 @contextmanager
 def _repeatable(seed):
-    state, was_collecting = random.getstate(), gc.isenabled()
+    state = random.getstate()
+    was_collecting = gc.isenabled()
     random.seed(seed)
     gc.disable()
     try:
