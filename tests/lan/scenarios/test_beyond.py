@@ -11,8 +11,8 @@ from covey.security.secret import Secret
 from tests.conftest import LanFactory
 from tests.discovery.etcd_server import EtcdServer
 from tests.lan import Host
+from tests.lan.reachability import talk, until_at
 from tests.lan.routed import connections_to, pods, two_lans
-from tests.lan.scenarios.test_changes import talk, until_at
 from tests.mesh.conftest import RemoteFactory, remote
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.mesh.remote import RemoteNode

@@ -7,9 +7,8 @@ import asyncio
 import pytest
 
 from tests.conftest import LanFactory
+from tests.lan.reachability import talk, until_at
 from tests.mesh.conftest import RemoteFactory, remote
-from tests.mesh.remote import RemoteNode
-from tests.waiting import until
 
 __all__ = ["remote"]
 
@@ -19,24 +18,6 @@ pytestmark = pytest.mark.lan
 @pytest.fixture
 def security_mode() -> str:
     return "secret"
-
-
-async def talk(one: RemoteNode, other: RemoteNode, word: str) -> None:
-    """Make each node whisper to the other."""
-    for speaker, listener in ((one, other), (other, one)):
-        await speaker.ask("whisper", uuid=listener.uuid, frames=[word])
-        assert (await listener.wait_event("Whisper"))["frames"] == [word]
-
-
-async def until_at(node: RemoteNode, address: str) -> None:
-    """Wait until its one peer is at an address."""
-
-    async def has_moved() -> bool:
-        return [peer["endpoint"].rpartition(":")[0] for peer in await node.ask("peers")] == [
-            f"tcp://{address}"
-        ]
-
-    await until(has_moved, interval=0.1)
 
 
 async def test_a_new_address_is_followed(remote: RemoteFactory, lan: LanFactory, options: list[str]) -> None:

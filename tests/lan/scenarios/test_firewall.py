@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.lan.scenarios.test_doctor import COVEY, answering, doctor
+from tests.lan.doctor import COVEY, answering, doctor
 
 DENY = """nft add table inet own
 nft 'add chain inet own input { type filter hook input priority 0; policy drop; }'

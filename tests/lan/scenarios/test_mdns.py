@@ -10,8 +10,8 @@ from uuid import uuid4
 import pytest
 
 from tests.conftest import LanFactory
-from tests.discovery.counterparts import need
 from tests.lan import Host, Program
+from tests.lan.avahi import avahi_browse, start_avahi
 
 pytestmark = pytest.mark.lan
 
@@ -19,12 +19,6 @@ PROGRAM = str(Path(__file__).parents[2] / "discovery" / "programs" / "covey_mdns
 
 SPACE = "\\032"
 """How avahi-browse writes a space in a name."""
-
-AVAHI = """
-mkdir -p /run/dbus /run/avahi-daemon
-dbus-daemon --system --fork --nopidfile >/run/dbus.log 2>&1
-avahi-daemon --daemonize --no-drop-root --no-chroot --no-rlimits >/run/avahi.log 2>&1
-"""
 
 
 ADVERTISE = """
@@ -39,16 +33,6 @@ asyncio.run(main())
 
 async def covey_mdns(host: Host, *words: str) -> Program:
     return await host.start([sys.executable, PROGRAM, *words])
-
-
-def start_avahi(host: Host) -> None:
-    need("avahi")
-    host.shell(AVAHI)
-
-
-async def avahi_browse(host: Host, service_type: str) -> Program:
-    """Print `=;eth0;IPv4;name;type;domain;host;address;port;"txt"` lines."""
-    return await host.start(["stdbuf", "-oL", "avahi-browse", "--parsable", "--resolve", service_type])
 
 
 async def test_hosts_find_each_other_and_hear_goodbye(lan: LanFactory) -> None:

@@ -12,6 +12,7 @@ import sys
 import pytest
 
 from tests.lan.behind_nat import isolated_clients, only_port, two_sites
+from tests.lan.reachability import talk_in_pairs
 from tests.mesh.conftest import remote
 from tests.waiting import TIMEOUT, until
 
@@ -38,28 +39,11 @@ async def meet(remote, server, others, options=(), more=()):
     return nodes
 
 
-async def talk(nodes):
-    """Exchange whispers and published messages in both directions between all pairs."""
-    for sender in nodes:
-        for receiver in nodes:
-            if sender is not receiver:
-                await sender.ask("whisper", uuid=receiver.uuid, frames=[f"from {sender.uuid}"])
-                await receiver.wait_event("Whisper", uuid=sender.uuid)
-    for node in nodes:
-        await node.ask("subscribe", topic="t/")
-    for sender in nodes:
-        await sender.ask("wait_subscribed", topic="t/x", count=len(nodes) - 1)
-        await sender.ask("publish", topic="t/x", data=sender.uuid)
-        for receiver in nodes:
-            if receiver is not sender:
-                await receiver.wait_event("message", data=sender.uuid)
-
-
 @pytest.mark.parametrize("layout", [two_sites, isolated_clients, lambda lan: only_port(lan, 5670)])
 async def test_members_that_cannot_connect_talk_through_a_seed(remote, lan, options, layout):
     server, *others = layout(lan)
     seed, *others = await meet(remote, server, others, options)
-    await talk([seed, *others])
+    await talk_in_pairs([seed, *others])
     assert (await seed.ask("statistics"))["relayed"] > 0
 
 
@@ -75,7 +59,7 @@ async def test_one_member_with_a_seed_suffices_in_each_lan_behind_nat(remote, la
         neighbours.append(await remote(name, host, *options))
     for node, other in zip(neighbours, ("arm", "desk"), strict=True):
         await node.wait_alive("seed", "m0", "m1", other)
-    await talk(neighbours)
+    await talk_in_pairs(neighbours)
 
 
 def connections(host):
@@ -142,4 +126,4 @@ async def test_a_router_and_a_member_behind_it_may_use_the_same_ports(remote, la
     assert (event["event"], event["name"]) == ("Entered", "inner")  # It has not replaced the router's node.
     await inner.wait_alive("seed", "m0")
     await router.wait_alive("seed", "inner")
-    await talk([seed, router, inner])
+    await talk_in_pairs([seed, router, inner])

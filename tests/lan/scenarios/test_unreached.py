@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.lan.behind_nat import isolated_clients, no_connections, two_sites
-from tests.lan.scenarios.test_relay import talk
+from tests.lan.reachability import talk_in_pairs
 from tests.mesh.conftest import remote
 
 __all__ = ["remote"]
@@ -53,7 +53,7 @@ async def test_a_node_that_accepts_no_connections_makes_them_itself(remote, lan,
     nodes = [await remote("one", one, *options), await remote("other", other, *options)]
     for node in nodes:
         await node.wait_event("Entered")
-    await talk(nodes)
+    await talk_in_pairs(nodes)
 
 
 async def test_the_doctor_says_how_a_seed_sees_this_host(lan):

@@ -31,7 +31,7 @@ def test_a_wrong_type_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.lan
 @pytest.mark.interop
 async def test_avahi_services_are_listed(lan: LanFactory) -> None:
-    from tests.lan.scenarios.test_mdns import start_avahi
+    from tests.lan.avahi import start_avahi
 
     need("avahi")
     first, second = lan(2).hosts

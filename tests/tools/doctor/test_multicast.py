@@ -10,7 +10,7 @@ from covey.system.interfaces import interface_addresses
 from covey.tools.doctor.diagnose_multicast import diagnose_multicast
 from covey.tools.doctor.facts import MulticastFacts, ProbeResults, Verdict
 from covey.tools.doctor.multicast import MulticastResponder, examine_multicast
-from tests.lan.scenarios.test_doctor import COVEY, Examination, answering, doctor
+from tests.lan.doctor import COVEY, Examination, answering, doctor
 
 STREAM = f"""
 import socket, time
