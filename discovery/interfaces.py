@@ -138,7 +138,8 @@ def routable_addresses(pins: Sequence[str] = ()) -> tuple[list[str], list[str]]:
         if pins:
             preferred.append(row.address)
         elif not row.has(Flag.LOOPBACK):
-            (others if why_skipped(row) else preferred).append(row.address)
+            addresses = others if why_skipped(row) else preferred
+            addresses.append(row.address)
     return preferred, others
 
 
@@ -159,11 +160,8 @@ def choose(
             kind = InterfaceUnavailable if numeric_family(pin) else InterfaceError
             raise kind(pin, f"no such interface or address; available: {_describe_all(rows)}")
         if not any(candidate.is_used or candidate.reason == _DUPLICATE for candidate in matches):
-            kind = (
-                InterfaceUnavailable
-                if any(candidate.reason in _TEMPORARY for candidate in matches)
-                else InterfaceError
-            )
+            is_temporary = any(candidate.reason in _TEMPORARY for candidate in matches)
+            kind = InterfaceUnavailable if is_temporary else InterfaceError
             raise kind(pin, f"cannot be used: {_reasons(matches)}")
     return candidates
 
@@ -199,6 +197,8 @@ def _without_duplicates(candidates: Iterable[Candidate]) -> list[Candidate]:
 def _with_ipv6(candidates: Iterable[Candidate], *, ipv6: bool | None) -> list[Candidate]:
     """Exclude IPv6 if it is disabled, or not needed alongside IPv4."""
     result = list(candidates)
+    if ipv6:
+        return result
     has_ipv4 = {
         candidate.interface.index
         for candidate in result
@@ -206,11 +206,12 @@ def _with_ipv6(candidates: Iterable[Candidate], *, ipv6: bool | None) -> list[Ca
     }
     for position, candidate in enumerate(result):
         interface = candidate.interface
-        if not candidate.is_used or interface.family == 4 or ipv6:
+        if not candidate.is_used or interface.family == 4:
             continue
-        if ipv6 is False or interface.index in has_ipv4:
-            reason = "is disabled" if ipv6 is False else "is not needed alongside IPv4"
-            result[position] = Candidate(interface, is_used=False, reason=reason)
+        if ipv6 is False:
+            result[position] = Candidate(interface, is_used=False, reason="is disabled")
+        elif interface.index in has_ipv4:
+            result[position] = Candidate(interface, is_used=False, reason="is not needed alongside IPv4")
     return result
 
 
@@ -302,10 +303,8 @@ def _describe_all(interfaces: Iterable[Interface]) -> str:
     addresses: dict[str, list[str]] = {}
     for interface in interfaces:
         addresses.setdefault(interface.name, []).extend(filter(None, [interface.address]))
-    return (
-        ", ".join(f"{name} ({' '.join(found) or 'no address'})" for name, found in addresses.items())
-        or "none"
-    )
+    descriptions = [f"{name} ({' '.join(found) or 'no address'})" for name, found in addresses.items()]
+    return ", ".join(descriptions) or "none"
 
 
 def _reasons(candidates: Iterable[Candidate]) -> str:

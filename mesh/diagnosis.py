@@ -175,7 +175,8 @@ class Diagnosis:
     def _foreign_meshes(self) -> str:
         if not self._foreign_datagrams:
             return ""
-        from covey.discovery.nearby import (  # slow to import
+        # This module is slow to import.
+        from covey.discovery.nearby import (
             NearbyNodes,
             foreign_nodes,
         )

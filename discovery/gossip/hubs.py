@@ -76,6 +76,7 @@ _CLIENT_OPTIONS: dict[str, Any] = {
 """Extra client options. Only clients send heartbeats, so a busy member stays registered but leaves a stopped hub."""
 _LOOKUP_INTERVAL = 30.0
 """Seconds between DNS lookups; while no hub responds, it is 0.5 to 10 seconds instead."""
+_MIN_LOOKUP_INTERVAL = 0.1
 _FIRST_VISIT = 5.0
 _MAX_VISIT_INTERVAL = 600.0
 """First and longest delay in seconds between visits to a name's other addresses."""
@@ -355,15 +356,20 @@ class HubConnections:
             for address in wanted:
                 if address not in clients or clients[address].task.done():
                     clients[address] = self._connect(address, choice)
+
             if choice.connected:
                 backoff.reset()
-            visit_at = min(visit_at, now + visit_delay) if choice.connected else inf
+                delay = _LOOKUP_INTERVAL
+                visit_at = min(visit_at, now + visit_delay)
+            else:
+                delay = backoff.next_delay()
+                visit_at = inf
             if now >= visit_at:
                 self._connect(random.choice(tuple(choice.found)), choice, is_visit=True)
                 visit_at = inf
                 visit_delay = visits.next_delay()
-            delay = _LOOKUP_INTERVAL if choice.connected else backoff.next_delay()
-            delay = min(delay, max(min(choice.next_timeout(now), visit_at) - now, 0.1))
+            due = min(choice.next_timeout(now), visit_at)
+            delay = min(delay, max(due - now, _MIN_LOOKUP_INTERVAL))
             await wait_event(self._changed, delay)
 
     def _connect(self, address: SocketAddress, choice: HubChoice, *, is_visit: bool = False) -> _Client:
@@ -503,8 +509,11 @@ class HubConnections:
         known = [self._process, *self._lasting_hubs()]
         if not client.is_visit:
             return process in known
-        is_visited = any(other.process == process for other in self._clients.values())
-        return is_visited or any(hub == process or hub in metadata.get(UPSTREAM, b"") for hub in known)
+        if any(other.process == process for other in self._clients.values()):
+            return True
+        # A hub that is the client of a known one has the same tuples.
+        upstream = metadata.get(UPSTREAM, b"")
+        return process in known or any(hub in upstream for hub in known)
 
     def _wake_waiters(self) -> None:
         self._changed.set()

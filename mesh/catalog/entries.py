@@ -24,6 +24,8 @@ from .paths import Paths
 _INTERNAL_GROUPS = ("$covey/", SEALED_GROUP_PREFIX)
 _MAX_PROBED_PORTS = 6 if CONNECTS_UNNOTICED else 2
 _NO_DETAILS = wire.PortDetails()
+_ALL_HOSTS = -1
+"""The bit mask that selects every address of a node."""
 
 _decode = lru_cache(maxsize=4096)(wire.decode)
 
@@ -141,7 +143,9 @@ class NodeEntries:
         by_place: dict[int | str, list[tuple[wire.OfferedPort, wire.PortDetails]]] = {}
         for service, offered in offers:
             extra = details.ports.get(wire.port_key(service), _NO_DETAILS) if details.ports else _NO_DETAILS
-            by_place.setdefault(extra.at or offered.address or -1, []).append((offered, extra))
+            # A place is a bit mask of the node's addresses, or an address that the user has given.
+            place = extra.at or offered.address or _ALL_HOSTS
+            by_place.setdefault(place, []).append((offered, extra))
         places = {place: _hosts_at(place, hosts) for place in by_place}
         probed = set[str]()
 
@@ -154,13 +158,10 @@ class NodeEntries:
                 for offered, _ in group
                 if offered.is_up and offered.port
             }
-            return self._paths.answers(
-                peer.uuid,
-                host,
-                0 if is_given else route.port,
-                sorted(ports)[:_MAX_PROBED_PORTS],
-                was_in_use=host == self._heard_at and host in hosts,
-            )
+            mailbox_port = 0 if is_given else route.port  # A given address may belong to another device.
+            probed_ports = sorted(ports)[:_MAX_PROBED_PORTS]
+            was_in_use = host == self._heard_at and host in hosts
+            return self._paths.answers(peer.uuid, host, mailbox_port, probed_ports, was_in_use=was_in_use)
 
         for place, group in by_place.items():
             if isinstance(place, str) and place not in hosts:
@@ -184,7 +185,8 @@ def _guess(peer: Peer, route: Route, given: str) -> tuple[tuple[str], Choice] | 
     """Return the address of a port whose node states none, because it belongs to an earlier release."""
     announced = wire.host_address(peer.headers.get(HEADER_ADDRESS, ""))
     usable = [host for host in (route.seen, announced) if host and not wire.is_loopback(host)]
-    if not (host := given or next(iter(usable), route.seen)):
+    host = given or next(iter(usable), route.seen)
+    if not host:
         return None
     if wire.is_loopback(host) and not route.is_local:
         return (host,), Choice(reason=f"{host} can be used only on its own machine")

@@ -267,8 +267,8 @@ class Offer:
             # All offers wake up together, so that they share one snapshot of the listening ports.
             interval = self._settings.check_interval
             due = clock() // interval * interval + interval
-            while interval == self._settings.check_interval and (left := due - clock()) > 0:
-                if self._checked_version != machine.version:
+            while (left := due - clock()) > 0:
+                if interval != self._settings.check_interval or self._checked_version != machine.version:
                     break
                 # Sleep in steps, so that a new interval or address applies soon.
                 await asyncio.sleep(min(left, CHECK_INTERVAL))
@@ -415,8 +415,9 @@ class _Health:
             self._streak = 0
             return
         self._streak += 1
-        is_conclusive = not self._was_up if failure is None else failure.is_conclusive
-        if is_conclusive or self._streak >= _THRESHOLD:
+        is_first_success = has_passed and not self._was_up
+        is_conclusive_failure = failure is not None and failure.is_conclusive
+        if is_first_success or is_conclusive_failure or self._streak >= _THRESHOLD:
             self.is_up = has_passed
             self._was_up = True
             self._streak = 0

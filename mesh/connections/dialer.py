@@ -352,8 +352,9 @@ class _PeerTransport(TcpTransport):
                 failure = error
                 if not head_start and not direct_failed.is_set():
                     self._dialing.dial_back_failed(self._uuid)
-            # A newcomer may register at a hub a moment later, long before the direct attempt times out.
-            may_retry = self._uuid not in self._driver.table and not direct_failed.is_set()
+            may_retry = self._dialing.may_repeat_dial_back(
+                self._uuid, has_direct_failed=direct_failed.is_set()
+            )
             if failure is not None and not may_retry:
                 raise failure
             await asyncio.sleep(_POLL_INTERVAL)

@@ -78,6 +78,10 @@ class Dialing:
             return True
         return self._retries.dial_back.take(uuid, self._host.clock())
 
+    def may_repeat_dial_back(self, uuid: UUID, *, has_direct_failed: bool) -> bool:
+        """Whether to ask again. A newcomer may register at a hub long before the direct attempt times out."""
+        return uuid not in self._table and not has_direct_failed
+
     def owner_query(self, uuid: UUID, last_direct_at: float) -> tuple[str, UUID, float] | None:
         """Return the endpoint, owner and timeout of a query if a direct connection may lead to another node."""
         if not announces(uuid):

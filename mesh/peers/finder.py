@@ -579,7 +579,8 @@ class Finder:
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
         retries = self.retries
-        return min(  # These are the keys of `_attempts`. A loop is too slow, as this runs for every message.
+        # A loop over `_attempts` would be too slow, because this runs for every message.
+        return min(
             retries.find_all.wake_at,
             retries.find.wake_at,
             retries.query_lost.wake_at,

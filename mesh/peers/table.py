@@ -125,7 +125,8 @@ class PeerTable:
     def value(self, record: PeerRecord) -> Peer:
         """Return a record as a `Peer` for applications."""
         liveness = Liveness.EVASIVE if record.is_shown_evasive else _ALIVE
-        return Peer(  # Each message needs one, and keywords are slow.
+        # The arguments are positional, because each message needs a `Peer`, and keywords are slow.
+        return Peer(
             record.uuid,
             record.name,
             record.endpoints.candidates[0],
