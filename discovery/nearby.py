@@ -171,7 +171,7 @@ class NearbyNodes:
                 return sealed
             ahead = (beacon.sequence or 0) / 1e6 - time.time()
             return replace(sealed, kind="ours", clock_ahead=ahead, port=beacon.port, uuid=beacon.uuid.hex)
-        if (beacon := decode(data)) is not None:  # port 0 is a goodbye
+        if (beacon := decode(data)) is not None:  # Port 0 is a goodbye.
             return (
                 NearbyNode(beacon.uuid.hex, source, "open", interface, port=beacon.port)
                 if beacon.port

@@ -85,7 +85,7 @@ class Diagnosis:
     def peer_exited(self) -> None:
         """Restart the diagnosis if the last peer has just exited."""
         if not self._has_peers():
-            self._logged.add(self._network())  # the discovery backends already log network changes
+            self._logged.add(self._network())  # The discovery backends already log network changes.
             self.stop()
             self._start()
 
@@ -159,7 +159,7 @@ class Diagnosis:
             used = usable_interfaces(self._interfaces)
         except InterfaceError as error:
             return str(error) if self._interfaces else explain_loopback_only()
-        except OSError as error:  # the process has no free descriptors
+        except OSError as error:  # The process has no free descriptors.
             return f"the network interfaces cannot be read: {descriptor_shortage(error) or error.strerror}"
         names = dict.fromkeys(interface.name for interface in used)
         if any(interface.has(Flag.RUNNING | Flag.LOOPBACK) for interface in used):

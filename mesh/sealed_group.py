@@ -214,7 +214,7 @@ class NodeGroup:
             elif authorization.permissions.permits(Key, self._group, *who):
                 may_send = partial(authorization.permissions.permits, ShoutMessage, self._group, *who)
                 self._enqueue(self.keys.take(str(peer.uuid), message, now, may_speak=may_send))
-            else:  # accepting the key would let an unauthorized peer send to the group
+            else:  # Accepting the key would let an unauthorized peer send to the group.
                 self.refused += 1
         except CoveyError:
             self.refused += 1
@@ -288,5 +288,5 @@ class NodeGroup:
             deliveries = self._outbox + self.keys.outgoing()
             self._outbox = []
             for member, message in deliveries:
-                with contextlib.suppress(NoRoute):  # the peer is gone; handling its exit rotates the keys
+                with contextlib.suppress(NoRoute):  # The peer is gone; handling its exit rotates the keys.
                     await self._node.whisper(UUID(member), message)

@@ -321,7 +321,7 @@ def decode_advertisement(content: bytes) -> Advertisement:
 
 def checked_key(key: bytes) -> bytes:
     """Return a public key. Raises ProtocolError if it is not canonical."""
-    from covey.security.z85 import is_canonical_key  # open meshes have no keys, so they avoid this import
+    from covey.security.z85 import is_canonical_key  # Open meshes have no keys, so they avoid this import.
 
     if not is_canonical_key(key):
         raise ProtocolError("an announcement has an invalid public key")

@@ -116,7 +116,7 @@ class LinuxSocket(UdpSocket):
         self._ancillary = ancillary
         self._index = 0
         self._mode = Mode.MULTICAST_V6 if self._is_ipv6 else Mode.BROADCAST
-        for _, kind, content in ancillary:  # option types are unique across levels
+        for _, kind, content in ancillary:  # Option types are unique across levels.
             if kind == _SO_RXQ_OVFL and len(content) >= _OVERRUN.size:
                 (self.overrun,) = _OVERRUN.unpack_from(content)
             elif kind == _IP_PKTINFO and len(content) >= _PKTINFO.size:

@@ -236,7 +236,8 @@ class BeaconService:
             return ()
         routes = plan_routes(found, list(Mode) if self._modes is None else self._modes)
         if not routes and not self.is_only_backend:
-            self._sockets.anywhere = True  # nodes that other backends report are still queried with datagrams
+            # Nodes that other backends report are still queried with datagrams.
+            self._sockets.anywhere = True
         elif not routes:
             names = ", ".join(dict.fromkeys(interface.name for interface in found))
             raise InterfaceError(names, "cannot carry beacons; configure a seed, a hub or an etcd store")

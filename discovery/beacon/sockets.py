@@ -190,7 +190,7 @@ class BeaconSockets:
         This applies only to neighbours: the route to other hosts may have moved, for example to a VPN.
         """
         if ":" in place.host:
-            return place.index  # it matters only for link-local addresses
+            return place.index  # It matters only for link-local addresses.
         key = place.host, place.index
         index = self._send_indexes.get(key)
         if index is None:

@@ -187,7 +187,7 @@ class MdnsSource:
             while True:
                 try:
                     await self._run_until_flooded()
-                except InterfaceUnavailable:  # the node itself reports this if it finds no peers
+                except InterfaceUnavailable:  # The node itself reports this if it finds no peers.
                     await asyncio.sleep(_INTERFACE_RETRY)
                     continue
                 _logger.warning("mDNS is flooded; covey ignores it for %.0f s", self._flood_pause)
@@ -234,7 +234,7 @@ class MdnsSource:
         is_sealed = beacon.sequence is not None
         if event.kind is ServiceEventKind.LOST:
             self.counts["lost"] += 1
-            if not is_sealed:  # an mDNS goodbye can be forged; sealed nodes send theirs as beacons
+            if not is_sealed:  # An mDNS goodbye can be forged; sealed nodes send theirs as beacons.
                 self._sink(Sighting(beacon.uuid, "mdns", None))
             return
         if beacon.sequence is not None and not self._replay.accept(beacon.uuid, beacon.sequence, again=True):

@@ -141,7 +141,7 @@ class Ports:
         try:
             found = addresses_of(interfaces)
         except InterfaceError:
-            return False  # it may be back in a moment
+            return False  # It may be back in a moment.
         if not found or not self.addresses:
             return False
         self.addresses[:] = found

@@ -265,7 +265,7 @@ class AuthorityTrust(KeyTrust):
             return False
         self.generation += 1
         self._applied_signatures.add(self._registry.revocations.signature)
-        self._signed = float("-inf"), 0.0  # the authority's clock may have been wrong before
+        self._signed = float("-inf"), 0.0  # The authority's clock may have been wrong before.
         self._record_signed_time(self.certificate.not_before)
         _log.info("revocation list %d of mesh %r is now in effect", self.list_number, self._mesh)
         self._must_save.set()
@@ -282,7 +282,7 @@ class AuthorityTrust(KeyTrust):
         for key in revoked:
             self._expel(key, "revoked")
         for key in self._registry.replaced():
-            self.changed(key)  # it has no permissions until it presents its new certificate
+            self.changed(key)  # It has no permissions until it presents its new certificate.
         return True
 
     def _add_secret(self, secret: EpochSecret | None) -> None:
@@ -449,7 +449,7 @@ class AuthorityTrust(KeyTrust):
                 self._warn_if_list_withheld()
             before = expired
             expired = self._registry.expired(self._now())
-            if before != expired:  # the set also shrinks if the clock is corrected
+            if before != expired:  # The set also shrinks if the clock is corrected.
                 self.generation += 1
             for key in expired - before:
                 if key == self.keys.public_bytes:

@@ -348,7 +348,7 @@ async def _check_keys_periodically(
     """Periodically check for copied keys and for the removal of this machine's key."""
     own = trust.keys.public_bytes
     checks = [DuplicateKeyCheck(own, trust.machine, peers, trust.name_of).check]
-    if not trust.enforces_permissions:  # an authority's members learn more from revocation lists
+    if not trust.enforces_permissions:  # An authority's members learn more from revocation lists.
         checks.append(ExclusionCheck(own, trust.members_heard, peers).check)
     while True:
         await asyncio.sleep(interval)

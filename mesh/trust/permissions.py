@@ -44,7 +44,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     zre.PingOk: None,
     zre.Goodbye: None,
     zre.IndirectProbe: None,
-    zre.IndirectAck: None,  # it can delay the exit of a silent node for a minute at most
+    zre.IndirectAck: None,  # It can delay the exit of a silent node for a minute at most.
     zre.Election: None,
     # Whispers: service and sealed-group messages have their own rules; the rest go to the application.
     zre.WhisperMessage: None,
@@ -82,7 +82,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.EVICTED: Action.PUBLISH,
     Kind.EXPIRED: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
-    Kind.TOMBSTONE: None,  # every member may pass it on; the node that signed it must be permitted to publish
+    Kind.TOMBSTONE: None,  # Every member may pass it on; the node that signed it must be permitted to publish.
     Kind.NODE: None,
     Kind.CURRENT: None,
     Kind.COMPLETE: None,
