@@ -65,7 +65,8 @@ class Known(Value):
 class PeerDirectory:
     """Maintains a node's directory from sightings and peer events."""
 
-    def __init__(self) -> None:
+    def __init__(self, namesake_after: float = _NAMESAKE_AFTER) -> None:
+        self._namesake_after = namesake_after
         self.directory = Directory()
         self._readers: list[ChangeStream] = []
         self._namesakes: dict[UUID, asyncio.TimerHandle] = {}
@@ -123,7 +124,7 @@ class PeerDirectory:
                 _log.warning("two nodes claim the uuid %s; the second one is ignored", change.record.uuid)
             elif change.kind is ChangeKind.NAMESAKE:
                 if (uuid := change.record.uuid) not in self._namesakes:
-                    self._namesakes[uuid] = self._loop.call_later(_NAMESAKE_AFTER, self._confirm, uuid)
+                    self._namesakes[uuid] = self._loop.call_later(self._namesake_after, self._confirm, uuid)
                 continue
             self._emit(change)
 

@@ -19,9 +19,8 @@ PEER = Peer(A, "a", HOME)
 
 
 @pytest.mark.parametrize("restarted", [True, False])
-async def test_duplicate_names_are_reported_except_after_a_restart(*, restarted: bool, monkeypatch) -> None:
-    monkeypatch.setattr("covey.mesh.peers.directory._NAMESAKE_AFTER", 0.01)
-    directory = PeerDirectory()
+async def test_duplicate_names_are_reported_except_after_a_restart(*, restarted: bool) -> None:
+    directory = PeerDirectory(namesake_after=0.01)
     changes = directory.changes()
     for number in (1, 2):
         directory.handle_event(Entered(Peer(UUID(int=number), "a", f"tcp://10.0.0.1:{number}")), 0.0)
