@@ -42,7 +42,8 @@ _Program = Callable[[int, int, Host], None]
 """Runs a node, given its number, the size of the fleet and its host. The first node is the dashboard."""
 
 
-async def _work(node: covey.Node, number: int, size: int) -> None:
+async def work(node: covey.Node, number: int, size: int) -> None:
+    """Subscribe and publish as the dashboard (number 0) or as a robot, and return once its messages have arrived."""
     if number:
         commands = await node.subscribe(f"robot/{number}/command", exact=True).__aenter__()
         await node.publish(f"robot/{number}/telemetry", {"battery": 0.9}, keep=True)
@@ -59,7 +60,7 @@ def _run_covey(secret: covey.Secret, number: int, size: int, _host: Host, *, wor
     async def run() -> None:
         async with covey.Node(f"node{number}", secret=secret, discover="beacon") as node:
             if works:
-                await _work(node, number, size)
+                await work(node, number, size)
             await node.wait_for_peers(size - 1)
             os.write(1, _READY)
             await asyncio.Event().wait()
