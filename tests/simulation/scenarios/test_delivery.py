@@ -596,6 +596,26 @@ async def test_a_late_catch_up_ends_with_last_words_and_their_count_or_with_a_wa
     assert sum(1 + one.missed for one in late if one.topic == "status") == (0 if is_cut_off else 2)
 
 
+@pytest.mark.parametrize("subscribes", [True, False], ids=["subscribe", "get"])
+@simulated
+async def test_a_publisher_that_dies_after_a_catch_up_causes_a_warning_for_subscribers(
+    world, caplog, subscribes
+):
+    lan = world.link()
+    reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
+    await listen(reader, "other")
+    await publisher.run(publisher.node.publish("state", 1, keep=True))
+    await asyncio.sleep(5)
+    if subscribes:
+        await listen(reader, "state")
+    else:
+        await reader.run(reader.node.get("state"))
+    await asyncio.sleep(1)
+    publisher.kill()
+    await asyncio.sleep(30)
+    assert ("an unknown number" in caplog.text) == subscribes
+
+
 @simulated
 async def test_a_truncated_catch_up_is_not_counted_as_a_loss_of_another_subscription(world, caplog):
     lan = world.link(latency=0.02)
