@@ -103,7 +103,8 @@ class CensusExchange:
             self._audience = audience
             cached = self._members.get
             self._members = {member.int: cached(member.int) or fingerprint(member) for member in members}
-            self._reuse_until = now + _REUSE_TIME * (len(members) >= _LARGE_MESH)
+            is_large = len(members) >= _LARGE_MESH
+            self._reuse_until = now + _REUSE_TIME if is_large else now
         others = self._members.copy()
         others.pop(uuid.int, None)
         return Census(len(others), tuple(others.values())[max(0, len(others) - limit) :])

@@ -171,6 +171,8 @@ class Subscription(Generic[T]):
         self.wants_stored = True
         self.spares_evasive = False
         """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
+        self.is_snapshot = False
+        """Whether it only collects the values for a `get`, and takes no live messages."""
         self.is_barrier = False
         """Whether it is complete only when the node's other subscriptions have all earlier messages."""
         self._callback: CallbackRunner | None = None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable
-from math import inf
 from typing import Any
 from uuid import UUID
 
@@ -59,9 +58,13 @@ class Interests:
 
     def add(self, subscription: Subscription[Any]) -> None:
         """Add a subscription. The caller then asks the publishers."""
-        use = Use.EXACT * subscription.matcher.is_exact
-        use |= Use.KEEPER * (subscription.forgotten is not None)
-        use |= Use.SNAPSHOT * (subscription.began == inf or subscription.is_barrier)
+        use = 0
+        if subscription.matcher.is_exact:
+            use |= Use.EXACT
+        if subscription.forgotten is not None:
+            use |= Use.KEEPER
+        if subscription.is_snapshot or subscription.is_barrier:
+            use |= Use.SNAPSHOT
         pattern = subscription.pattern, use
         self._next_version()
         self._entries[subscription] = pattern, self.version

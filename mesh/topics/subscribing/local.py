@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from math import inf
 from typing import Any
 
 from msgspec.structs import replace
@@ -35,7 +34,7 @@ class LocalDelivery:
     def add(self, subscription: Subscription[Any]) -> None:
         """Deliver the kept values to a subscription, and new messages from now on."""
         # A snapshot never begins, so it needs no new messages.
-        if subscription.began < inf:
+        if not subscription.is_snapshot:
             self._subscriptions.add(subscription, subscription.matcher)
             self._table.local_sink = self._deliver
             self._table.tap(self._table.index.matching(subscription.matcher))
