@@ -94,15 +94,13 @@ def _fast_recv(sock: Any) -> Any:
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
-        if not copy or unread_frames:
-            return fallback(_dereference(owner), flags, copy, track)
-        if is_lockstep and not received:
+        if is_lockstep and not received and not unread_frames:
             waits_forever = not flags and core.receive_timeout < 0
-            if waits_forever and not core.is_closed:
+            if copy and waits_forever and not core.is_closed:
                 body = core.exchange_receive()
                 if body is not None:
                     return body
-        if received and not unread_frames:  # Another thread may have begun a message during the wait.
+        if received and copy and not unread_frames:
             try:
                 message = received.popleft()
             except IndexError:  # Another thread took the message.
@@ -198,7 +196,7 @@ def _async_recv(sock: Any) -> Any:
 
     def recv(flags: int = 0, copy: bool = True, track: bool = False) -> Any:
         """Receive a frame; see pyzmq's documentation."""
-        has_single_frame = received and not unread_frames and type(received[0]) is bytes
+        has_single_frame = len(received) > 0 and not unread_frames and type(received[0]) is bytes
         # Calls that already wait in pyzmq's own queue come first.
         if has_single_frame and copy and not _dereference(owner)._recv_futures:
             message = get_running_loop().create_future()
