@@ -1,4 +1,4 @@
-"""A promise of `docs/liveness.md`: no peer exits while a path to it works."""
+"""Two promises of `docs/liveness.md`: a dead peer exits in time, and no peer exits while a path to it works."""
 
 import asyncio
 import logging

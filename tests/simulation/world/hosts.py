@@ -75,11 +75,11 @@ class Interface:
     def describe(self):
         flags = system.Flag.UP | system.Flag.MULTICAST | system.Flag.RUNNING * self.is_plugged
         if self.link is None:
-            flags = flags | system.Flag.LOOPBACK
+            flags |= system.Flag.LOOPBACK
             hardware = system.Hardware.LOOPBACK
             prefix_length = 8
         else:
-            flags = flags | system.Flag.BROADCAST
+            flags |= system.Flag.BROADCAST
             hardware = system.Hardware.ETHERNET
             prefix_length = 24
         return system.Interface(

@@ -107,7 +107,9 @@ class Connection:
         self._undo = None
         """The time of an unanswered retransmission timeout, and the congestion window and threshold before it."""
         self.round_trip = 0.0
-        self._waiting_since = self._opened_at = self._probed_at = self._loop.now
+        self._waiting_since = self._loop.now
+        self._opened_at = self._loop.now
+        self._probed_at = self._loop.now
         self._retransmit_at = inf
         self._timer_at = inf
         self._host.connections[self._ends] = self

@@ -10,6 +10,7 @@ from covey.tools.commands.browse import service_fields, service_line
 from covey.tools.main import run
 from tests.conftest import LanFactory
 from tests.discovery.counterparts import need
+from tests.lan.avahi import start_avahi
 
 PRINTER = Service("Küche", "_ipp._tcp", 631, "box.local.", ("10.0.0.1",), {"rp": b"q", "raw": b"\xff"})
 
@@ -31,8 +32,6 @@ def test_a_wrong_type_is_one_line(capsys: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.lan
 @pytest.mark.interop
 async def test_avahi_services_are_listed(lan: LanFactory) -> None:
-    from tests.lan.avahi import start_avahi
-
     need("avahi")
     first, second = lan(2).hosts
     start_avahi(second)
