@@ -107,7 +107,7 @@ class Connector:
             else:
                 self._connected(sock)
         except Exception as error:
-            if not isinstance(error, OSError):  # This includes TimeoutError.
+            if not isinstance(error, OSError):  # A timeout is an OSError, too.
                 note("connecting", error)
             if sock is not None:
                 sock.close()

@@ -221,7 +221,8 @@ class Authority:
                     is_superseded = (
                         current is not None and current.number > RevocationList.decode(data).number
                     )
-                except KeyFileError as error:  # Otherwise the existing one is damaged and gets replaced.
+                except KeyFileError as error:
+                    # A list from a replaced key is obsolete. Other errors leave nothing to compare it with.
                     is_superseded = error.reason == _REPLACED
                 if is_superseded:
                     return  # Another program has just stored a newer one, which we will read soon.

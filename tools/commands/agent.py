@@ -251,8 +251,8 @@ class _ServerOptions(Value):
 
     def load_tls(self, options: MeshOptions) -> Tls | None:
         """Return the TLS settings, if a certificate is given or clients need passwords."""
-        has_clients = self.mqtt or self.api
-        if self.certificate is None and not has_clients:
+        accepts_clients = self.mqtt or self.api
+        if self.certificate is None and not accepts_clients:
             return None
         from covey.tools.mqtt_serving import is_protected, load_tls
 

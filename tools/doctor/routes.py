@@ -293,7 +293,7 @@ def misroutes(interfaces: Sequence[Interface]) -> tuple[Misroute, ...]:
 def _find_misroute(
     host: str, network: IPv4Network, interface: Interface, on_link: set[str]
 ) -> Misroute | None:
-    for source in ("", interface.address):  # Some rules depend on it.
+    for source in ("", interface.address):  # Some routing rules depend on the source address.
         route = route_to(host, source)
         if route is None:
             continue

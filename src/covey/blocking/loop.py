@@ -117,7 +117,7 @@ class Loop(NativeLoop):
     def close(self) -> None:
         """Close the loop. No thread may be waiting in it."""
         if self.is_inherited:
-            return  # It would stop watching descriptors for the parent, too.
+            return  # Closing it would stop watching descriptors for the parent, too.
         with self.lock:  # The helper may be running it.
             if self._leader and self._descriptor < 0:  # Its dedicated thread closes it.
                 self.end()
@@ -126,7 +126,7 @@ class Loop(NativeLoop):
                 super().close()
 
     def __del__(self) -> None:
-        if self._is_initialized and not self.is_inherited:  # __init__ fails without free descriptors
+        if self._is_initialized and not self.is_inherited:  # `__init__` fails without free descriptors.
             super().__del__()
 
     def abandon(self) -> None:

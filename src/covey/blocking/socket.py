@@ -483,8 +483,8 @@ class BlockingSocket(Generic[S]):
     def _observe(self) -> None:
         """Make the descriptor readable if the socket has become ready."""
         state = self.state
-        is_ready = state & CAN_RECEIVE or state & ~self._seen
-        if is_ready and self._signal is not None:
+        has_news = state & CAN_RECEIVE or state & ~self._seen
+        if has_news and self._signal is not None:
             self._signal.set()
 
     # -- closing ----------------------------------------------------------------------------------------------

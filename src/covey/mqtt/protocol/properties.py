@@ -51,7 +51,7 @@ _SERVED = "$covey/served"
 """Properties that brokers add for each other: a QoS other than 1, `Batch.uid`, `Batch.will_of` and `Batch.served`. Only
 brokers see them."""
 _RETAIN = "$covey/retain"
-"""Marks messages with the retain flag that the mesh does not keep: wills, and those that clear a topic."""
+"""Carries the retain flag where `keep` cannot: for wills that arrive as last words, and messages that clear a topic."""
 _MAX_SERVED = 12
 """The number of tags for which the mesh has room. Further shared subscriptions may get a message at two brokers."""
 _OWN: Final = {*_NAMES, _EXPIRY, _ENCODED}
@@ -103,7 +103,7 @@ def for_brokers(batch: Batch) -> dict[str, str]:
         texts[_UID] = str(batch.uid)
     if batch.will_of:
         texts[_WILL_OF] = batch.will_of
-    if batch.retain and (batch.will_of or not batch.payloads[0]):  # Neither is a kept value in the mesh.
+    if batch.retain and (batch.will_of or not batch.payloads[0]):
         texts[_RETAIN] = "1"
     if batch.served:
         texts[_SERVED] = " ".join(batch.served[:_MAX_SERVED])
