@@ -52,6 +52,7 @@ class Cursor:
             only frames that name it update this field: use `TopicSession.position`.
         catch_up_from: its position when the current catch-up was requested.
         requested_at: the monotonic time of that request.
+        has_replayed: whether any of its catch-ups has had a message.
         needs_kept: whether its next catch-up repeats the kept values, which last words may have replaced. Unlike
             REJOINING, this also holds if the peer exited during the first catch-up.
         needs_refetch: whether to ask for stored values again once it is complete.
@@ -68,6 +69,7 @@ class Cursor:
 
     __slots__ = (
         "catch_up_from",
+        "has_replayed",
         "is_complete",
         "is_counting",
         "is_detached",
@@ -88,6 +90,7 @@ class Cursor:
         self.position = 0
         self.catch_up_from = 0
         self.requested_at = 0.0
+        self.has_replayed = False
         self.needs_kept = False
         self.needs_refetch = False
         self.is_complete = False

@@ -596,24 +596,29 @@ async def test_a_late_catch_up_ends_with_last_words_and_their_count_or_with_a_wa
     assert sum(1 + one.missed for one in late if one.topic == "status") == (0 if is_cut_off else 2)
 
 
-@pytest.mark.parametrize("subscribes", [True, False], ids=["subscribe", "get"])
+@pytest.mark.parametrize(
+    ("topic", "subscribes", "warns"),
+    [("state", True, True), ("restored", True, True), ("past", True, False), ("state", False, False)],
+)
 @simulated
 async def test_a_publisher_that_dies_after_a_catch_up_causes_a_warning_for_subscribers(
-    world, caplog, subscribes
+    world, caplog, topic, subscribes, warns
 ):
     lan = world.link()
     reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
     await listen(reader, "other")
     await publisher.run(publisher.node.publish("state", 1, keep=True))
+    await publisher.run(publisher.node.keep("restored", 1))
+    await publisher.run(publisher.node.publish("past", 1))
     await asyncio.sleep(5)
     if subscribes:
-        await listen(reader, "state")
+        await listen(reader, topic)
     else:
-        await reader.run(reader.node.get("state"))
+        await reader.run(reader.node.get(topic))
     await asyncio.sleep(1)
     publisher.kill()
     await asyncio.sleep(30)
-    assert ("an unknown number" in caplog.text) == subscribes
+    assert ("an unknown number" in caplog.text) == warns
 
 
 @simulated
