@@ -58,10 +58,9 @@ class CensusResponder:
     def _is_established(self, asker: UUID, is_publisher: bool) -> bool:  # noqa: FBT001 - a callback
         """Return whether to send a census. A short publisher gets one if it would learn no more by listening."""
         age = self._loop.time() - self._deadlines.started_at
+        round_trip = self._deadlines.link_round_trip
         # The members beyond the link take longest, because this node first has to connect to a hub.
-        may_find_more = self._census.senders and age < timeouts.SEED_CENSUS.at(
-            self._deadlines.link_round_trip
-        )
+        may_find_more = self._census.senders and age < timeouts.SEED_CENSUS.at(round_trip)
         if may_find_more and self._census.missing([asker, *self._connections.table.peers]):
             return False
         if age >= timeouts.FIRST_PEER.seconds:
@@ -73,7 +72,7 @@ class CensusResponder:
         needed = ESTABLISHED_AFTER
         if is_publisher and self._deadlines.listening_time and self._is_wired(asker):
             listening_time = max(self._deadlines.listening_time, _UNHEARD_ON_WIRE)
-            needed = min(needed, listening_time + timeouts.ENTERING.at(self._deadlines.link_round_trip))
+            needed = min(needed, listening_time + timeouts.ENTERING.at(round_trip))
         return age >= needed and not self._is_meeting_others(asker, is_publisher=is_publisher)
 
     def _is_wired(self, uuid: UUID) -> bool:

@@ -88,7 +88,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.COMPLETE: None,
     Kind.MARK: None,
     Kind.CLOCK: None,
-    Kind.LEAVING: None,  # it only makes subscribers discard messages of its own sender
+    Kind.LEAVING: None,  # It only makes subscribers discard messages of its own sender.
     Kind.WAITING: None,
     Kind.MEMORY: None,
     Kind.RELIABLE: None,
