@@ -164,7 +164,7 @@ class PrefixQueries:
             state = MemberState.EVASIVE * record.is_evasive | MemberState.SILENT * record.is_silent
             state |= MemberState.NO_SUBSCRIPTIONS * record.has_no_subscriptions
             is_slow = record.path.timing.is_slow
-            is_informative = any((header, record.is_evasive, is_slow, self.has_pins))
+            is_informative = header or record.is_evasive or is_slow or self.has_pins
             if is_informative and fingerprint(uuid) in wanted:
                 milliseconds = min(round(1000 * record.path.timing.rtt), _MAX_MILLISECONDS) if is_slow else 0
                 content = encode_reference(uuid.bytes, milliseconds << _STATE_BITS | state) + header.encode()
