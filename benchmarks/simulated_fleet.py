@@ -40,8 +40,8 @@ def _hosts_on_routed_links(world: World, size: int) -> list[Host]:
     return [world.host(f"host{number}", links[number // _HOSTS_PER_ROUTED_LINK]) for number in range(size)]
 
 
-async def _measure(world: World, size: int, *, has_seed: bool) -> tuple[float, float]:
-    """Run a fleet, and return its connections per node, and the packets that a node sends per second."""
+async def _measure(world: World, size: int, *, has_seed: bool) -> tuple[int, float]:
+    """Run a fleet, and return the number of its connections, and the packets that a node sends per second."""
     options: dict[str, object] = {"secret": covey.Secret.generate()}
     if has_seed:
         await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670", **options)
@@ -62,7 +62,7 @@ async def _measure(world: World, size: int, *, has_seed: bool) -> tuple[float, f
     packets = world.capture()
     await asyncio.sleep(_REST)
     connections = sum(len(host.connections) for host in world.hosts.values()) // 2
-    return connections / members, len(packets) / members / _REST
+    return connections, len(packets) / members / _REST
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -79,7 +79,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if not 2 <= size <= _MAX_NODES:
         parser.error(f"--nodes must be between 2 and {_MAX_NODES}")
 
-    print(f"| {size} nodes | connections per node | packets per node and second |")
+    print(f"| {size} nodes | connections | packets per node and second |")
     print("| --- | ---: | ---: |", flush=True)
     for layout, has_seed in (("one link", False), ("routed, with a seed", True)):
         scenario = partial(_measure, size=size, has_seed=has_seed)
@@ -89,7 +89,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             sys.exit(f"{layout}: a node lacks peers or messages")
         except KeyboardInterrupt:
             return 130
-        print(f"| {layout} | {connections:.1f} | {packets:.1f} |", flush=True)
+        print(f"| {layout} | {connections} | {packets:.1f} |", flush=True)
     return 0
 
 
