@@ -622,6 +622,22 @@ async def test_a_publisher_that_dies_after_a_catch_up_causes_a_warning_for_subsc
 
 
 @simulated
+async def test_a_publisher_that_dies_during_a_get_causes_a_warning(world, caplog):
+    lan = world.link()
+    reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
+    for number in range(300):
+        await publisher.run(publisher.node.publish(f"state/{number}", bytes(1000), keep=True))
+    await asyncio.sleep(5)
+    world.drop(lambda packet, _: b"state/200" in packet.data)
+    values = reader.run(reader.node.get("state/", timeout=60))
+    await asyncio.sleep(1)
+    publisher.kill()
+    assert 0 < len(await values) < 300
+    await asyncio.sleep(30)
+    assert "an unknown number" in caplog.text
+
+
+@simulated
 async def test_a_truncated_catch_up_is_not_counted_as_a_loss_of_another_subscription(world, caplog):
     lan = world.link(latency=0.02)
     subscriber, publisher = [await world.host(name, lan).start_node() for name in "sp"]
