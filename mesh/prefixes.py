@@ -158,17 +158,27 @@ class PrefixQueries:
             raise ProtocolError(f"a prefix query has up to {MAX_QUERIED} fingerprints")
         wanted = {number for (number,) in iter_unpack(_FINGERPRINT.format, notice.content)}
         for uuid, record in self._table.peers.items():
+            if fingerprint(uuid) not in wanted:
+                continue
             # Beyond the link, a connected peer no longer sends the changes of its advertisement.
             may_be_outdated = record.is_off_link and record.is_connected
             header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
-            state = MemberState.EVASIVE * record.is_evasive | MemberState.SILENT * record.is_silent
-            state |= MemberState.NO_SUBSCRIPTIONS * record.has_no_subscriptions
-            is_slow = record.path.timing.is_slow
-            is_informative = header or record.is_evasive or is_slow or self.has_pins
-            if is_informative and fingerprint(uuid) in wanted:
-                milliseconds = min(round(1000 * record.path.timing.rtt), _MAX_MILLISECONDS) if is_slow else 0
-                content = encode_reference(uuid.bytes, milliseconds << _STATE_BITS | state) + header.encode()
-                self._announcer.send(notice.uuid, KIND_PREFIX_ANSWER, content, now)
+            timing = record.path.timing
+            is_informative = header or record.is_evasive or timing.is_slow or self.has_pins
+            if not is_informative:
+                continue
+
+            state = MemberState(0)
+            if record.is_evasive:
+                state |= MemberState.EVASIVE
+            if record.is_silent:
+                state |= MemberState.SILENT
+            if record.has_no_subscriptions:
+                state |= MemberState.NO_SUBSCRIPTIONS
+            milliseconds = min(round(1000 * timing.rtt), _MAX_MILLISECONDS) if timing.is_slow else 0
+            number = milliseconds << _STATE_BITS | state.value
+            content = encode_reference(uuid.bytes, number) + header.encode()
+            self._announcer.send(notice.uuid, KIND_PREFIX_ANSWER, content, now)
 
     def _handle_answer(self, notice: Notice, _now: float) -> None:
         member, number = decode_reference(notice.content)

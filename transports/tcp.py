@@ -285,13 +285,15 @@ async def _source(source: TcpAddress, family: socket.AddressFamily) -> tuple[obj
     """
     if source.host == "*":
         return ("::" if family == socket.AF_INET6 else "", source.port)
-    is_numeric = numeric_family(source.host) is not None
-    names = (
-        [source.host] if is_numeric else [interface.scoped for interface in interface_addresses(source.host)]
-    )
+    if numeric_family(source.host) is None:
+        names = [interface.scoped for interface in interface_addresses(source.host)]
+    else:
+        names = [source.host]
     for address in names:
         if numeric_family(address) is family:
-            return (await lookup(address, source.port))[0][1]
+            found = await lookup(address, source.port)
+            _, where = found[0]
+            return where
     version = "IPv6" if family == socket.AF_INET6 else "IPv4"
     reason = f"the source {source.host!r} is neither an {version} address nor an interface with one"
     raise OSError(errno.EADDRNOTAVAIL, reason)

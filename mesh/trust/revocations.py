@@ -128,13 +128,18 @@ class RevocationExchange:
         rotation = self._trust.rotation
         theirs = self._known.get(uuid, 0)
         ours = self._trust.list_number
-        is_current = theirs >= ours if self._trust.has_ordered_numbers else ours in (0, theirs)
+        if self._trust.has_ordered_numbers:
+            is_current = theirs >= ours
+        else:
+            has_no_list = ours == 0
+            is_current = has_no_list or theirs == ours
         if is_current:
             return
         if rotation and uuid in self._legacy_peers:
             return
-        self._known[uuid] = self._trust.list_number
+        self._known[uuid] = ours
         data = self._trust.list_data
-        self._whisper(
-            uuid, [ROTATED_REVOCATIONS_PREFIX, data, rotation] if rotation else [REVOCATIONS_PREFIX, data]
-        )
+        if rotation:
+            self._whisper(uuid, [ROTATED_REVOCATIONS_PREFIX, data, rotation])
+        else:
+            self._whisper(uuid, [REVOCATIONS_PREFIX, data])

@@ -52,6 +52,14 @@ _BAD_REPLY = (CoveyError, TimeoutError, ValueError, TypeError, KeyError, Overflo
 """The errors that an invalid or missing reply causes."""
 _GRACE_PERIOD = 0.3
 """Seconds to wait for beacons that are still in flight."""
+_MAX_NEIGHBOURS = 8
+"""Maximum neighbours tested; a few are enough to detect a faulty host or LAN."""
+_LARGE_PING_COUNT = 3
+_ETHERNET_MTU = 1500
+_VLAN_TAG_SIZE = 4
+"""Bytes that network cards accept beyond their MTU, for a VLAN tag."""
+_SEARCH_STEP = 32
+"""Step size in bytes for the coarse MTU search."""
 
 
 async def examine_path(
@@ -78,6 +86,7 @@ async def examine_path(
         key=lambda address: _rank(address, interfaces),
     )
     on_link = [interface for interface in interfaces if _is_on_link(target, interface)]
+    host = target.partition("%")[0]
     route = route_to(target)
     egress = None if route is None else route.interface
     facts = PathFacts(
@@ -88,15 +97,14 @@ async def examine_path(
         networks=(_own_network(on_link, egress, interfaces), ""),
         egress_interface=egress,
         gateway="" if route is None else route.gateway,
-        is_heard=any(node.address == target.partition("%")[0] for node in nodes),
+        is_heard=any(node.address == host for node in nodes),
         tcp=await try_tcp(target, PORT),
         ports=ports,
     )
-    host = target.partition("%")[0]
-    node_tcp = next((node.port for node in nodes if node.port and node.address == host), 0)
-    if node_tcp:
-        facts = replace(facts, node_port=node_tcp, node_tcp=await try_tcp(target, node_tcp))
-    mtu = mtus.get(facts.egress_interface or "", 1500)
+    node_port = next((node.port for node in nodes if node.port and node.address == host), 0)
+    if node_port:
+        facts = replace(facts, node_port=node_port, node_tcp=await try_tcp(target, node_port))
+    mtu = mtus.get(facts.egress_interface or "", _ETHERNET_MTU)
     facts = await _probe_udp(facts, mtu)
     facts = await asyncio.to_thread(probe_standard_mtu, facts, mtu)
     if ":" not in target and on_link and on_link[0].hardware == Hardware.ETHERNET:
@@ -121,6 +129,7 @@ def _with_zone(address: str, interfaces: Sequence[Interface]) -> str:
 
 
 def _rank(address: str, interfaces: Sequence[Interface]) -> tuple[bool, bool]:
+    """Return a sort key that prefers addresses on our own link, and then IPv4."""
     return not any(_is_on_link(address, interface) for interface in interfaces), ":" in address
 
 
@@ -146,9 +155,10 @@ async def _probe_udp(facts: PathFacts, mtu: int) -> PathFacts:
         if recheck.arrived < small.arrived or max(recheck.round_trips) > _QUEUEING_DELAY:
             return replace(facts, udp=recheck)
     reported_mtu = 0 if large.arrived else path_mtu(*where)
+    drops_silently = not large.arrived and reported_mtu >= size
     fits = _MIN_MTU
     fails = size
-    while not large.arrived and reported_mtu >= size and fails - fits > 1:
+    while drops_silently and fails - fits > 1:
         middle = (fits + fails) // 2
         if (await send_echo_requests(where, middle - headers, 2, 0.2)).arrived:
             fits = middle
@@ -215,10 +225,10 @@ async def _run_paired_tests(facts: PathFacts, req: Req, listener: BeaconListener
 
 def _own_network(on_link: Sequence[Interface], egress: str | None, interfaces: Sequence[Interface]) -> str:
     """Return our address and prefix length on the peer's link, or else on the interface that leads to it."""
-    row = next(iter(on_link), None) or next(
-        (interface for interface in interfaces if interface.name == egress), None
-    )
-    return f"{row.address}/{row.prefix_length}" if row else ""
+    candidates = on_link or [interface for interface in interfaces if interface.name == egress]
+    if not candidates:
+        return ""
+    return f"{candidates[0].address}/{candidates[0].prefix_length}"
 
 
 async def _count_at_peer(req: Req, series: ProbeResults) -> int:
@@ -227,7 +237,8 @@ async def _count_at_peer(req: Req, series: ProbeResults) -> int:
 
 async def _probe_beacons(req: Req, listener: BeaconListener) -> dict[str, tuple[ProbeResults, ProbeResults]]:
     """Test beacons in both directions, in the modes that both ends have."""
-    out, back = ({mode: uuid4() for mode in Mode} for _ in range(2))
+    out = {mode: uuid4() for mode in Mode}
+    back = {mode: uuid4() for mode in Mode}
     await _request(req, {"do": "listen", "uuids": [uuid.hex for uuid in out.values()]})
     for uuid in back.values():
         listener.track_uuid(uuid)
@@ -263,16 +274,6 @@ async def _request(req: Req, request: dict[str, Any]) -> dict[str, Any]:
     if "error" in answer:
         raise ProtocolError(f"doctor: {answer['error']}")
     return answer
-
-
-_MAX_NEIGHBOURS = 8
-"""Maximum neighbours tested; a few are enough to detect a faulty host or LAN."""
-_LARGE_PING_COUNT = 3
-_ETHERNET_MTU = 1500
-_VLAN_TAG_SIZE = 4
-"""Bytes that network cards accept beyond their MTU, for a VLAN tag."""
-_SEARCH_STEP = 32
-"""Step size in bytes for the coarse MTU search."""
 
 
 async def probe_neighbours(
@@ -363,23 +364,27 @@ def _probe_mtu(facts: PathFacts, own: int) -> PathFacts:
         )
     if 0 < facts.max_working_size < size:
         return facts
-    coarse = range(_MIN_MTU, size, _SEARCH_STEP)
-    fits = max(map(coarse.__getitem__, ping([target], coarse, 0.3)[target]), default=0)
-    fine_sizes = range(fits, min(fits + _SEARCH_STEP, size))
-    fits = (
-        max(map(fine_sizes.__getitem__, ping([target], fine_sizes, 0.3)[target]), default=fits) if fits else 0
-    )
+    fits = _largest_answered(target, range(_MIN_MTU, size, _SEARCH_STEP))
+    if fits:
+        fine_sizes = range(fits, min(fits + _SEARCH_STEP, size))
+        fits = max(fits, _largest_answered(target, fine_sizes))
     return replace(facts, max_working_size=max(0, fits - _VLAN_TAG_SIZE))
+
+
+def _largest_answered(target: str, sizes: Sequence[int]) -> int:
+    """Send a ping of each size, and return the largest size that was answered, or 0."""
+    replies = ping([target], sizes, 0.3)[target]
+    return max((sizes[position] for position in replies), default=0)
 
 
 def probe_standard_mtu(facts: PathFacts, own: int) -> PathFacts:
     """Test packets of the standard Ethernet size if our interface has a smaller MTU. Blocks briefly."""
     if own >= _ETHERNET_MTU or not facts.on_link or ":" in facts.target:
         return facts
-    back = ping([facts.target], [_SMALL_SIZE] + [_ETHERNET_MTU] * _LARGE_PING_COUNT, 0.5).get(
-        facts.target, {}
-    )
-    if len(back) != 1 or 0 not in back:
+    sizes = [_SMALL_SIZE] + [_ETHERNET_MTU] * _LARGE_PING_COUNT
+    replies = ping([facts.target], sizes, 0.5).get(facts.target, {})
+    only_small_passed = list(replies) == [0]
+    if not only_small_passed:
         return facts
     return replace(facts, large=ProbeResults(_LARGE_PING_COUNT, 0), large_size=_ETHERNET_MTU, own_mtu=own)
 

@@ -29,7 +29,9 @@ def in_use(findings: Sequence[Finding], backends: Collection[str], *, has_peer: 
         backends: the discovery backends that the user has selected.
         has_peer: whether the path to another host was tested.
     """
-    requested = {*backends, *(("flooding",) if has_peer else ())}
+    requested = set(backends)
+    if has_peer:
+        requested.add("flooding")
 
     def matters(finding: Finding) -> bool:
         if finding.check in _FOR_OTHER_PROGRAMS:
@@ -42,10 +44,8 @@ def in_use(findings: Sequence[Finding], backends: Collection[str], *, has_peer: 
 
 def verdict_line(findings: Sequence[Finding]) -> str:
     """Return the last line of the report."""
-    faults, warnings = (
-        sum(finding.verdict is verdict for finding in findings)
-        for verdict in (Verdict.FAULT, Verdict.WARNING)
-    )
+    faults = sum(finding.verdict is Verdict.FAULT for finding in findings)
+    warnings = sum(finding.verdict is Verdict.WARNING for finding in findings)
     if faults:
         text = f"covey cannot work properly here: fix the {_counted(faults, 'fault')} above"
     elif warnings:

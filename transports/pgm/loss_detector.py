@@ -227,14 +227,15 @@ class LossDetector:
         if missing is None or missing.is_overtaken:
             return
         wait = self._data.wait(missing.unanswered + 1)
-        if missing.state != _WAIT_DATA:
-            if missing.state == _WAIT_CONFIRM:
-                if missing.attempts == 1 and is_ours:
-                    self._confirm.measured(now - missing.asked_at)
-            elif missing.suppressions >= _MAX_SUPPRESSIONS:
+        if missing.state == _BACK_OFF:
+            # Another receiver has asked first, which suppresses our request.
+            if missing.suppressions >= _MAX_SUPPRESSIONS:
                 return
-            else:
-                missing.suppressions += 1
+            missing.suppressions += 1
+        elif missing.state == _WAIT_CONFIRM and missing.attempts == 1 and is_ours:
+            # After a retry, it would be unclear which request was answered.
+            self._confirm.measured(now - missing.asked_at)
+        if missing.state != _WAIT_DATA:
             missing.state = _WAIT_DATA
             missing.suppressed_at = now
             missing.is_extended = False

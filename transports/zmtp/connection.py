@@ -55,7 +55,15 @@ from .frames import FrameDecoder, Message, encode_command, encode_frame_header, 
 from .greeting import Greeting
 from .heartbeat import Heartbeat
 from .legacy import V1Decoder, encode_v1, split_v1, v1_overhead
-from .sealed import SEAL_OVERHEAD, Buffers, SealedFrames, SealedStream, seal_messages, split_handshake
+from .sealed import (
+    INNER_COMMAND,
+    SEAL_OVERHEAD,
+    Buffers,
+    SealedFrames,
+    SealedStream,
+    seal_messages,
+    split_handshake,
+)
 from .version import PeerVersion, VersionExchange
 
 
@@ -219,10 +227,7 @@ class Connection:
             if self.state is ConnectionState.TRAFFIC:
                 self._heartbeat.start(now)
                 self._stream.start(now)
-            if (
-                self.state is not ConnectionState.TRAFFIC
-                and len(self._early) > self._mechanism.max_early_bytes
-            ):
+            elif len(self._early) > self._mechanism.max_early_bytes:
                 raise HandshakeFailed("the peer sent too much before it was accepted")
         except (AuthenticationFailed, PeerRefused, HandshakeFailed):
             self.state = ConnectionState.CLOSED
@@ -278,8 +283,7 @@ class Connection:
             if flags:
                 raise HandshakeFailed("the peer does not speak ZMTP: its first bytes are not an identity")
             self._early = self._early[end:]
-            decoder = V1Decoder(self._config.max_message_size)
-            self._decoder = decoder
+            self._decoder = V1Decoder(self._config.max_message_size)
             self._encode = encode_v1
         else:
             parts = split_frame(self._early, _MAX_IDENTITY_FRAME_SIZE)
@@ -318,7 +322,8 @@ class Connection:
         self._timeout_at = None
         if self._mechanism.sealing is Sealing.MESSAGE:
             limit = self._config.max_message_size
-            limit += SEAL_OVERHEAD if limit >= 0 else 0
+            if limit >= 0:
+                limit += SEAL_OVERHEAD
             self._decoder = FrameDecoder(self._traffic_command, limit, is_sealed=True)
         self._has_plain_frames = (
             self._mechanism.sealing is Sealing.NONE
@@ -432,7 +437,7 @@ class Connection:
             return [encode_frame_header(len(body), COMMAND), body]
         if sealing is Sealing.STREAM:
             return self._stream.seal_command(encode_command(body))
-        sealed = self._mechanism.seal(2, body)
+        sealed = self._mechanism.seal(INNER_COMMAND, body)
         return [encode_frame_header(len(sealed)), sealed]
 
     @property

@@ -85,7 +85,8 @@ class SealedStream:
 
 
 SEAL_OVERHEAD = 33  # bytes that a CURVE MESSAGE adds to its content, RFC 26
-_INNER_COMMAND = 2
+INNER_COMMAND = 2
+"""The flag that marks a command inside a sealed frame."""
 
 
 def split_handshake(data: bytes, mechanism: Mechanism) -> tuple[bytes, bytes] | None:
@@ -157,7 +158,7 @@ class SealedFrames:
     def _handle_frames(self, flags: bytearray, payloads: list[bytes], opened: list[Message]) -> None:
         """Process frames one by one: commands, parts of messages, and their last frames."""
         for flag, payload in zip(flags, payloads, strict=True):
-            if flag & _INNER_COMMAND:
+            if flag & INNER_COMMAND:
                 if flag & MORE:
                     raise ProtocolError("a command frame has the MORE bit set")
                 self._on_command(payload, opened)
