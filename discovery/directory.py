@@ -173,7 +173,10 @@ class Directory:
 
     def next_timeout(self) -> float | None:
         """Return when to call `handle_timeout`, in monotonic seconds; None if no record can expire."""
-        return next(iter(self._others.values())).last_seen + self._timeout if self._others else None
+        if not self._others:
+            return None
+        oldest = next(iter(self._others.values()))
+        return oldest.last_seen + self._timeout
 
     def _evict_oldest(self) -> Change:
         _, record = self._others.popitem(last=False)

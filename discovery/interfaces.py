@@ -302,7 +302,9 @@ def _describe_all(interfaces: Iterable[Interface]) -> str:
     """Return the names of the interfaces, each with its addresses."""
     addresses: dict[str, list[str]] = {}
     for interface in interfaces:
-        addresses.setdefault(interface.name, []).extend(filter(None, [interface.address]))
+        found = addresses.setdefault(interface.name, [])
+        if interface.address:
+            found.append(interface.address)
     descriptions = [f"{name} ({' '.join(found) or 'no address'})" for name, found in addresses.items()]
     return ", ".join(descriptions) or "none"
 

@@ -85,16 +85,14 @@ def foreign_nodes(
     elif sealed:
         verb = _verb(sealed, "uses", "use")
         text = f"{format_count(sealed)} nearby {verb} another secret, other keys or another mesh name"
-        found.append(
-            (text + format_addresses(sealed), "compare the secret files or keys, and the mesh names")
-        )
+        remedy = "compare the secret files or keys, and the mesh names"
+        found.append((text + format_addresses(sealed), remedy))
     if unprotected and is_open:
         names = sorted({repr(node.mesh) for node in unprotected})
         more = ", ..." if len(names) > _MAX_LISTED else ""
         listed = ", ".join(names[:_MAX_LISTED]) + more
-        text = (
-            f"{format_count(unprotected)} nearby {_verb(unprotected, 'is', 'are')} in another mesh: {listed}"
-        )
+        verb = _verb(unprotected, "is", "are")
+        text = f"{format_count(unprotected)} nearby {verb} in another mesh: {listed}"
         found.append((text + format_addresses(unprotected), "give all nodes the same mesh name"))
     elif unprotected:
         text = f"{format_count(unprotected)} nearby {_verb(unprotected, 'has', 'have')} neither a secret nor keys"
@@ -106,7 +104,7 @@ def foreign_nodes(
 def format_count(nodes: Collection[NearbyNode]) -> str:
     """Return the number of nodes as text: `2 nodes`."""
     number = len({node.uuid or node.key for node in nodes})
-    return f"{number} node{'s' * (number != 1)}"
+    return "1 node" if number == 1 else f"{number} nodes"
 
 
 def _verb(nodes: Collection[NearbyNode], singular: str, plural: str) -> str:
@@ -116,7 +114,9 @@ def _verb(nodes: Collection[NearbyNode], singular: str, plural: str) -> str:
 def format_addresses(nodes: Iterable[NearbyNode]) -> str:
     """Return the first few addresses in parentheses."""
     addresses = sorted({node.address for node in nodes})
-    return f" ({', '.join(addresses[:_MAX_LISTED])}{', ...' if len(addresses) > _MAX_LISTED else ''})"
+    listed = ", ".join(addresses[:_MAX_LISTED])
+    more = ", ..." if len(addresses) > _MAX_LISTED else ""
+    return f" ({listed}{more})"
 
 
 class NearbyNodes:
@@ -171,12 +171,10 @@ class NearbyNodes:
                 return sealed
             ahead = (beacon.sequence or 0) / 1e6 - time.time()
             return replace(sealed, kind="ours", clock_ahead=ahead, port=beacon.port, uuid=beacon.uuid.hex)
-        if (beacon := decode(data)) is not None:  # Port 0 is a goodbye.
-            return (
-                NearbyNode(beacon.uuid.hex, source, "open", interface, port=beacon.port)
-                if beacon.port
-                else None
-            )
+        if (beacon := decode(data)) is not None:
+            if not beacon.port:
+                return None  # It is a goodbye.
+            return NearbyNode(beacon.uuid.hex, source, "open", interface, port=beacon.port)
         return _announced(data, source, interface)
 
 

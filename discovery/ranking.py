@@ -43,9 +43,8 @@ class Ranker:
             except InterfaceError:
                 self._interfaces = ()
         cluster = [endpoint for endpoint in endpoints if endpoint.startswith("tipc://")]
-        return cluster + rank_endpoints(
-            [endpoint for endpoint in endpoints if endpoint not in cluster], self._interfaces
-        )
+        others = [endpoint for endpoint in endpoints if endpoint not in cluster]
+        return cluster + rank_endpoints(others, self._interfaces)
 
 
 def rank_endpoints(endpoints: Iterable[str], interfaces: Sequence[Interface]) -> list[str]:

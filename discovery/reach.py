@@ -65,7 +65,10 @@ def own_address(
     for target in _DEFAULT_ROUTE_TARGETS:
         if (source := source_towards(target)) in (preferred or others):
             return source
-    return next(filter(None, (*preferred, first_inner, *others)), _LOOPBACK)
+    for address in (*preferred, first_inner, *others):
+        if address:
+            return address
+    return _LOOPBACK
 
 
 def _is_inner(address: str) -> bool:

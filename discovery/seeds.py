@@ -17,8 +17,11 @@ def seed_endpoint(seed: str) -> str:
     """
     text = seed.strip()
     if "://" not in text:
-        has_port = text.rpartition("]")[2].count(":") == 1 if text.startswith("[") else text.count(":") == 1
-        if text.count(":") > 1 and not text.startswith("["):
+        is_bracketed = text.startswith("[")
+        outside_brackets = text.rpartition("]")[2] if is_bracketed else text
+        has_port = outside_brackets.count(":") == 1
+        is_bare_ipv6 = text.count(":") > 1 and not is_bracketed
+        if is_bare_ipv6:
             text = f"[{text}]"
         text = f"tcp://{text}" if has_port else f"tcp://{text}:{SEED_PORT}"
     elif not text.startswith("tcp://"):

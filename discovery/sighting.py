@@ -102,8 +102,11 @@ def udp_place(endpoint: str | None) -> Place | None:
 def new_uuid(random: Callable[[int], bytes]) -> UUID:
     """Return a uuid for a node that announces itself: random except for six bits (RFC 9562, section 5.8)."""
     number = int.from_bytes(random(16), "big")
-    number = number & ~(0xF << _VERSION_SHIFT) | UUID_VERSION << _VERSION_SHIFT
-    return UUID(int=number & ~(0x3 << _VARIANT_SHIFT) | _VARIANT << _VARIANT_SHIFT)
+    number &= ~(0xF << _VERSION_SHIFT)
+    number |= UUID_VERSION << _VERSION_SHIFT
+    number &= ~(0x3 << _VARIANT_SHIFT)
+    number |= _VARIANT << _VARIANT_SHIFT
+    return UUID(int=number)
 
 
 def announces(uuid: UUID) -> bool:

@@ -88,11 +88,13 @@ class CensusExchange:
 
     def census_for(self, uuid: UUID, place: Place, limit: int, now: float) -> Census | None:
         """Return the census to send to a node, with at most `limit` fingerprints; None to send none."""
-        if not (flags := self._requests.get(uuid.int, 0)) or limit < 0:
+        flags = self._requests.get(uuid.int, 0)
+        if not flags or limit < 0:
             return None
         several = bool(flags & USES_SEVERAL_LINKS)
         only_subscribers = bool(flags & WANTS_SUBSCRIBERS)
-        audience = place.interface, place.relay, place.host * several, only_subscribers
+        host = place.host if several else ""
+        audience = place.interface, place.relay, host, only_subscribers
         if audience != self._audience or now >= self._reuse_until:
             if not self.is_established(uuid, only_subscribers):
                 return None
@@ -107,7 +109,8 @@ class CensusExchange:
             self._reuse_until = now + _REUSE_TIME if is_large else now
         others = self._members.copy()
         others.pop(uuid.int, None)
-        return Census(len(others), tuple(others.values())[max(0, len(others) - limit) :])
+        omitted = max(0, len(others) - limit)
+        return Census(len(others), tuple(others.values())[omitted:])
 
     def handle_census(self, notice: Notice, link: str, now: float, *, is_relayed: bool = False) -> None:
         """Store the census in a verified member's notice, if any. `link` is empty if it is not a neighbour."""

@@ -31,7 +31,8 @@ class RoundTripTimer:
         """Note the first query with a token. On a slow path, the reply to the previous token may still be due."""
         queries = self._queries.get(uuid.int, {})
         if token not in queries:
-            self._queries[uuid.int] = dict([*queries.items(), (token, now)][-_TIMED_TOKENS:])
+            oldest_first = [*queries.items(), (token, now)]
+            self._queries[uuid.int] = dict(oldest_first[-_TIMED_TOKENS:])
 
     def stop(self, notice: Notice, place: Place, now: float) -> float | None:
         """Return the seconds that the first echo of a token took; None if the notice says nothing about the path."""

@@ -210,8 +210,9 @@ def _split_census(content: bytes) -> tuple[bytes, Census | None]:
     end = len(content) - _CENSUS_END.size
     if end < 0 or (start := end - _SHORT.size * content[-1]) < 0:
         raise ProtocolError("a census that is longer than its datagram")
-    fingerprints = unpack(f"!{content[-1]}H", content[start:end])
-    return content[:start], Census(_CENSUS_END.unpack_from(content, end)[0], fingerprints)
+    count, listed = _CENSUS_END.unpack_from(content, end)
+    fingerprints = unpack(f"!{listed}H", content[start:end])
+    return content[:start], Census(count, fingerprints)
 
 
 def frames_room(content: bytes, room: int) -> int:
@@ -264,8 +265,13 @@ def encode_advertisement(advertisement: Advertisement, room: int = MAX_BODY) -> 
 
 
 def _encode_flags(advertisement: Advertisement) -> bytes:
-    flags = _SILENT * advertisement.is_silent | _NO_SUBSCRIPTIONS * advertisement.has_no_subscriptions
-    flags |= _ANSWERS_INTERESTS * advertisement.answers_interests
+    flags = 0
+    if advertisement.is_silent:
+        flags |= _SILENT
+    if advertisement.has_no_subscriptions:
+        flags |= _NO_SUBSCRIPTIONS
+    if advertisement.answers_interests:
+        flags |= _ANSWERS_INTERESTS
     if not advertisement.probe_interval:
         return bytes((flags,)) if flags else b""
     milliseconds = max(1, round(1000 * min(advertisement.probe_interval, _MAX_INTERVAL)))
@@ -341,9 +347,11 @@ def encode_reference(identifier: bytes, number: int) -> bytes:
 
 def decode_reference(content: bytes, maximum: int = _MAX_NUMBER) -> tuple[bytes, int]:
     """Return a 16-byte identifier and a number. Raises ProtocolError if they are cut off, or the number is too high."""
-    if len(content) < _ID_AND_NUMBER.size or (reference := _ID_AND_NUMBER.unpack_from(content))[1] > maximum:
-        raise ProtocolError(f"a notice needs an identifier and a number up to {maximum}")
-    return reference
+    if len(content) >= _ID_AND_NUMBER.size:
+        identifier, number = _ID_AND_NUMBER.unpack_from(content)
+        if number <= maximum:
+            return identifier, number
+    raise ProtocolError(f"a notice needs an identifier and a number up to {maximum}")
 
 
 def _text(text: str) -> bytes:
@@ -359,8 +367,8 @@ class OpenSealing:
 
     def seal(self, body: bytes) -> bytes:
         """Return the datagram."""
-        said = MAGIC + body
-        return said + crc32(said).to_bytes(_CHECKSUM, "big")
+        data = MAGIC + body
+        return data + crc32(data).to_bytes(_CHECKSUM, "big")
 
     def open(self, datagram: bytes) -> bytes | None:
         """Return the body, or None if the datagram is damaged or not an announcement."""

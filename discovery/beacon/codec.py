@@ -88,7 +88,9 @@ class OpenBeacons:
 
     def decode(self, datagram: bytes) -> Beacon | Discard:
         """Return the beacon, or why the datagram is ignored."""
-        return decode(datagram) or (Discard.MALFORMED if datagram.startswith(PREFIX) else Discard.FOREIGN)
+        if beacon := decode(datagram):
+            return beacon
+        return Discard.MALFORMED if datagram.startswith(PREFIX) else Discard.FOREIGN
 
 
 class BeaconCodec(Protocol):

@@ -100,12 +100,12 @@ def build_filter(sources: Sequence[str], family: int) -> bytes:
         words = unpack(f"!{len(packed) // 4}I", packed)
         # If a word does not match, the program jumps to the next address.
         for at, word in enumerate(words):
-            rest = 2 * (len(words) - at - 1)
-            behind = 2 * len(words) * (len(sources) - number - 1)
+            to_next_address = 2 * (len(words) - at - 1)
+            to_sampling = 2 * len(words) * (len(sources) - number - 1) + 1
             is_last = at == len(words) - 1
             instructions += [
                 (_LOAD, 0, 0, _NETWORK + _SOURCE_OFFSET[family] + 4 * at),
-                (_EQUAL, behind + 1 if is_last else 0, rest, word),
+                (_EQUAL, to_sampling if is_last else 0, to_next_address, word),
             ]
     instructions += [
         (_RETURN, 0, 0, _ALL),

@@ -191,7 +191,9 @@ class Pace:
         due = False
         self._heard_before = self._heard
         while self._burst and self._burst[0] <= now:
-            due |= self._last_sent < self._burst.pop(0) - self._settings.answer_gap
+            planned_at = self._burst.pop(0)
+            if self._last_sent < planned_at - self._settings.answer_gap:
+                due = True
         return due
 
 

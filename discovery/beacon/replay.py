@@ -20,7 +20,9 @@ class ReplayGuard(BoundedTable[UUID, int]):
 
     def accept(self, sender: UUID, sequence: int, *, again: bool = False) -> bool:
         """Return whether a sequence is the sender's highest yet, and store it. Cached records may repeat it `again`."""
-        if sequence < self.get(sender, -1) + (not again):
+        highest = self.get(sender, -1)
+        minimum = highest if again else highest + 1
+        if sequence < minimum:
             return False
         self[sender] = sequence
         return True

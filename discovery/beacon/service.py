@@ -197,9 +197,9 @@ class BeaconService:
             self._watch = None
         if self._announcer is not None:
             self._announcer.attach(None, None)
-            places = self._announcer.off_link_places()
-            for datagram, place in product(self._core.goodbyes() if places else (), places):
-                self._sockets.answer(datagram, place)
+            if places := self._announcer.off_link_places():
+                for datagram, place in product(self._core.goodbyes(), places):
+                    self._sockets.answer(datagram, place)
         self._core.leave()
         self._transmit()
         for timer in self._timers:

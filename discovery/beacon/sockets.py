@@ -112,7 +112,7 @@ class BeaconSockets:
                 self._shared[family] = self._read(_open(family, self._port))
         if self._own_port is not None:
             # Always open IPv4, which is used to query nodes beyond the link, even if no interface can broadcast.
-            for family in {4: None, **families}:
+            for family in (4, *families):
                 if family not in self._own:
                     self._own[family] = self._read(_open(family, self._port, self._own_port))
         self._interfaces = interfaces
@@ -142,7 +142,8 @@ class BeaconSockets:
         """Send, and return whether the kernel accepted it; repeated refusals are logged once."""
         key = (route.interface.name, route.mode)
         try:
-            (self._own or self._shared)[route.interface.family].send(datagram, route)
+            sockets = self._own or self._shared
+            sockets[route.interface.family].send(datagram, route)
         except OSError as error:
             reason = error.strerror or str(error)
             if key not in self.refusals:
@@ -160,7 +161,8 @@ class BeaconSockets:
         Datagrams to a vanished host on the link occupy the send buffer until ARP gives up. While the buffer is half
         full, silent hosts therefore get no more, which leaves room for the healthy ones.
         """
-        if (udp := self._own.get(6 if ":" in place.host else 4)) is None:
+        family = 6 if ":" in place.host else 4
+        if (udp := self._own.get(family)) is None:
             return False
         unanswered = self._unanswered.get(place.host, 0) + 1
         self._unanswered[place.host] = unanswered

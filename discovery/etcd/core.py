@@ -69,7 +69,10 @@ class EtcdCore:
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`, in monotonic seconds, or infinity for never."""
-        return next(iter(self.known.values()))[1] if self.known else inf
+        if not self.known:
+            return inf
+        _, repeat_at = next(iter(self.known.values()))
+        return repeat_at
 
     def _handle_put(self, key: bytes, value: bytes, now: float) -> list[Sighting]:
         record = self._codec.decode(key, value)
@@ -94,7 +97,8 @@ class EtcdCore:
         if key not in self.known and len(self.known) >= self.limit:
             self.counts["overflow"] += 1
             return []
-        self.counts["found"] += key not in self.known
+        if key not in self.known:
+            self.counts["found"] += 1
         self.known[key] = (sighting, now + REPEAT_INTERVAL)
         self.known.move_to_end(key)
         return [sighting]
@@ -104,4 +108,5 @@ class EtcdCore:
         if known is None:
             return []
         self.counts["lost"] += 1
-        return [Sighting(known[0].uuid, "etcd", None, known[0].public_key, out_of_reach=True)]
+        sighting, _ = known
+        return [Sighting(sighting.uuid, "etcd", None, sighting.public_key, out_of_reach=True)]

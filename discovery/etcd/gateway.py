@@ -337,7 +337,9 @@ def _error_of(body: bytes, status: int) -> PeerRefused | AuthenticationFailed | 
         return HistoryLost(reason)
     if "message larger than max" in reason:
         return ResponseTooLarge(f"etcd: {reason}")
-    return (StoreFull if response.get("code") == _EXHAUSTED else PeerRefused)(reason)
+    if response.get("code") == _EXHAUSTED:
+        return StoreFull(reason)
+    return PeerRefused(reason)
 
 
 def _load_client(store: EtcdStore, *, tls: bool) -> ssl.SSLContext | None:

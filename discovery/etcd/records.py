@@ -39,7 +39,8 @@ class OpenRecords:
     """Records that all users of the store can read and forge."""
 
     def __init__(self, mesh: str) -> None:
-        self.prefix = f"{PREFIX}open/{mesh.encode().hex() if '/' in mesh else mesh}/".encode()
+        segment = mesh.encode().hex() if "/" in mesh else mesh
+        self.prefix = f"{PREFIX}open/{segment}/".encode()
 
     def key_of(self, announcement: Announcement) -> bytes:
         """Return the key of this node."""

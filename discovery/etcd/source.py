@@ -8,7 +8,6 @@ import random
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 from itertools import cycle
-from math import inf
 from typing import Self
 
 from covey import timeouts, timers
@@ -50,6 +49,8 @@ _MAX_REGISTER_DELAY = 300.0
 """Maximum delay in seconds between attempts to register if the store refuses because it is full or the role is
 read-only.
 """
+_REPEAT_CHECK_INTERVAL = 5.0
+"""Maximum seconds between checks for sightings that are due to be repeated."""
 _LOOKUP_TIMEOUT = 1.0
 """Timeout in seconds for resolving the store's name to determine our address. The lease must not expire meanwhile."""
 
@@ -231,9 +232,9 @@ class EtcdSource:
         kind = (url, type(failure))
         log = _logger.info if kind in self._warned else _logger.warning
         self._warned.add(kind)
-        reason = getattr(failure, "reason", "") or str(failure).removeprefix(f"{url}: ").removeprefix(
-            "etcd: "
-        )
+        reason = getattr(failure, "reason", "")
+        if not reason:
+            reason = str(failure).removeprefix(f"{url}: ").removeprefix("etcd: ")
         log("etcd at %s: %s%s; trying again", url, reason, consequence)
 
     # -- our record
@@ -346,7 +347,8 @@ class EtcdSource:
         """Repeat the sightings of all nodes periodically."""
         while True:
             due = self.core.next_timeout()
-            await asyncio.sleep(max(0.0, min(due - self._now(), 5.0)) if due < inf else 5.0)
+            delay = max(0.0, due - self._now())
+            await asyncio.sleep(min(delay, _REPEAT_CHECK_INTERVAL))
             self._report(self.core.handle_timeout(self._now()))
             if self.core.is_full and not self._is_full:
                 self._is_full = True
@@ -365,4 +367,6 @@ class EtcdSource:
 
 def _backoff(failures: int, maximum: float, minimum: float = _MIN_RETRY_DELAY) -> float:
     """Return the seconds until the next attempt, doubled with each failure, with jitter."""
-    return min(minimum * 2 ** min(failures, 16), maximum) * (0.5 + random.random() / 2)
+    delay = min(minimum * 2.0 ** min(failures, 16), maximum)
+    jitter = 0.5 + random.random() / 2
+    return delay * jitter

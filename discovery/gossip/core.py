@@ -37,7 +37,10 @@ _REFRESH_AFTER = 1 / 3
 _NEWS = TupleChange.NEW, TupleChange.REFRESHED
 Outgoing = tuple[bytes | int, bytes]
 """The routing ID of a client or the number of a hub, and a frame for it."""
-_HELLO, _PING, _PONG, _INVALID = map(encode, ControlMessage)
+_HELLO = encode(ControlMessage.HELLO)
+_PING = encode(ControlMessage.PING)
+_PONG = encode(ControlMessage.PONG)
+_INVALID = encode(ControlMessage.INVALID)
 
 
 class GossipCore:
@@ -137,7 +140,8 @@ class GossipCore:
     def _end_catch_up(self) -> None:
         self._catch_up_deadline = inf
         while self._delayed_pongs:
-            self._enqueue(self._delayed_pongs.popitem()[0], [_PONG])
+            client, _ = self._delayed_pongs.popitem()
+            self._enqueue(client, [_PONG])
 
     # -- hubs
 

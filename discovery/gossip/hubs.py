@@ -132,7 +132,8 @@ class HubChoice:
         others = sorted(self.found.keys() - self.connected - skipped, key=self._rank)
         if len(kept) == _TARGET_HUBS:
             last = self._rank(kept[-1])
-            return kept + [address for address in others if self._rank(address) < last][:_FIRST_TRIES]
+            better = [address for address in others if self._rank(address) < last]
+            return kept + better[:_FIRST_TRIES]
         tries = self._tries
         self._tries = min(2 * self._tries, _MAX_TRIES)
         return kept + others[:tries]
@@ -167,7 +168,8 @@ class _TimedTransport(TcpTransport):
             sock = await super().dial(endpoint, replace(longer, connect_timeout=timeouts.CONNECT.at(assumed)))
         except OSError as error:
             self.is_unanswered = isinstance(error, TimeoutError)
-            self._timeouts += self.is_unanswered
+            if self.is_unanswered:
+                self._timeouts += 1
             raise
         self.is_unanswered = False
         self._timeouts = 0

@@ -74,7 +74,10 @@ class SightingReporter:
 
     def handle_refresh(self, key: str, now: float) -> None:
         """Report a known tuple again if its node is missing."""
-        if key in self._reports and self.is_missing((sighting := self._reports[key][1]).uuid):
+        if key not in self._reports:
+            return
+        _, sighting = self._reports[key]
+        if self.is_missing(sighting.uuid):
             self._left.pop(sighting.uuid, None)
             self.watch(sighting.uuid, now)
             with self._contained:

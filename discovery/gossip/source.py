@@ -411,7 +411,8 @@ def _local_address(endpoint: str) -> SocketAddress:
     """Return the address at which this machine reaches an endpoint that it has bound."""
     bound = parse_tcp(endpoint, for_bind=False)
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bound.host, bound.host)
-    return socket.AF_INET6 if ":" in host else socket.AF_INET, (host, bound.port)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return family, (host, bound.port)
 
 
 async def _bind_ipv6(router: Router, endpoint: str) -> None:

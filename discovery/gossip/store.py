@@ -84,7 +84,8 @@ class TupleStore:
             if expires < entry.expires < inf:
                 # This value is outdated, because the owner always publishes a new one with the full TTL.
                 return TupleChange.OUTDATED
-            if now < self._replaced_at.get(hash((received.key, received.value)), -inf) + HOLD_DOWN:
+            replaced_at = self._replaced_at.get(hash((received.key, received.value)), -inf)
+            if now < replaced_at + HOLD_DOWN:
                 return TupleChange.OUTDATED
             self._replaced_at[hash((received.key, entry.value))] = now
             self._forget(received.key)

@@ -184,9 +184,10 @@ class SealedTuples:
     def key(self, uuid: UUID) -> str:
         """Return the key under which this node publishes a node. It does not reveal the uuid."""
         self._own = self._own or uuid
-        digits = (
-            "0" if uuid == self._own else blake2b(uuid.bytes, key=self._own.bytes, digest_size=6).hexdigest()
-        )
+        if uuid == self._own:
+            digits = "0"
+        else:
+            digits = blake2b(uuid.bytes, key=self._own.bytes, digest_size=6).hexdigest()
         return f"{_PREFIX}{self._tag}-{digits}"
 
     def is_self_published(self, key: str) -> bool:

@@ -220,9 +220,8 @@ class ServiceWatcher:
                     if not isinstance(record, DNSPointer) or record.key != query_type.lower():
                         continue
                     is_gone = record.is_expired(now)
-                    watcher._handle_change(
-                        zc, query_type, record.alias, Change.Removed if is_gone else Change.Added
-                    )
+                    change = Change.Removed if is_gone else Change.Added
+                    watcher._handle_change(zc, query_type, record.alias, change)
                     if not is_gone and watcher._browser is not None:
                         watcher._browser.query_scheduler.reschedule_ptr_first_refresh(record)
 
@@ -243,9 +242,8 @@ class ServiceWatcher:
         elif name in self._resolving:
             self._changed_again.add(name)
         elif len(self._resolving) < _MAX_SERVICES:
-            task = asyncio.get_running_loop().create_task(
-                self._resolve(zeroconf, name), name=f"resolve {name}"
-            )
+            loop = asyncio.get_running_loop()
+            task = loop.create_task(self._resolve(zeroconf, name), name=f"resolve {name}")
             self._resolving[name] = task
             task.add_done_callback(lambda done: self._resolve_done(name, done))
 

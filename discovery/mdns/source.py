@@ -143,11 +143,10 @@ class MdnsSource:
         self._announcement = announcement
         self._sink = sink
         self._codec = codec or OpenText()
-        self.name = (
-            os.urandom(_RANDOM_NAME_BYTES).hex()
-            if self._codec.hides_names
-            else _instance_name(name, announcement.uuid)
-        )
+        if self._codec.hides_names:
+            self.name = os.urandom(_RANDOM_NAME_BYTES).hex()
+        else:
+            self.name = _instance_name(name, announcement.uuid)
         self._pins = tuple(interfaces)
         self._replay = ReplayGuard(_MAX_SENDERS)
         self._zone: Zone
@@ -227,7 +226,8 @@ class MdnsSource:
         """Report the event of a record as sightings."""
         beacon = self._codec.decode(event.service.port, event.service.properties)
         if isinstance(beacon, Discard):
-            self.counts[beacon.value] += event.kind is ServiceEventKind.FOUND
+            if event.kind is ServiceEventKind.FOUND:
+                self.counts[beacon.value] += 1
             return
         if beacon.uuid == self._announcement.uuid:
             return
@@ -259,12 +259,9 @@ def _instance_name(name: str, uuid: UUID) -> str:
 
 def _nearest(addresses: Sequence[str], interfaces: Sequence[Interface]) -> list[str]:
     """Return the addresses to try: those in our own networks, else the first ones."""
-    on_link = [
-        address
-        for address in addresses
-        if ":" not in address
-        and any(interface.reaches(address) for interface in interfaces if interface.family == 4)
-    ]
+    networks = [interface for interface in interfaces if interface.family == 4]
+    ipv4 = [address for address in addresses if ":" not in address]
+    on_link = [address for address in ipv4 if any(network.reaches(address) for network in networks)]
     # A link-local address is unusable without its zone.
     usable = [address for address in addresses if not address.lower().startswith("fe80:") or "%" in address]
     return (on_link or usable)[:_MAX_SIGHTINGS]

@@ -100,7 +100,8 @@ class RelayClient:
         self, address: SocketAddress, nonce: bytes, send: Callable[[bytes], None] | None = None
     ) -> Hub:
         """Add and return the entry for a new gossip connection."""
-        self.hubs.append(hub := Hub(address, nonce, send=send, added_at=asyncio.get_running_loop().time()))
+        hub = Hub(address, nonce, send=send, added_at=asyncio.get_running_loop().time())
+        self.hubs.append(hub)
         return hub
 
     def remove_hub(self, hub: Hub) -> None:

@@ -205,7 +205,7 @@ class RelayHub(Reception):
             if isinstance(request, wire.JoinByCode):
                 partner = self._invitations.take(request.number, self._loop.time())
             elif isinstance(request, bytes) and request in self._pending:
-                partner = self._pending[request][2]
+                _, _, partner = self._pending[request]
             if partner is None or partner.done():
                 await _refuse(sock, CallAnswer.UNKNOWN)
             else:

@@ -149,7 +149,8 @@ class Splice:
 
     def _flush(self, target: socket.socket) -> None:
         """Write the buffered data to one end, then resume reading from the other."""
-        self._unsent[target] = self._unsent[target][_write(target, self._unsent[target]) :]
+        sent = _write(target, self._unsent[target])
+        self._unsent[target] = self._unsent[target][sent:]
         if not self._unsent[target]:
             del self._unsent[target]
             self._watcher.remove_writer(target.fileno())

@@ -66,8 +66,11 @@ class Switchboard:
 
     def register(self, member: UUID, client: bytes, place: str) -> None:
         """Record that a member can be notified as the gossip client at `place`."""
-        others = [item for item in self._members.get(member, {}).items() if item[0] != place]
-        self._members[member] = dict([*others, (place, client)][-_MAX_REGISTRATIONS:])
+        clients = dict(self._members.get(member, {}))
+        clients.pop(place, None)  # A repeated registration counts as the newest.
+        clients[place] = client
+        newest = list(clients.items())[-_MAX_REGISTRATIONS:]
+        self._members[member] = dict(newest)
 
     def unregister(self, place: str) -> list[UUID]:
         """Handle the end of the gossip connection from `place`; return the members that were registered on it."""
