@@ -56,7 +56,9 @@ class PortRange(Value):
         """
         ports = range(self.first, self.last + 1) if self.first else range(0)
         start = int.from_bytes(os.urandom(2)) % (len(ports) or 1)
-        for half in (ports[parity::2], ports[1 - parity :: 2]):
+        preferred = ports[parity::2]
+        others = ports[1 - parity :: 2]
+        for half in (preferred, others):
             for may_reuse in (False, True):
                 for position in range(len(half)):
                     try:

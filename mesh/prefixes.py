@@ -80,7 +80,8 @@ def with_prefix(header: str, prefix: bytes, suffix: bytes = b"") -> str:
     if not covering.isdisjoint(entries):
         return header
     entries.append((start, end))
-    if sum(2 if last else 1 for _, last in entries) <= _MAX_DIGESTS:
+    digest_count = sum(2 if last else 1 for _, last in entries)
+    if digest_count <= _MAX_DIGESTS:
         return _join(entries)
     prefixes = dict.fromkeys(first for first, _ in entries)
     return "".join(prefixes) if len(prefixes) <= _MAX_DIGESTS else _EVERYTHING

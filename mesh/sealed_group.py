@@ -230,9 +230,9 @@ class NodeGroup:
 
     def _may_send(self, public_key: bytes | None) -> bool:
         authorization = self._authorization()
-        return authorization is None or authorization.trust.permissions_of(public_key).may_shout_to(
-            self._group
-        )
+        if authorization is None:
+            return True
+        return authorization.trust.permissions_of(public_key).may_shout_to(self._group)
 
     def _add_member(self, peer: Peer) -> None:
         member = str(peer.uuid)

@@ -411,7 +411,8 @@ class Finder:
         # While a partition heals, most reported nodes are about to answer a cheaper query.
         is_urgent = now < path.reported_at + URGENT_RETRY and not self.retries.is_healing(now)
         # All members lose the same nodes and ask the same hubs, so a lookup costs a token for each member.
-        cost = min(len(self._table.paths), int(_HUB_LOOKUPS[1]))
+        _, burst = _HUB_LOOKUPS
+        cost = min(len(self._table.paths), int(burst))
         if is_urgent or self._hub_lookups.take(now, cost):
             asks_peers = self._peer_lookups.take(now)
             self._host.ask_hubs(uuid, partial(self._found_at_hub, path), asks_peers=asks_peers)

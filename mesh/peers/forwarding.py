@@ -370,8 +370,13 @@ class Forwarding(DatagramListener):
             self._leave_hub(hub, now)
 
     def _topics_through(self, hub: UUID) -> list[PeerRecord]:
-        relays = ((record, record.path.relays.get(TOPICS)) for record in self._table.peers.values())
-        return [record for record, relay in relays if relay is not None and relay.uuid == hub]
+        """Return the peers whose topics a hub relays."""
+        relayed = []
+        for record in self._table.peers.values():
+            relay = record.path.relays.get(TOPICS)
+            if relay is not None and relay.uuid == hub:
+                relayed.append(record)
+        return relayed
 
     def _leave_relay(self, hub: UUID) -> None:
         """Move the topics that a silent hub relays, once there is another hub.

@@ -71,9 +71,8 @@ class MemberQueries:
         known = {table.own, *table.peers}
         known |= {uuid for uuid, path in table.paths.items() if now < path.reported_at + _REPEAT_AFTER}
         if includes_lost:
-            known |= {
-                uuid for uuid, path in table.paths.items() if path.is_indirect and uuid in table.retries.find
-            }
+            lost = table.retries.find
+            known |= {uuid for uuid, path in table.paths.items() if path.is_indirect and uuid in lost}
         return known - {uuid for uuid, peer in table.peers.items() if _may_have_moved(peer)}
 
     def _candidates(self, *, is_selective: bool) -> list[PeerRecord]:

@@ -163,7 +163,7 @@ class Path:
         self.failure = None
         others = {other: hub for other, hub in self.relays.items() if other != target}
         if relay != self.relays.get(target):
-            hub = relay and (relay.uuid or relay.host)
+            hub = None if relay is None else (relay.uuid or relay.host)
             _log.debug("%s: relay of connection %d -> %s", self.uuid, target, hub)
         self.relays = others if relay is None else {**others, target: relay}
         if is_direct:

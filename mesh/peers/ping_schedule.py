@@ -75,7 +75,9 @@ class PingSchedule:
             interval = self._scale * max(record.health.probe_interval, self._own.probe)
         else:
             interval = self._announcement_interval(record)
-        return max(interval, record.path.timing.rtt / SLOW_RTT) if record.path.timing.is_slow else interval
+        if record.path.timing.is_slow:
+            return max(interval, record.path.timing.rtt / SLOW_RTT)
+        return interval
 
     def steadiness(self, record: PeerRecord, now: float) -> int:
         """Return how regularly an unconnected off-link peer is heard, now that it has been heard again."""
@@ -146,6 +148,7 @@ class PingSchedule:
         return self._tick(now + delay, delay, round)
 
     def _tick(self, time: float, step: float, rounded: Callable[[float], int]) -> float:
+        """Round a time to one of this node's ticks, which are `step` apart and shifted by its phase."""
         return (rounded(time / step - self._phase) + self._phase) * step
 
     def was_pinged(self, record: PeerRecord, times: int) -> bool:

@@ -109,7 +109,8 @@ class Pinger:
             others = [other for other in alive if other.speaks_covey]
         for _ in range(min(_INDIRECT_PROBES, len(others))):
             self._turn += 1
-            self._actions.append(SendIndirectProbe(others[self._turn % len(others)].uuid, record.uuid))
+            member = others[self._turn % len(others)]
+            self._actions.append(SendIndirectProbe(member.uuid, record.uuid))
 
 
 def probe_timeout(schedule: PingSchedule, record: PeerRecord) -> float:

@@ -61,7 +61,8 @@ class Ring:
         """
         nearest = self.around(self._own)
         before = set(self.neighbours)
-        chosen = dict.fromkeys(nearest + [record for record in self.hub_clients if record.health.is_on_ring])
+        clients = [record for record in self.hub_clients if record.health.is_on_ring]
+        chosen = dict.fromkeys(nearest + clients)
         pinged = [record for record in self.neighbours if record.silence.pings and record.is_ready]
         self.neighbours = list(chosen | dict.fromkeys(pinged))
         return [record for record in chosen if record not in before]
@@ -70,6 +71,7 @@ class Ring:
         """Return the neighbours of a node."""
         start = bisect_left(self._positions, uuid.int)
         size = len(self.members)
+        # Negative indexes make both walks wrap around the ring.
         after = self._side(uuid, range(start - size, start))
         before = self._side(uuid, range(start - 1, start - 1 - size, -1))
         return list(dict.fromkeys((*after, *before)))

@@ -108,7 +108,8 @@ class PeerSession:
         self._count += 1
         if is_content:
             self._last_content = self._count
-            self._app_sent += not is_own
+            if not is_own:
+                self._app_sent += 1
         return self._sent
 
     def accept(self, sequence: int, now: float = 0.0) -> bool:

@@ -318,7 +318,10 @@ class PeerTable:
         record.status = status
         if is_member == (group in record.groups):
             return
-        if len(record.groups) + is_member > MAX_GROUPS:
+        count = len(record.groups)
+        if is_member:
+            count += 1
+        if count > MAX_GROUPS:
             return
         if is_member:
             record.groups.add(group)
@@ -467,4 +470,5 @@ def _adopt_link(record: PeerRecord, advertisement: Advertisement) -> None:
 def entry_events(peer: Peer) -> list[Event]:
     """Return the events that introduce a peer to applications."""
     joins = [Joined(peer, group) for group in sorted(peer.groups)]
-    return [Entered(peer), *joins, *(Offered(peer, service) for service in sorted(peer.services))]
+    offers = [Offered(peer, service) for service in sorted(peer.services)]
+    return [Entered(peer), *joins, *offers]

@@ -32,14 +32,18 @@ class TimerHeap:
     def next_due(self) -> float:
         """Return the time of the earliest timer, or infinity."""
         heap = self._heap
-        while heap and heap[0][0] != self.due.get(heap[0][2]):
+        while heap:
+            due, _, record = heap[0]
+            if due == self.due.get(record):
+                return due
             heappop(heap)
-        return heap[0][0] if heap else inf
+        return inf
 
     def pop_due(self, now: float) -> list[PeerRecord]:
         """Clear the timers that have expired, and return their records."""
         expired = []
         while self.next_due() <= now:
-            expired.append(record := heappop(self._heap)[2])
+            _, _, record = heappop(self._heap)
+            expired.append(record)
             del self.due[record]
         return expired

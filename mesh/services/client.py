@@ -294,9 +294,8 @@ class Caller:
     def no_service(self, service: str) -> NoService:
         """Return the error for a service that no peer offers."""
         if self._is_own(service):
-            return NoService(
-                service, reason=f"only this node offers the service {service!r}, and {NOT_ITSELF}"
-            )
+            reason = f"only this node offers the service {service!r}, and {NOT_ITSELF}"
+            return NoService(service, reason=reason)
         return NoService(service)
 
     async def _find_another(
@@ -584,5 +583,6 @@ def _error_of(failure: Failure, call: OpenCall) -> Exception:
         return _Expired(None)
     if failure.code == FAILED:
         return ServiceError(failure.reason, call.service, call.peer.name, code=failure.handler_code)
-    error = _ERRORS.get(failure.code, CallFailed)(failure.reason, call.service, call.peer.name)
+    error_type = _ERRORS.get(failure.code, CallFailed)
+    error = error_type(failure.reason, call.service, call.peer.name)
     return NotStarted(error) if failure.code == BUSY else error

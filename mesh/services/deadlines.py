@@ -48,7 +48,8 @@ class Deadlines(Generic[T]):
         expired = [item for item, deadline in self._items.items() if deadline <= now]
         for item in expired:
             del self._items[item]
-        self._due = max(min(self._items.values(), default=inf), now + _SCAN_PAUSE * len(self._items))
+        earliest = min(self._items.values(), default=inf)
+        self._due = max(earliest, now + _SCAN_PAUSE * len(self._items))
         self._timer.set(self._due)
         for item in expired:
             self._expire(item)

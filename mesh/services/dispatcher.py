@@ -161,9 +161,9 @@ class ServiceDispatcher:
         """Send this node's current services to connected peers, and announce them to the others."""
         offers = self.provider.offers
         own = self._connections.announcer.advertisement
-        changes = (
-            {"headers": {**own.headers, HEADER_DETAILS: offers.details}} if own and offers.details else {}
-        )
+        changes = {}
+        if own and offers.details:
+            changes["headers"] = {**own.headers, HEADER_DETAILS: offers.details}
         self._announced_details = offers.details
         self._connections.announce(services=offers.services, **changes)
         self._send_offers()

@@ -352,7 +352,8 @@ class Jobs(Generic[J, R]):
 
     def _stop_background(self) -> None:
         self._poll.cancel()
-        for pending in (self._reader, self._soon, *(attempt.timer for attempt in self._attempts)):
+        timers = [attempt.timer for attempt in self._attempts]
+        for pending in (self._reader, self._soon, *timers):
             if pending is not None:
                 pending.cancel()
 
@@ -441,8 +442,10 @@ class Jobs(Generic[J, R]):
             self._read_ahead()
             self._caller.sender.will_flush = True
             try:
-                while self._fill(available, 1 if self._is_ramping_up(now) else inf, now):
-                    pass
+                has_sent = True
+                while has_sent:
+                    share = 1 if self._is_ramping_up(now) else inf
+                    has_sent = self._fill(available, share, now)
             finally:
                 self._caller.sender.flush()
             self._wanted = min(self._wanted, _free_slots(available) + 1)
@@ -769,9 +772,8 @@ class Jobs(Generic[J, R]):
             job.losses += 1
         if job.losses >= self._max_attempts:
             if job.losses > 1:
-                error = ProviderGone(
-                    f"{error.reason}; gave up after {job.losses} attempts", error.service, error.peer
-                )
+                reason = f"{error.reason}; gave up after {job.losses} attempts"
+                error = ProviderGone(reason, error.service, error.peer)
             self._release(attempt)
             self._finish(job, worker.name, error=error)
             return

@@ -173,9 +173,8 @@ class Services:
 
         def search() -> list[Peer]:
             if isinstance(peer, str):
-                return matching(
-                    self._connections.membership.peers(), peer, service, self._authority, details_of, suffix
-                )
+                peers = self._connections.membership.peers()
+                return matching(peers, peer, service, self._authority, details_of, suffix)
             known = self._connections.table.peer(peer.uuid if isinstance(peer, Peer) else peer)
             return [] if known is None else [known]
 
@@ -188,12 +187,12 @@ class Services:
         config = self._connections.config
         if not found and peer in (config.name, config.uuid, str(config.uuid), config.uuid.hex):
             raise NoRoute(peer, f"that is this node, and {NOT_ITSELF}")
-        reasons = (
-            [why_not_found(self._connections.membership.peers(), peer, found)]
-            if isinstance(peer, str)
-            else []
-        )
-        raise NoRoute(peer, "; ".join(reasons + ([] if found else self._discovery.missing(is_certain=True))))
+        reasons = []
+        if isinstance(peer, str):
+            reasons.append(why_not_found(self._connections.membership.peers(), peer, found))
+        if not found:
+            reasons += self._discovery.missing(is_certain=True)
+        raise NoRoute(peer, "; ".join(reasons))
 
     async def _wait_for(
         self, is_found: Callable[[], object], timeout: float | None, patience: float = 0.0
@@ -284,9 +283,8 @@ class Services:
             return chosen
 
         async def call(peer: Peer) -> Any:
-            answer = await self._caller.call(
-                service, request, self._checked(peer, service), timeout, code, encoded_properties
-            )
+            provider = self._checked(peer, service)
+            answer = await self._caller.call(service, request, provider, timeout, code, encoded_properties)
             return read_value(answer.encoding, answer.data, kind)
 
         return Answers(data, choose, call, lambda peer: name_of(peer, self._authority))

@@ -268,24 +268,22 @@ def encode(message: ServiceMessage) -> list[bytes]:
         case Request():
             return [SERVICE_PREFIX, _encode_request(message), message.data]
         case Answer(number=number, data=data, encoding=encoding, capacity=capacity):
-            return [
-                SERVICE_PREFIX,
-                _ANSWER_HEAD.pack(_ANSWER, number, encoding, min(capacity, MAX_CAPACITY)),
-                data,
-            ]
+            head = _ANSWER_HEAD.pack(_ANSWER, number, encoding, min(capacity, MAX_CAPACITY))
+            return [SERVICE_PREFIX, head, data]
         case Failure(number=number, code=code, reason=reason):
             encoded_reason = reason.encode("utf-8", "replace")
-            head = _FAILURE_HEAD.pack(_FAILURE, number, code) + _with_length(
-                _truncated(encoded_reason, _MAX_TEXT)
-            )
+            head = _FAILURE_HEAD.pack(_FAILURE, number, code)
+            head += _with_length(_truncated(encoded_reason, _MAX_TEXT))
             head += _with_length(_truncated(message.handler_code.encode("utf-8", "replace"), _MAX_TEXT))
-            rest = [_truncated(encoded_reason, _MAX_REASON)] if len(encoded_reason) > _MAX_TEXT else []
-            return [SERVICE_PREFIX, head, *rest]
+            frames = [SERVICE_PREFIX, head]
+            if len(encoded_reason) > _MAX_TEXT:
+                frames.append(_truncated(encoded_reason, _MAX_REASON))
+            return frames
         case Forget(number=number):
-            return [
-                SERVICE_PREFIX,
-                _KIND_AND_ID.pack(_FORGET, number) + bytes((_RECALL,)) * message.is_recall,
-            ]
+            head = _KIND_AND_ID.pack(_FORGET, number)
+            if message.is_recall:
+                head += bytes((_RECALL,))
+            return [SERVICE_PREFIX, head]
         case Started(number=number):
             return [SERVICE_PREFIX, _KIND_AND_ID.pack(_STARTED, number)]
         case Items(number=number, encodings=encodings, data=items):
@@ -294,9 +292,11 @@ def encode(message: ServiceMessage) -> list[bytes]:
         case Credit(number=number, amount=amount):
             return [SERVICE_PREFIX, _CREDIT_HEAD.pack(_CREDIT, number, amount)]
         case Clock(reading=reading):
-            return [SERVICE_PREFIX, _CLOCK_HEAD.pack(_CLOCK, reading, _JUMPED * message.has_jumped)]
+            flags = _JUMPED if message.has_jumped else 0
+            return [SERVICE_PREFIX, _CLOCK_HEAD.pack(_CLOCK, reading, flags)]
         case Piece(number=number, serial=serial, offset=offset):
-            head = _PIECE_HEAD.pack(_PIECE, number, _REPLY * message.is_reply, serial, offset)
+            flags = _REPLY if message.is_reply else 0
+            head = _PIECE_HEAD.pack(_PIECE, number, flags, serial, offset)
             return [SERVICE_PREFIX, head + message.head, message.data]
         case Ack(serial=serial):
             return [SERVICE_PREFIX, _KIND_AND_ID.pack(_ACK, serial)]
@@ -323,7 +323,11 @@ def _encode_request(request: Request) -> bytes:
     if request.encoding is None:
         return head
     head += bytes((request.encoding,))
-    flags = _TRACKED * request.is_tracked | _STREAM * request.is_stream
+    flags = 0
+    if request.is_tracked:
+        flags |= _TRACKED
+    if request.is_stream:
+        flags |= _STREAM
     if request.deadline is None:
         return head + bytes((flags,)) if flags else head
     time_limit = _milliseconds(request.time_limit)
@@ -332,7 +336,8 @@ def _encode_request(request: Request) -> bytes:
 
 
 def _milliseconds(seconds: float) -> int:
-    return min(max(round(1000 * seconds), seconds > 0), _MAX_TIMEOUT)
+    minimum = 1 if seconds > 0 else 0  # A timeout that is rounded to 0 would mean no limit.
+    return min(max(round(1000 * seconds), minimum), _MAX_TIMEOUT)
 
 
 def decode(frames: Sequence[bytes]) -> ServiceMessage:
@@ -354,7 +359,11 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
     if kind == _CALL:
         return _decode_request(number, head, data)
     if kind == _ANSWER:
-        return Answer(number, data, *((head.number(1), head.number(2)) if head.left >= 3 else ()))
+        if head.left < 3:  # Older nodes omit the encoding and the capacity.
+            return Answer(number, data)
+        encoding = head.number(1)
+        capacity = head.number(2)
+        return Answer(number, data, encoding, capacity)
     if kind == _FORGET:
         return Forget(number, bool(_flags(head) & _RECALL))
     if kind == _STARTED:
@@ -366,7 +375,9 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
         return Credit(number, head.number(4))
     if kind == _PIECE:
         is_reply = bool(head.number(1) & _REPLY)
-        return Piece(number, is_reply, head.number(8), head.number(4), data, head.take(head.left))
+        serial = head.number(8)
+        offset = head.number(4)
+        return Piece(number, is_reply, serial, offset, data, head.take(head.left))
     if kind == _ACK:
         return Ack(number)
     code = head.number(1)

@@ -296,9 +296,8 @@ class Provider:
 
     def withdraw_all_but(self, may_offer: Callable[[str], bool]) -> None:
         """Withdraw the services that this node may no longer offer, and stop their calls."""
-        forbidden = [
-            serving for serving in (*self._services.values(), *self._draining) if not may_offer(serving.name)
-        ]
+        servings = [*self._services.values(), *self._draining]
+        forbidden = [serving for serving in servings if not may_offer(serving.name)]
         self.withdraw(*forbidden)
         self._cut_off(forbidden)
 
@@ -310,7 +309,8 @@ class Provider:
 
     async def close(self) -> None:
         """Stop every call."""
-        servings = {*self._services.values(), *self._draining, *(call.serving for call in self._calls())}
+        servings = {*self._services.values(), *self._draining}
+        servings.update(call.serving for call in self._calls())
         self._services.clear()
         self._draining.clear()
         for serving in servings:

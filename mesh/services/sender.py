@@ -258,10 +258,9 @@ class Sender:
     async def wait_read(self, peers: Collection[UUID]) -> None:
         """Wait until some peers have read all messages so far, except for silent ones."""
         self.flush()
-        tests = [
-            self._connections.core.ping(uuid) for uuid in peers if self._connections.table.is_alive(uuid)
-        ]
-        self._connections.process_actions()
+        connections = self._connections
+        tests = [connections.core.ping(uuid) for uuid in peers if connections.table.is_alive(uuid)]
+        connections.process_actions()
         while not all(has_read() for has_read in tests):  # noqa: ASYNC110 - no event reports this
             await asyncio.sleep(_POLL_INTERVAL)
 
