@@ -217,7 +217,8 @@ class Completeness:
             with suppress(TimeoutError):
                 async with timers.timeout(_POLL_INTERVAL):
                     await self._changed.wait()
-        self._has_given_up |= has_waited and self.missing_members.has_unverified()
+        if has_waited and self.missing_members.has_unverified():
+            self._has_given_up = True
 
     def _track_handshakes(self, now: float) -> None:
         """Record the state of the first exchanges with neighbours, whose changes cause no event."""
@@ -225,7 +226,8 @@ class Completeness:
             self._unverified_since = inf
         elif now < self._deadlines.neighbours():
             self._unverified_since = min(self._unverified_since, now)
-        self._was_outdated |= self._census.wants_only_subscribers and self._is_outdated()
+        if self._census.wants_only_subscribers and self._is_outdated():
+            self._was_outdated = True
 
     def _expects_answer(self, now: float) -> bool:
         peers = self._connections.table.peers

@@ -83,7 +83,8 @@ def silence_in(headers: Mapping[str, str]) -> tuple[float, float]:
     fields = headers.get(HEADER_SILENCE, "").split(maxsplit=2)[:2]
     if len(fields) != 2 or not all(map(_is_number, fields)):
         return 0.0, 0.0
-    evasive, expired = (min(int(text) / 1000, MAX_SILENCE) for text in fields)
+    evasive = min(int(fields[0]) / 1000, MAX_SILENCE)
+    expired = min(int(fields[1]) / 1000, MAX_SILENCE)
     return evasive, expired
 
 

@@ -19,7 +19,8 @@ def dns_label(text: str) -> str:
 
     Characters outside ASCII are encoded as in international domain names. A label that is too long ends in a checksum.
     """
-    label = re.sub(r"[^a-z0-9\x80-\U0010ffff]+", "-", unicodedata.normalize("NFC", text.lower())).strip("-")
+    normalized = unicodedata.normalize("NFC", text.lower())
+    label = re.sub(r"[^a-z0-9\x80-\U0010ffff]+", "-", normalized).strip("-")
     if not label.isascii():
         label = _IDNA_PREFIX + label.encode("punycode").decode()
     elif re.fullmatch(rf"{_IDNA_PREFIX}[a-z0-9-]*[a-z0-9]", text):
@@ -29,7 +30,9 @@ def dns_label(text: str) -> str:
 
 def with_checksum(name: str, text: str, separator: str) -> str:
     """Return a name that ends in the checksum of the text that it stands for, and fits into a DNS label."""
-    return f"{name[: MAX_LABEL - 9].rstrip(separator)}{separator}{crc32(text.encode(errors='replace')):08x}"
+    stem = name[: MAX_LABEL - 9].rstrip(separator)  # This leaves room for the separator and eight digits.
+    checksum = crc32(text.encode(errors="replace"))
+    return f"{stem}{separator}{checksum:08x}"
 
 
 def distinct_names(tags: Iterable[str], convert: Callable[[str], str], separator: str) -> dict[str, str]:

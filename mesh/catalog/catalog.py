@@ -289,7 +289,8 @@ class Catalog:
     def _store(self, uuid: UUID, instances: Collection[Instance]) -> None:
         if changed := self.index.update(uuid, instances):
             self.version += 1
-            self._have_machines_changed |= "" in changed
+            if "" in changed:  # Machines are listed under the empty name.
+                self._have_machines_changed = True
             self._wake(changed)
 
     def _path_changed(self, uuid: UUID) -> None:
@@ -370,7 +371,9 @@ class Catalog:
             elif has_changed:
                 for other in self._machine_tags[place].keys() - {uuid}:
                     self._refresh(other)
-        return set() if home is None else set().union(*self._machine_tags[home].values())
+        if home is None:
+            return set()
+        return set().union(*self._machine_tags[home].values())
 
     def _identify(self, peer: Peer, details: wire.Details | None) -> tuple[str, Permissions, bytes | None]:
         """Return the name of a node's machine, its permissions, and the key to which they were granted.

@@ -88,7 +88,9 @@ class Checker:
             except CheckFailed as failure:
                 return dict.fromkeys(hosts, failure), ""
             # Programs usually ask the loopback address. Without a listener, the port is UDP or is forwarded.
-            return (_without_listener(listening[port], hosts, port) if port in listening else {}), output
+            if port not in listening:
+                return {}, output
+            return _without_listener(listening[port], hosts, port), output
         if listening:
             return _without_listener(listening.get(port, ()), hosts, port), ""
         path = check if check.startswith("/") else ""
@@ -102,7 +104,8 @@ class Checker:
                     if path:
                         await self._require_success(target, path)
                     else:
-                        (await asyncio.open_connection(target.host, target.port))[1].close()
+                        _, writer = await asyncio.open_connection(target.host, target.port)
+                        writer.close()
         except CheckFailed as failure:
             return failure
         return None
@@ -119,7 +122,8 @@ class Checker:
             status = other
             self._uses_tls[key] = not uses_tls
         if not 200 <= status < 300:
-            raise CheckFailed(f"GET {path} got {f'status {status}' if status else 'no HTTP response'}")
+            answer = f"status {status}" if status else "no HTTP response"
+            raise CheckFailed(f"GET {path} got {answer}")
 
     async def _listening(self) -> dict[int, set[str]]:
         """Return the listening ports. Connecting instead would fill server logs, and make MySQL block this host.
@@ -208,8 +212,10 @@ async def _output_of(program: Sequence[str]) -> str:
             assert process.stderr is not None
             (output, end), (_, errors) = await asyncio.gather(_read(process.stdout), _read(process.stderr))
             if status := await process.wait():
-                said = _last_line(errors) or _last_line(end)
-                raise CheckFailed(f"{program[0]} {exit_text(status)}" + (f": {said}" if said else ""))
+                reason = f"{program[0]} {exit_text(status)}"
+                if last_line := _last_line(errors) or _last_line(end):
+                    reason += f": {last_line}"
+                raise CheckFailed(reason)
     except OSError as error:
         raise CheckFailed(await asyncio.to_thread(why_not_started, program[0], error)) from None
     return output.decode(errors="replace")

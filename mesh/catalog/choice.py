@@ -69,7 +69,7 @@ def choose(
     usable: list[str] = []
     spare: list[str] = []
     is_pending = False
-    for host in sorted(ranks, key=ranks.__getitem__):
+    for host in sorted(ranks, key=lambda host: ranks[host]):
         if route.is_heard_at(host) and host in hosts:
             usable.append(host)
         elif any(_is_same_family(host, other) for other in usable):

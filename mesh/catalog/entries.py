@@ -57,9 +57,8 @@ def _parse(endpoint: str) -> tuple[str, str, int]:
 
 def tags_of(peer: Peer, permissions: Permissions) -> tuple[str, ...]:
     """Return the groups of a node that count as tags. Permission to listen to a group is not enough."""
-    groups = (
-        group for group in peer.groups if group.isprintable() and not group.startswith(_INTERNAL_GROUPS)
-    )
+    printable = (group for group in peer.groups if group.isprintable())
+    groups = (group for group in printable if not group.startswith(_INTERNAL_GROUPS))
     return tuple(sorted(filter(permissions.may_shout_to, groups)))
 
 
@@ -151,13 +150,10 @@ class NodeEntries:
 
         def answers(host: str, *, is_given: bool) -> bool | None:
             probed.add(host)
-            ports = {
-                offered.port
-                for place, group in by_place.items()
-                if host in places[place]
-                for offered, _ in group
-                if offered.is_up and offered.port
-            }
+            ports = set[int]()
+            for place, group in by_place.items():
+                if host in places[place]:
+                    ports.update(offered.port for offered, _ in group if offered.is_up and offered.port)
             mailbox_port = 0 if is_given else route.port  # A given address may belong to another device.
             probed_ports = sorted(ports)[:_MAX_PROBED_PORTS]
             was_in_use = host == self._heard_at and host in hosts
@@ -185,7 +181,8 @@ def _guess(peer: Peer, route: Route, given: str) -> tuple[tuple[str], Choice] | 
     """Return the address of a port whose node states none, because it belongs to an earlier release."""
     announced = wire.host_address(peer.headers.get(HEADER_ADDRESS, ""))
     usable = [host for host in (route.seen, announced) if host and not wire.is_loopback(host)]
-    host = given or next(iter(usable), route.seen)
+    guessed = usable[0] if usable else route.seen
+    host = given or guessed
     if not host:
         return None
     if wire.is_loopback(host) and not route.is_local:

@@ -84,7 +84,10 @@ class InstanceIndex:
 
     def expire(self, now: float) -> None:
         """Forget the ports that were lost long ago."""
-        while self._lost and next(iter(self._lost.values()))[1] <= now:
+        while self._lost:
+            _, expires_at = next(iter(self._lost.values()))
+            if expires_at > now:
+                break
             self._lost.popitem(last=False)
 
     def named(self, name: str, tags: Collection[str] = (), *, lost: bool = False) -> list[Instance]:
@@ -92,7 +95,9 @@ class InstanceIndex:
         live = self._by_name.get(name, ())
         if lost:
             found = _merged([*live, *(entry for entry, _ in self._lost.values() if entry.name == name)])
-        elif not live or not (found := self._merged.get(name, [])):
+        elif live and name in self._merged:
+            found = self._merged[name]
+        else:
             found = _merged(instance for instance in live if instance.state != "lost")
             if found:
                 self._merged[name] = found
@@ -114,11 +119,18 @@ class InstanceIndex:
 def _merged(instances: Iterable[Instance]) -> list[Instance]:
     """Sort instances, and merge those that several nodes of one machine report; the healthiest state wins."""
     found = []
-    for _, (first, *others) in groupby(sorted(instances, key=_PLACE), _PLACE):
-        found.append(reduce(_joined, sorted((first, *others), key=_precedence)) if others else first)
+    for _, group in groupby(sorted(instances, key=_PLACE), _PLACE):
+        reports = list(group)
+        if len(reports) == 1:
+            found.append(reports[0])
+        else:
+            found.append(reduce(_joined, sorted(reports, key=_precedence)))
     if not found or found[0].port:
         return found
-    return [machine for _, twins in groupby(found, attrgetter("machine")) for machine in _machines(twins)]
+    machines = []
+    for _, namesakes in groupby(found, attrgetter("machine")):
+        machines += _machines(namesakes)
+    return machines
 
 
 def _precedence(instance: Instance) -> tuple[int, UUID, tuple[str, ...]]:

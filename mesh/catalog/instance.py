@@ -52,9 +52,9 @@ class Instance(Value):
 def healthy(instances: Iterable[Instance]) -> list[Instance]:
     """Return the instances that clients should use: those that are up, or the silent ones if none is."""
     instances = list(instances)
-    return [instance for instance in instances if instance.state == "up"] or [
-        instance for instance in instances if instance.state == "silent"
-    ]
+    if up := [instance for instance in instances if instance.state == "up"]:
+        return up
+    return [instance for instance in instances if instance.state == "silent"]
 
 
 def shared_names(machines: Iterable[Instance]) -> dict[str, list[str]]:

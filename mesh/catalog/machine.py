@@ -90,7 +90,8 @@ def scan_networks(pins: Sequence[str], *, may_block: bool) -> Networks:
         if own.host != "::1" or "::1" in pins:
             ranked.append((rank, own))
     ranked.sort(key=lambda entry: entry[0])
-    return Networks(tuple({own.host: own for _, own in ranked}.values()), may_block and forwards_packets())
+    by_host = {own.host: own for _, own in ranked}
+    return Networks(tuple(by_host.values()), is_router=may_block and forwards_packets())
 
 
 def _host_name() -> str:
@@ -180,9 +181,8 @@ class OwnMachine:
 
     def _set_networks(self, networks: Networks) -> None:
         self.networks = networks
-        self._stated = [own for own in networks.addresses if own.is_stated][: wire.MAX_ADDRESSES] or [
-            _LOOPBACK
-        ]
+        stated = [own for own in networks.addresses if own.is_stated]
+        self._stated = stated[: wire.MAX_ADDRESSES] or [_LOOPBACK]
         self.hosts = tuple(own.host for own in self._stated)
         self.version += 1
         self._handle_change()

@@ -370,7 +370,8 @@ class Offer:
                     service = named
         elif len(passing) == len(hosts):
             return service, details
-        return service, replace(details, at=sum(1 << hosts.index(host) for host in passing))
+        mask = sum(1 << hosts.index(host) for host in passing)
+        return service, replace(details, at=mask)
 
     def _announce(self) -> None:
         """Announce the current state if it has changed, or if a new certificate has withdrawn the service."""

@@ -84,7 +84,8 @@ class Paths:
         """
         paths = self._paths.setdefault(node, {})
         if (path := paths.get(host)) is None:
-            path = _Path(mailbox, ports, was_in_use or None, was_in_use)
+            verdict = True if was_in_use else None
+            path = _Path(mailbox, ports, verdict, has_answered=was_in_use)
             paths[host] = path
             if self._start(node, host, path):
                 self._fresh[path] = node
@@ -174,7 +175,10 @@ async def _answering_port(node: UUID, host: str, path: _Path) -> int:
     if path.mailbox and (is_open := await _connect(host, path.mailbox)) is not None:
         # Another machine here may have the same IPv4 address. A node with chosen interfaces has no IPv6 mailbox.
         endpoint = f"tcp://{TcpAddress(host, path.mailbox)}"
-        is_other = await has_other_owner(endpoint, node, _TIMEOUT) if is_open else ":" not in host
+        if is_open:
+            is_other = await has_other_owner(endpoint, node, _TIMEOUT)
+        else:
+            is_other = ":" not in host
         return 0 if is_other else path.mailbox
     # Any of the ports may be blocked too, or use UDP.
     attempts = {asyncio.ensure_future(_connect(host, port)): port for port in path.ports}

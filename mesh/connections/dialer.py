@@ -105,7 +105,8 @@ class Dialer:
         address = parse_tcp(caller.endpoint, for_bind=False)
         with suppress(OSError):
             async with timers.timeout(timeouts.DIAL_BACK.at(self.driver.table.round_trip(caller.uuid))):
-                sock = await connect((await lookup(address.host, address.port))[0], encode(ticket))
+                places = await lookup(address.host, address.port)
+                sock = await connect(places[0], encode(ticket))
             self.driver.adopt(sock, target, str(address))
 
     async def is_at_hub(
@@ -352,9 +353,8 @@ class _PeerTransport(TcpTransport):
                 failure = error
                 if not head_start and not direct_failed.is_set():
                     self._dialing.dial_back_failed(self._uuid)
-            may_retry = self._dialing.may_repeat_dial_back(
-                self._uuid, has_direct_failed=direct_failed.is_set()
-            )
+            has_direct_failed = direct_failed.is_set()
+            may_retry = self._dialing.may_repeat_dial_back(self._uuid, has_direct_failed=has_direct_failed)
             if failure is not None and not may_retry:
                 raise failure
             await asyncio.sleep(_POLL_INTERVAL)

@@ -350,7 +350,8 @@ class OutgoingConnection:
             if self._is_up:
                 self._lingering = dealer
                 unsent = await dealer.close(int(1000 * self._linger))
-                self._queue.extendleft([self._sent.pop() for _ in range(min(unsent, len(self._sent)))])
+                for _ in range(min(unsent, len(self._sent))):
+                    self._queue.appendleft(self._sent.pop())
                 self._lingering = None
                 self._is_up = False
 

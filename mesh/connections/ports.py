@@ -73,7 +73,8 @@ class Ports:
         from covey.discovery.reach import own_address
         from covey.endpoint import TcpAddress
 
-        return f"tcp://{TcpAddress(self.addresses[0] if self.addresses else own_address(), self.port)}"
+        host = self.addresses[0] if self.addresses else own_address()
+        return f"tcp://{TcpAddress(host, self.port)}"
 
     @property
     def sockets(self) -> list[socket.socket]:

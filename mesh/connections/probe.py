@@ -147,7 +147,8 @@ class _Attempts:
         return Evidence.SILENT
 
     def _try(self) -> None:
-        self._open.append(sock := open_socket(self._family, socket.SOCK_STREAM))
+        sock = open_socket(self._family, socket.SOCK_STREAM)
+        self._open.append(sock)
         try:
             sock.connect(self._where)
         except BlockingIOError:

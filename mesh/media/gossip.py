@@ -234,7 +234,8 @@ class PeerExchange:
         return None if is_local else (Announcement(uuid, address.port, peer.public_key), address.host)
 
     def _query_hubs(self) -> None:
-        for uuid, address in (self._on_link_hubs or self._off_link_hubs).items():
+        hubs = self._on_link_hubs or self._off_link_hubs
+        for uuid, address in hubs.items():
             if len(self._queries) >= _MAX_PEER_HUBS:
                 break
             self._start_query(uuid, address)

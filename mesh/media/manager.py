@@ -66,7 +66,8 @@ class Sources:
             try:
                 source = await stack.enter_async_context(medium(self._announcement, self._sighted))
                 self._use(source)
-                working += not isinstance(source, DelayedMdns)  # It may still fail later.
+                if not isinstance(source, DelayedMdns):  # mDNS may still fail later.
+                    working += 1
             except InterfaceError as error:
                 failure = failure or error
         if failure is not None:

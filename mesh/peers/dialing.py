@@ -209,9 +209,8 @@ class Dialing:
             # Every node probes a killed process. Its neighbours ask the hubs before they report it, so others need not.
             is_first = record.is_watched or not record.silence.reporters
             is_distant = record.path.timing.distance > DISTANT_RTT
-            return ProbePlan(
-                asks_hubs=is_first, asks_peers=not self._host.has_relays(), is_distant=is_distant
-            )
+            asks_peers = not self._host.has_relays()
+            return ProbePlan(asks_hubs=is_first, asks_peers=asks_peers, is_distant=is_distant)
 
         is_client = record in self._detector.ring.hub_clients
         # Any other peer was met through this node's own hubs, and a partition can make dozens of them suspect.

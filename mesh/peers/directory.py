@@ -75,7 +75,8 @@ class PeerDirectory:
 
     def changes(self) -> ChangeStream:
         """Return the changes from now on."""
-        self._readers.append(reader := ChangeStream())
+        reader = ChangeStream()
+        self._readers.append(reader)
         return reader
 
     def _emit(self, change: Change) -> None:
