@@ -58,4 +58,6 @@ def _without(names: tuple[str, ...], value: Any) -> Any:
 
 def _prevent_reuse(schema: _Schema) -> _Schema:
     """Mark a dataclass as generic, because pydantic would otherwise ignore its schema and use its own validator."""
-    return {"generic_origin": schema["cls"]} | schema if schema["type"] == "dataclass" else schema
+    if schema["type"] != "dataclass":
+        return schema
+    return {"generic_origin": schema["cls"]} | schema

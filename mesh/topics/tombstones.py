@@ -123,9 +123,12 @@ class TombstoneLog:
     def _hold(self, tombstone: Tombstone) -> None:
         previous = self._held.pop((tombstone.publisher, tombstone.topic), None)
         self._held[tombstone.publisher, tombstone.topic] = tombstone
-        self._bytes += _size(tombstone) - (0 if previous is None else _size(previous))
+        self._bytes += _size(tombstone)
+        if previous is not None:
+            self._bytes -= _size(previous)
         while len(self._held) > _MAX_TOMBSTONES or self._bytes > _MAX_BYTES:
-            self._bytes -= _size(self._held.popitem(last=False)[1])
+            _, oldest = self._held.popitem(last=False)
+            self._bytes -= _size(oldest)
 
 
 def _size(tombstone: Tombstone) -> int:

@@ -141,7 +141,8 @@ def report_discarded(
             replays.setdefault(head[: WITH_NUMBER.size], Counter())[topic] += count
         elif kind == Kind.BUNDLE:
             topics, indices, times, *_ = read_bundle(head)
-            lost.update(map(topics.__getitem__, indices or [0] * len(times)))
+            indices = indices or [0] * len(times)  # A bundle of one topic has no indices.
+            lost.update(topics[index] for index in indices)
         elif kind == Kind.MESSAGE and words and _joined(frame) in words:
             spared.append(frame)
         elif kind in (Kind.MESSAGE, Kind.BLOCK):

@@ -58,5 +58,9 @@ class Timeline:
                 followers[key] = 0
             elif key in followers:
                 followers[key] += 1
-        found = ((topic, followers[hash(topic.name)]) for topic in topics if hash(topic.name) in followers)
-        return {topic.encoded: topic.messages - count for topic, count in found if count < topic.messages}
+        numbers = {}
+        for topic in topics:
+            count = followers.get(hash(topic.name))
+            if count is not None and count < topic.messages:
+                numbers[topic.encoded] = topic.messages - count
+        return numbers

@@ -100,7 +100,8 @@ class TopicIndex:
         if pattern.is_prefix:
             return self.with_prefix(pattern.prefix)
         if pattern.is_exact:
-            return [topic] if (topic := self._topics.get(pattern.text)) else []
+            exact = self._topics.get(pattern.text)
+            return [] if exact is None else [exact]
         found = {
             topic
             for topic in self._candidates(pattern)
@@ -123,7 +124,9 @@ class TopicIndex:
                     choices.append((count, groups))
                     fewest = min(fewest, count)
         rarest = [chain(*groups) for count, groups in choices if count <= _INTERSECTION_SPEEDUP * fewest]
-        return {*rarest[0]}.intersection(*rarest[1:]) if rarest else order[span]
+        if not rarest:
+            return order[span]
+        return set(rarest[0]).intersection(*rarest[1:])
 
     def _levels_by(self, keys_of: _KeysOf) -> _Levels:
         if keys_of not in self._levels:

@@ -54,12 +54,15 @@ class Backpressure:
                 link.pause_reading()
 
     def _set_paused(self, subscription: Subscription[Any], *, paused: bool) -> None:
-        if paused != (subscription in self._paused):
-            _log.debug(
-                "subscription %r %s a publisher", subscription.pattern, "pauses" if paused else "resumes"
-            )
-            self._paused ^= {subscription}
-            self._requests.pause(subscription, paused=paused)
+        if paused == (subscription in self._paused):
+            return
+        verb = "pauses" if paused else "resumes"
+        _log.debug("subscription %r %s a publisher", subscription.pattern, verb)
+        if paused:
+            self._paused.add(subscription)
+        else:
+            self._paused.remove(subscription)
+        self._requests.pause(subscription, paused=paused)
 
     def _schedule_idle_check(self, subscription: Subscription[Any]) -> None:
         self._crowded[subscription] = asyncio.get_running_loop().call_later(

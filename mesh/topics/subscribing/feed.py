@@ -221,8 +221,12 @@ class FeedReader:
         return is_drained and not segment
 
     def _report_forgeries(self, genuine: int) -> None:
-        while self._foreign and self._foreign[0][1] < genuine:
-            self._host.on_forged_datagram(self._foreign.popleft()[0])
+        while self._foreign:
+            source, number = self._foreign[0]
+            if number >= genuine:
+                break
+            self._foreign.popleft()
+            self._host.on_forged_datagram(source)
 
     def _pause(self, seconds: float) -> None:
         if self._socket is not None:

@@ -255,7 +255,8 @@ class FrameHandler:
     def _handle_replayed(
         self, subscription: Subscription[Any], head: bytes, body: bytes | None, number: int = 0
     ) -> None:
-        topic = head[AT_TOPIC : AT_TOPIC + HEAD.unpack_from(head, AT_CONTENT)[1]]
+        _, length = HEAD.unpack_from(head, AT_CONTENT)
+        topic = head[AT_TOPIC : AT_TOPIC + length]
         self.live.count_topic(topic)
         waits = self.live.waits(topic)
         self.has_seen_end = False  # The subscription has crossed that report, so another one is due.

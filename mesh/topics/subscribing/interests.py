@@ -68,7 +68,8 @@ class Interests:
         pattern = subscription.pattern, use
         self._next_version()
         self._entries[subscription] = pattern, self.version
-        self._watches += isinstance(subscription, TrafficWatch)
+        if isinstance(subscription, TrafficWatch):
+            self._watches += 1
         if pattern not in self._patterns:
             self._size += _size_of(pattern)
         self._patterns[pattern] += 1
@@ -77,13 +78,15 @@ class Interests:
         """Remove a subscription, and tell the unconnected `publishers` if they would invite this node for it."""
         pattern, _ = self._entries.pop(subscription)
         self._next_version()
-        self._watches -= isinstance(subscription, TrafficWatch)
+        if isinstance(subscription, TrafficWatch):
+            self._watches -= 1
         self._patterns[pattern] -= 1
         if self._patterns[pattern]:
             return
         del self._patterns[pattern]
         self._size -= _size_of(pattern)
-        if not pattern[1] & Use.SNAPSHOT:
+        _, use = pattern
+        if not use & Use.SNAPSHOT:
             for uuid in publishers:
                 self.ask(uuid, delay=_REMOVAL_DELAY)
 
