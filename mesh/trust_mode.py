@@ -206,10 +206,11 @@ def claimed_ids(request: AuthenticationRequest) -> list[UUID]:
     from .topics.wire import NODE_PROPERTY
     from .zre.identity import IDENTITY_LENGTH, IDENTITY_PREFIX
 
-    identity, subscriber = (request.metadata.get(name, b"") for name in (_IDENTITY, NODE_PROPERTY))
-    is_node = len(identity) == IDENTITY_LENGTH and identity.startswith(IDENTITY_PREFIX)
-    return [
-        UUID(bytes=claimed)
-        for claimed in (identity[1:] if is_node else b"", subscriber)
-        if len(claimed) == _ID_SIZE
-    ]
+    identity = request.metadata.get(_IDENTITY, b"")
+    subscriber = request.metadata.get(NODE_PROPERTY, b"")
+    claimed = []
+    if len(identity) == IDENTITY_LENGTH and identity.startswith(IDENTITY_PREFIX):
+        claimed.append(UUID(bytes=identity[1:]))
+    if len(subscriber) == _ID_SIZE:
+        claimed.append(UUID(bytes=subscriber))
+    return claimed

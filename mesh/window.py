@@ -177,7 +177,8 @@ class Window:
 
     def _adapt(self, piece: _Sent, rtt: float) -> None:
         if self.rtt:
-            self._jitter += (min(abs(rtt - self.rtt), _MAX_JITTER_DELAY) - self._jitter) / _JITTER_SAMPLES
+            change = min(abs(rtt - self.rtt), _MAX_JITTER_DELAY)
+            self._jitter += (change - self._jitter) / _JITTER_SAMPLES
         self.rtt = rtt
         self._base_rtt = min(self._base_rtt, rtt)
         target_rtt = self._target_rtt

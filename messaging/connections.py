@@ -132,7 +132,9 @@ class Connections:
 
     def retry(self, pipe: Pipe, error: Exception, delay: float) -> bool:
         """Return whether to retry a connection, and emit the matching event."""
-        stops = _STOP_REFUSED | (_STOP_AFTER_DISCONNECT if pipe.leaving else 0)
+        stops = _STOP_REFUSED
+        if pipe.leaving:
+            stops |= _STOP_AFTER_DISCONNECT
         refused = isinstance(error, ConnectionRefusedError) and self.socket.reconnect_stop & stops
         failed = isinstance(error, HandshakeFailed) and self.socket.reconnect_stop & _STOP_HANDSHAKE
         if self.socket.reconnect_ivl < 0 or refused or failed:
@@ -262,7 +264,8 @@ class Connections:
         self.monitor.emit(socket_events.HandshakeSucceeded(pipe.endpoint, pipe.properties))
         if pipe.leaving:
             return
-        if reason := self.socket.refusal(pipe) if self._is_permitted(pipe) else _NOT_PERMITTED:
+        reason = self.socket.refusal(pipe) if self._is_permitted(pipe) else _NOT_PERMITTED
+        if reason:
             self.refuse(pipe, reason)
             return
         self.attach(pipe)
@@ -387,8 +390,10 @@ class Connections:
         if dialer is not None:
             dialer.stop()
         self._drop(pipe, reason)
-        if self.leaving.pop(pipe, self) is not self and not self.leaving:
-            self.changed.wake_all()
+        if pipe in self.leaving:
+            del self.leaving[pipe]
+            if not self.leaving:
+                self.changed.wake_all()
 
     def _drop(self, pipe: Pipe, reason: str) -> None:
         """Close a pipe's connection and remove the pipe; drop and count its unsent messages."""
@@ -439,10 +444,11 @@ class Connections:
     def statistics(self) -> SocketStatistics:
         """Return a snapshot of the counters."""
         connections = tuple(_pipe_statistics(pipe) for pipe in [*self.pipes, *self.leaving])
+        sent = sum(connection.messages_sent for connection in connections)
+        received = sum(connection.messages_received for connection in connections)
         return SocketStatistics(
-            messages_sent=self._past_sent + sum(connection.messages_sent for connection in connections),
-            messages_received=self._past_received
-            + sum(connection.messages_received for connection in connections),
+            messages_sent=self._past_sent + sent,
+            messages_received=self._past_received + received,
             dropped=self.dropped,
             handshakes_failed=self._handshakes_failed,
             connections=connections,

@@ -23,6 +23,10 @@ if TYPE_CHECKING:
 
     from .option_types import Arguments
 
+# Bits of the option router_notify.
+_NOTIFY_CONNECT = 1
+_NOTIFY_DISCONNECT = 2
+
 _LOCAL_ROUTING_ID = object()  # marks a pipe whose routing id this socket chose
 _HANDED_OVER = "its routing id was handed over to a newer connection"
 _SUPERSEDED = object()  # marks a pipe whose routing id now belongs to a newer connection
@@ -131,7 +135,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         if pipe.link is None:
             return  # The peer was refused.
         super().pipe_opened(pipe)
-        if self.router_notify & 1 and self._routes.get(pipe.identity) is pipe:
+        if self.router_notify & _NOTIFY_CONNECT and self._routes.get(pipe.identity) is pipe:
             self.inject(pipe, [pipe.identity, b""])
 
     def pipe_dialling(self, pipe: Pipe) -> None:
@@ -181,7 +185,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     def pipe_interrupted(self, pipe: Pipe) -> None:
         """Report that the connection to a peer broke; this end will reconnect."""
         super().pipe_interrupted(pipe)
-        if self.router_notify & 2 and self._routes.get(pipe.identity) is pipe:
+        if self.router_notify & _NOTIFY_DISCONNECT and self._routes.get(pipe.identity) is pipe:
             self.inject(pipe, [pipe.identity, b""])
 
     def pipe_detached(self, pipe: Pipe) -> None:
@@ -195,7 +199,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
     def _notify_disconnect(self, pipe: Pipe) -> None:
         if self.disconnect_msg and not pipe.connecting:
             self.inject(pipe, [pipe.identity, self.disconnect_msg])
-        if self.router_notify & 2:
+        if self.router_notify & _NOTIFY_DISCONNECT:
             self.inject(pipe, [pipe.identity, b""])
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
@@ -299,8 +303,10 @@ def unanswered_for(router: Router, identity: bytes) -> float:
 
 def extend_maxrt(socket: Dealer | Router, seconds: float, identity: bytes | None = None) -> None:
     """Give a ROUTER's peer, or all peers, this much longer than `tcp_maxrt` to acknowledge data."""
-    pipes: list[Pipe | None] = [*socket._pipes] if identity is None else []
-    if isinstance(socket, Router) and identity is not None:
+    pipes: list[Pipe | None] = []
+    if identity is None:
+        pipes.extend(socket._pipes)
+    elif isinstance(socket, Router):
         pipes.append(socket._routes.get(identity))
     for pipe in pipes:
         if pipe is not None and isinstance(pipe.link, StreamLink):

@@ -94,8 +94,10 @@ class Dgram(AddressedSender, Receiver[list[bytes]]):
         host, _ = read_address(message[0])
         if len(message[1]) > MAX_BODY:
             raise MessageTooLarge(len(message[1]), MAX_BODY, "a datagram")
+        needs_ipv6 = ":" in host
         for pipe in self._pipes:
-            if ("[" in pipe.endpoint) is (":" in host) and pipe.link is not None:
+            is_ipv6 = "[" in pipe.endpoint
+            if is_ipv6 == needs_ipv6 and pipe.link is not None:
                 return pipe, message
         raise StateError(f"the socket is not bound to an address from which {host} can be reached")
 

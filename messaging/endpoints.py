@@ -82,10 +82,10 @@ class Endpoints:
         names = name_service(endpoint)
         if names is not None:
             bindings = await self._bind_to_name(names, endpoint)
+        elif direct is not None:
+            bindings = await self._bind_directly(direct, endpoint)
         else:
-            bindings = await (
-                self._listen(endpoint) if direct is None else self._bind_directly(direct, endpoint)
-            )
+            bindings = await self._listen(endpoint)
         if self._connections.closed:
             for binding in bindings:
                 await binding.close()
@@ -110,8 +110,9 @@ class Endpoints:
         if skips_repeats and self._connects_to(canonical):
             return
         self._socket.check_proxy()
-        named = None if names is None else NamedPeers(self._connections, canonical)
-        if names is not None and named is not None:
+        named = None
+        if names is not None:
+            named = NamedPeers(self._connections, canonical)
             await named.follow(names, self._node)
         pipe = self._connections.new_pipe(canonical, connecting=True)
         pipe.security = checked_security(security) or self._connections.security
@@ -248,9 +249,8 @@ class Endpoints:
     ) -> SealedGroupLink:
         from covey.transports.sealed_group_link import sealed_owner
 
-        return sealed_owner(
-            endpoint, cast("SealedGroup", self._connections.security), settings, options, pipe
-        )
+        group = cast("SealedGroup", self._connections.security)
+        return sealed_owner(endpoint, group, settings, options, pipe)
 
     def _close_groups(self, endpoint: str, *, is_binding: bool) -> bool:
         """Close the multicast links of an endpoint; return False if there are none."""

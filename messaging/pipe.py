@@ -254,13 +254,11 @@ class Pipe:
         if len(outbox) < self.open_until and not is_large:
             outbox.append(message)
             return False
-        if (
-            0 < self.peer_max_frame_size < size
-            and (size := _max_frame_size(message)) > self.peer_max_frame_size
-        ):
-            raise MessageTooLarge(
-                size, self.peer_max_frame_size, "a frame for this peer (its option maxmsgsize)"
-            )
+        limit = self.peer_max_frame_size
+        if 0 < limit < size:
+            largest = _max_frame_size(message)
+            if largest > limit:
+                raise MessageTooLarge(largest, limit, "a frame for this peer (its option maxmsgsize)")
         if not self._scheduled and not self.flushes_immediately:
             schedule(self._loop, self.flush)
             self._scheduled = True

@@ -101,14 +101,13 @@ class Proxy:
 
         Cancel: a message that was already received is forwarded if there is room, otherwise counted as lost.
         """
-        can_forward = _can_forward(self._frontend, self._backend) or _can_forward(
-            self._backend, self._frontend
-        )
-        if not can_forward:
-            raise UsageError(f"{self._frontend!r} and {self._backend!r} cannot exchange messages")
-        directions = [self._forward(self._frontend, self._backend, "front", "back")]
-        if self._backend is not self._frontend:
-            directions.append(self._forward(self._backend, self._frontend, "back", "front"))
+        frontend = self._frontend
+        backend = self._backend
+        if not (_can_forward(frontend, backend) or _can_forward(backend, frontend)):
+            raise UsageError(f"{frontend!r} and {backend!r} cannot exchange messages")
+        directions = [self._forward(frontend, backend, "front", "back")]
+        if backend is not frontend:
+            directions.append(self._forward(backend, frontend, "back", "front"))
         if control is not None:
             directions.append(self._handle_control(control))
         with suppress(SocketClosed):

@@ -253,10 +253,12 @@ class Publisher(AddressedSender):
         """Apply one subscription; return whether the application receives it."""
         topic = message[1:]
         if message[0] == 0:
+            was_last, _ = self._table.remove(topic, pipe)
             # The application also receives cancellations of unknown topics, as in libzmq.
-            return self._table.remove(topic, pipe)[0] or not self._table.is_subscribed(topic)
+            return was_last or not self._table.is_subscribed(topic)
         self.check_topics(self._table, pipe)
-        return self._table.add(topic, pipe)[0]
+        is_first, _ = self._table.add(topic, pipe)
+        return is_first
 
     def check_topics(self, table: SubscriptionTable[Pipe], pipe: Pipe) -> None:
         """Enforce the limit on a peer's subscriptions, so that it cannot exhaust memory.

@@ -85,7 +85,8 @@ class GroupTable(Generic[P]):
         for group in list(self._groups.get(peer, ())):
             self.leave(group, peer)
         self._groups.pop(peer, None)
-        if self._in_all_groups.pop(peer, self) is not self:
+        if peer in self._in_all_groups:
+            del self._in_all_groups[peer]
             self._cache.clear()
 
     def groups_of(self, peer: P) -> int:
@@ -341,10 +342,8 @@ class Dish(Receiver[bytes]):
         """Keep messages for joined groups; drop and count messages without a group."""
         groups = self._groups
         valid = [message for message in messages if type(message) is list and len(message) == 2]
-        if len(valid) < len(messages):
-            self.count_dropped(
-                pipe, len(messages) - len(valid), "the message does not consist of a group and a body"
-            )
+        if invalid := len(messages) - len(valid):
+            self.count_dropped(pipe, invalid, "the message does not consist of a group and a body")
         return [message for message in valid if message[0] in groups]
 
     def is_wanted(self, message: Any) -> bool:

@@ -294,8 +294,9 @@ class Rep(_Lockstep):
         found = _fast_path_peer(self)
         if found is None or found[0] is not request.pipe:
             return False
+        pipe, link = found
         self.__dict__["_request"] = None
-        found[0].send_encoded(found[1], _EMPTY_FRAME + encode_frame_header(len(data)) + data, [b"", data])
+        pipe.send_encoded(link, _EMPTY_FRAME + encode_frame_header(len(data)) + data, [b"", data])
         return True
 
     def exchange_link(self) -> StreamLink | None:

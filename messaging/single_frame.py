@@ -29,9 +29,8 @@ if TYPE_CHECKING:
 def single_frame_only(socket: Socket, pipe: Pipe, messages: list[Message]) -> list[Any]:
     """Return the single-frame messages; drop and count the others."""
     single = [message for message in messages if isinstance(message, bytes)]
-    socket.count_dropped(
-        pipe, len(messages) - len(single), "this socket type does not accept multipart messages"
-    )
+    dropped = len(messages) - len(single)
+    socket.count_dropped(pipe, dropped, "this socket type does not accept multipart messages")
     return single
 
 

@@ -85,9 +85,8 @@ class AuthorityTrust(KeyTrust):
         self._load_guests(documents.guests)
 
     def check(self) -> None:
-        own = self._registry.verify_certificate(
-            self.certificate.encode(), self.keys.public_bytes, self._now()
-        )
+        certificate = self.certificate.encode()
+        own = self._registry.verify_certificate(certificate, self.keys.public_bytes, self._now())
         if isinstance(own, Rejection):
             directory = self._authority.directory
             text = f"{directory} contains {self._describe_refusal(own.refusal)}; {_remedy(own, self._now())}"
@@ -104,7 +103,8 @@ class AuthorityTrust(KeyTrust):
 
     def _record_signed_time(self, signed: float) -> None:
         received_at = time.monotonic()
-        if signed > self._signed[0] + received_at - self._signed[1]:
+        previous, previous_at = self._signed
+        if signed > previous + received_at - previous_at:
             self._signed = signed, received_at
             if signed - CLOCK_SKEW > self._clock():
                 _log.warning(
@@ -211,10 +211,9 @@ class AuthorityTrust(KeyTrust):
         """Return the permissions of the newest certificate; none without a valid one."""
         if public_key is None:
             if self._own_permissions[0] != self.generation:  # cached, as this is called for every message
-                self._own_permissions = (
-                    self.generation,
-                    _NO_PERMISSIONS if self.certificate_problem() else _permissions_in(self.certificate),
-                )
+                generation = self.generation
+                own = _NO_PERMISSIONS if self.certificate_problem() else _permissions_in(self.certificate)
+                self._own_permissions = generation, own
             return self._own_permissions[1]
         certificate = self._registry.certificate_of(public_key, self._now())
         return _permissions_in(certificate) if certificate is not None else _NO_PERMISSIONS
@@ -228,9 +227,8 @@ class AuthorityTrust(KeyTrust):
         reason: str = refusal.value
         if refusal is not Refusal.EXPIRED:
             return reason
-        return (
-            f"{reason} (valid until {_date(self.certificate.not_after)}, in the past by this machine's clock)"
-        )
+        expiry = _date(self.certificate.not_after)
+        return f"{reason} (valid until {expiry}, in the past by this machine's clock)"
 
     def name_of(self, public_key: bytes) -> str:
         """Return the certified name for a key; empty for a non-member."""
@@ -335,10 +333,9 @@ class AuthorityTrust(KeyTrust):
         await asyncio.sleep(0)
         self._load_guests(documents.guests)
         found = documents.revocations
+        rotation = b"" if documents.rotation is None else documents.rotation.data
         try:
-            is_new = self.apply_list(
-                found.encode(), b"" if documents.rotation is None else documents.rotation.data
-            )
+            is_new = self.apply_list(found.encode(), rotation)
         except ProtocolError:  # signed with a retired key, by a stale copy of the authority
             is_new = False
         if is_new:
@@ -445,8 +442,10 @@ class AuthorityTrust(KeyTrust):
         expired = frozenset[bytes]()
         last_missing = 0
         while True:
-            if last_missing == (last_missing := self._epochs.missing()):
+            missing = self._epochs.missing()
+            if missing == last_missing:
                 self._warn_if_list_withheld()
+            last_missing = missing
             before = expired
             expired = self._registry.expired(self._now())
             if before != expired:  # The set also shrinks if the clock is corrected.

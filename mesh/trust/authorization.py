@@ -87,11 +87,9 @@ class Authorization:
 
     def topic_access(self) -> AccessPolicy:
         """Return the policy that enforces certificates on topics."""
-        return (
-            _CertifiedAccess(self.trust, self.permissions)
-            if self.trust.enforces_permissions
-            else UNRESTRICTED
-        )
+        if not self.trust.enforces_permissions:
+            return UNRESTRICTED
+        return _CertifiedAccess(self.trust, self.permissions)
 
     def protect(self, own: OwnNode) -> OwnNode:
         """Return a copy of `own` that checks permissions of peers; its headers are kept up to date."""
@@ -129,12 +127,8 @@ class Authorization:
         recheck = partial(self._recheck, connections)
         # Deferred, because a certificate may arrive during a handshake or while the core is handling a message.
         trust.changed = partial(self._loop.call_soon, recheck)
-        self._workers = [
-            tasks.create_task(
-                keep_running("the membership watcher", lambda: trust.watch(recheck, self._timings)),
-                name="the membership watcher",
-            )
-        ]
+        watching = keep_running("the membership watcher", lambda: trust.watch(recheck, self._timings))
+        self._workers = [tasks.create_task(watching, name="the membership watcher")]
         if trust.machine:
             set_header(HEADER_MACHINE, trust.machine)
             checking = _check_keys_periodically(trust, connections.membership.peers, self._timings.key_check)
@@ -365,9 +359,9 @@ def _is_offence(error: Exception) -> bool:
     """
     if isinstance(error, ForeignProtocol) and error.first_bytes.startswith(RELAY_MAGIC):
         return False
-    return isinstance(error, RemoteError) and not isinstance(
-        error, PeerRefused | HandshakeTimeout | WrongListener
-    )
+    if isinstance(error, PeerRefused | HandshakeTimeout | WrongListener):
+        return False
+    return isinstance(error, RemoteError)
 
 
 def _is_benign(error: Exception) -> bool:

@@ -78,11 +78,13 @@ class TrustOptions(Value):
         """Return the seeds that `covey join` stored, if these options select that membership."""
         if self.mode not in member_files.MEMBER_FILES or not member_files.is_folder_name(mesh):
             return ()
-        given = self.secret_file if self.mode == "secret" else self.authority
         try:
-            stored = (
-                member_files.secret_path(mesh) if self.mode == "secret" else member_files.member_folder(mesh)
-            )
+            if self.mode == "secret":
+                given = self.secret_file
+                stored = member_files.secret_path(mesh)
+            else:
+                given = self.authority
+                stored = member_files.member_folder(mesh)
         except KeyFileError:
             return ()  # If that membership is needed, loading it reports the error.
         if given and os.path.normpath(os.path.expanduser(given)) != os.path.normpath(stored):

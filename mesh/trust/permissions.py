@@ -163,8 +163,10 @@ class PermissionChecks:
         elif action == "keep":  # A keeper republishes what it stores.
             if not own.of(Action.PUBLISH).overlaps(subject):
                 self._refuse(_VERBS[Action.PUBLISH], subject, own.of(Action.PUBLISH))
-        elif not own.allow(action := Action(action), subject):
-            self._refuse(_VERBS[action], subject, own.of(action))
+        else:
+            action = Action(action)
+            if not own.allow(action, subject):
+                self._refuse(_VERBS[action], subject, own.of(action))
 
     def require_whisper(self, peer: Peer | None, frames: Sequence[bytes]) -> None:
         """Check that this node may whisper to a peer whose name is known. The receiver's check is authoritative.
@@ -178,10 +180,8 @@ class PermissionChecks:
 
     def _refuse(self, action: str, subject: str, patterns: Patterns) -> NoReturn:
         self._note(Offence.PERMISSION, "self", "", f"{action} {subject!r}")
-        certificate_problem = self.trust.certificate_problem()
-        permitted = (
-            f"nothing any more, because it is {certificate_problem}" if certificate_problem else str(patterns)
-        )
+        problem = self.trust.certificate_problem()
+        permitted = f"nothing any more, because it is {problem}" if problem else str(patterns)
         raise PermissionDenied(action, subject, permitted)
 
     # -- peers: refusals are reported

@@ -249,11 +249,14 @@ def _decode_hello(fields: Fields) -> Hello:
 
 
 def _decode_ping(fields: Fields) -> Ping:
-    return Ping(fields.number(1) == 1 if fields.left in (1, 1 + _U32.size) else None)
+    # The mark of the session may follow, with or without the optional field.
+    has_flag = fields.left in (1, 1 + _U32.size)
+    return Ping(fields.number(1) == 1) if has_flag else Ping()
 
 
 def _decode_ping_ok(fields: Fields) -> PingOk:
-    return PingOk(fields.number(2) if fields.left in (2, 2 + _U32.size) else None)
+    has_echo = fields.left in (2, 2 + _U32.size)
+    return PingOk(fields.number(2)) if has_echo else PingOk()
 
 
 _DECODERS: dict[int, Callable[[Fields, tuple[bytes, ...]], Message]] = {
