@@ -45,9 +45,8 @@ async def lines_from(stream: TextIO) -> AsyncIterator[bytes]:
     """
     batches: asyncio.Queue[list[bytes] | None] = asyncio.Queue(_READ_AHEAD_CHUNKS)
     loop = asyncio.get_running_loop()
-    threading.Thread(
-        target=_read, args=(unbuffered(stream), batches, loop), name="read input", daemon=True
-    ).start()
+    source = unbuffered(stream)
+    threading.Thread(target=_read, args=(source, batches, loop), name="read input", daemon=True).start()
     while (lines := await batches.get()) is not None:
         for line in lines:
             if len(line) > _MAX_LINE_BYTES:

@@ -83,9 +83,8 @@ def peer_table(rows: Iterable[_PeerRow], width: int) -> Table:
     for heading in headings:
         table.add_column(heading, no_wrap=True, overflow="ellipsis", max_width=max(12, width // 3))
     for row in rows:
-        table.add_row(
-            *(line_of(row.cells[heading]) for heading in headings), style=_STYLES.get(row.state, "red")
-        )
+        cells = [line_of(row.cells[heading]) for heading in headings]
+        table.add_row(*cells, style=_STYLES.get(row.state, "red"))
     return table
 
 
@@ -134,14 +133,20 @@ class AgentView:
         words = self._scroller.words
         matching = [row for row in rows if row.matches(words)]
         events = [line for line in self._events if all(word in line.lower() for word in words)]
-        events = events[-max(1, min(_SHOWN_EVENTS, height // 4)) :]
-        problem = text_of(f"no other node found: {why_alone}" if why_alone else "", "yellow")
-        problem_height = -(-len(problem) // width) + bool(why_alone)
+        event_count = max(1, min(_SHOWN_EVENTS, height // 4))
+        events = events[-event_count:]
+        notice = []
+        problem_height = 0
+        if why_alone:
+            problem = text_of(f"no other node found: {why_alone}", "yellow")
+            notice = [problem, Text()]
+            wrapped_lines = (len(problem) + width - 1) // width
+            problem_height = wrapped_lines + 1
         room = max(1, height - problem_height - len(events) - 4)
         shown = self._scroller.window(matching, room)
         return Group(
             self._headline(peers, len(lost)),
-            *([problem, Text()] if why_alone else ()),
+            *notice,
             peer_table(shown, width),
             Text(),
             *(line_of(line, "dim") for line in events),
@@ -181,9 +186,8 @@ async def report_live(node: Node, machine: Machine) -> None:
                 changed.clear()
                 size = live.console.size
                 why = node.why_alone()
-                live.update(
-                    view.render(node.peers(), why, time.time(), (size.width, size.height)), refresh=True
-                )
+                shown = view.render(node.peers(), why, time.time(), (size.width, size.height))
+                live.update(shown, refresh=True)
                 await asyncio.sleep(_MIN_REDRAW_INTERVAL)
                 waiting = asyncio.ensure_future(changed.wait())
                 await asyncio.wait(

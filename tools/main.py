@@ -74,7 +74,7 @@ def _set_verbosity(ctx: click.Context, _parameter: click.Parameter, count: int) 
     total = ctx.meta.get("covey.verbose", 0) + count
     ctx.meta["covey.verbose"] = total
     if count:
-        logging.getLogger().setLevel((logging.INFO, logging.DEBUG)[min(total, 2) - 1])
+        logging.getLogger().setLevel(logging.INFO if total == 1 else logging.DEBUG)
         logging.getLogger().handlers[0].setFormatter(_Formatter("%(name)s: %(message)s"))
 
 
@@ -135,7 +135,7 @@ class LazyGroup(click.Group):
         if name not in VERBS and not name.startswith("-") and not ctx.resilient_parsing:
             import difflib
 
-            close = difflib.get_close_matches(name, VERBS, 3, 0.5)
+            close = difflib.get_close_matches(name, VERBS, n=3, cutoff=0.5)
             hint = f". Did you mean {' or '.join(map(repr, close))}?" if close else ""
             raise click.UsageError(f"No such command {name!r}{hint}", ctx)
         _, command, words = super().resolve_command(ctx, args)
@@ -174,11 +174,13 @@ def numbers_last(ctx: click.Context, command: click.Command, words: list[str]) -
             break
         if word.startswith("-") and word != "-" and not _NEGATIVE.match(word):
             given.append(word)
-            if word in with_value:
-                given += [value for value in (next(rest, None),) if value is not None]
+            if word in with_value and (value := next(rest, None)) is not None:
+                given.append(value)
         else:
             arguments.append(word)
-    return [*given, "--", *arguments, *rest] if any(map(_NEGATIVE.match, arguments)) else words
+    if not any(map(_NEGATIVE.match, arguments)):
+        return words
+    return [*given, "--", *arguments, *rest]
 
 
 def _show_version(ctx: click.Context, _parameter: click.Parameter, requested: bool) -> None:  # noqa: FBT001

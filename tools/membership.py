@@ -153,16 +153,19 @@ def _check_against_existing(file: str, text: str, membership: Membership, direct
         existing = Membership.decode(read_document(MEMBERSHIP_TITLE, target))
     except (KeyFileError, ProtocolError):
         return
-    change = rotation_in(
-        {file: text, **read_existing(target, os.path.join(directory, REVOCATIONS_FILE))}, membership
-    )
+    stored = read_existing(target, os.path.join(directory, REVOCATIONS_FILE))
+    change = rotation_in({file: text, **stored}, membership)
     if change is not None and not is_still_trusted(membership.certificate, change.keys[-1], change):
         raise click.UsageError(
             f"{file} was signed with a key that the authority has replaced; nothing was changed. Ask its owner for a "
             "new membership"
         )
-    if existing.authority not in (membership.authority, *(change.keys if change is not None else ())):
-        previous, other = (Fingerprint.of(document.authority).words for document in (existing, membership))
+    authority_keys = [membership.authority]
+    if change is not None:
+        authority_keys.extend(change.keys)
+    if existing.authority not in authority_keys:
+        previous = Fingerprint.of(existing.authority).words
+        other = Fingerprint.of(membership.authority).words
         raise OtherAuthority(
             f"{file} is from another authority ({other}) than {target} ({previous}); "
             "if the mesh has a new authority, remove the latter first"

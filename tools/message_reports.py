@@ -35,7 +35,9 @@ def message_fields(message: TopicMessage) -> dict[str, object]:
     if message.publisher != message.sender:
         fields["publisher"] = message.publisher.name
     fields |= visible_attributes(message)
-    return fields | ({"missed": message.missed} if message.missed else {})
+    if message.missed:
+        fields["missed"] = message.missed
+    return fields
 
 
 def content_fields(message: TopicMessage) -> Mapping[str, object]:

@@ -268,10 +268,9 @@ def on_terminal() -> bool:
 
     False for a script's background job, which ignores Ctrl-C and so could not be stopped from the live view.
     """
-    is_interactive = (
-        os.environ.get("TERM") != "dumb" and signal.getsignal(signal.SIGINT) is not signal.SIG_IGN
-    )
-    return is_interactive and sys.stdout.isatty()
+    if os.environ.get("TERM") == "dumb" or signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
+        return False
+    return sys.stdout.isatty()
 
 
 def show_fields(fields: dict[str, Any], *, as_json: bool = False, err: bool = False) -> None:
@@ -291,4 +290,6 @@ def show_fields(fields: dict[str, Any], *, as_json: bool = False, err: bool = Fa
 
 
 def _shown(value: Any) -> str:
-    return (", ".join(value) or "nothing") if isinstance(value, list) else str(value)
+    if isinstance(value, list):
+        return ", ".join(value) or "nothing"
+    return str(value)

@@ -50,7 +50,8 @@ class Passphrases(Value):
         """
         if self.is_given:
             return self._given()
-        return _ask(f"{'New passphrase for' if is_new else 'Passphrase for'} {what}", confirm=is_new).encode()
+        prompt = f"New passphrase for {what}" if is_new else f"Passphrase for {what}"
+        return _ask(prompt, confirm=is_new).encode()
 
     def _given(self) -> bytes:
         from covey.security.passphrase import first_line, read_passphrase

@@ -124,7 +124,7 @@ def _resolve(host: str, port: int, family: int, kind: int) -> list[SocketAddress
         return error
     except UnicodeError:  # A label is empty, or has more than 63 characters.
         return socket.gaierror(socket.EAI_NONAME, "not a valid host name")
-    return [(entry[0], entry[4]) for entry in found]
+    return [(address_family, address) for address_family, _, _, _, address in found]
 
 
 def _set_result(future: asyncio.Future[list[SocketAddress]], answer: list[SocketAddress] | OSError) -> None:

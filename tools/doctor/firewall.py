@@ -40,26 +40,25 @@ _MAX_NEIGHBOURS = 64
 
 def inspect_firewall(interfaces: Sequence[Interface], port: int, needs: PortNeeds) -> FirewallFacts:
     """Return what the rules do to beacons and to messages between nodes."""
-    count, capacity = (_read_sysctl(f"netfilter/nf_conntrack_{name}", 0)[0] for name in ("count", "max"))
+    count = _read_sysctl("netfilter/nf_conntrack_count", 0)[0]
+    capacity = _read_sysctl("netfilter/nf_conntrack_max", 0)[0]
     connections = (count, capacity)
     ruleset, is_partial = read_ruleset()
     if ruleset is None:
         return FirewallFacts(connections=connections, needs=needs)
     named = {*_ADDRESS.findall(ruleset), *(interface.address for interface in interfaces)}
-    samples = (
-        [
-            packet
-            for interface in interfaces
-            for packet in _sample_packets(
-                interface, port, neighbour(interface, named, is_last=is_last), needs
-            )
-        ]
-        for is_last in (False, True)
-    )
-    found, last = (blocking_chains(ruleset, sample) for sample in samples)
-    everywhere = {chain.what for chain in last}
-    # Other rules affect only part of the network.
-    found = [chain for chain in found if chain.what in everywhere]
+
+    def sample(*, is_last: bool) -> list[SamplePacket]:
+        packets = []
+        for interface in interfaces:
+            other = neighbour(interface, named, is_last=is_last)
+            packets += _sample_packets(interface, port, other, needs)
+        return packets
+
+    for_first_host = blocking_chains(ruleset, sample(is_last=False))
+    for_last_host = {chain.what for chain in blocking_chains(ruleset, sample(is_last=True))}
+    # A rule that blocks only one of the two affects only part of the network.
+    found = [chain for chain in for_first_host if chain.what in for_last_host]
     known = {chain.what for chain in found}
     blocked_hosts = {}
     hosts = known_hosts(interfaces)
@@ -88,10 +87,10 @@ def _named_neighbours(
     own = {interface.address for interface in interfaces}
     for interface in interfaces:
         network = ip_interface(f"{interface.address}/{interface.prefix_length}").network
-        ends = (
-            {str(network.network_address), str(network.broadcast_address)} if interface.family == 4 else set()
-        )
-        for host in sorted(set(named) - own - ends):
+        hosts = set(named) - own
+        if interface.family == 4:
+            hosts -= {str(network.network_address), str(network.broadcast_address)}
+        for host in sorted(hosts):
             try:
                 if ip_address(host) in network:
                     yield interface, host
@@ -111,17 +110,18 @@ def _sample_packets(interface: Interface, port: int, other: str, needs: PortNeed
     packets = []
     group = MULTICAST_V4 if interface.family == 4 else MULTICAST_V6
     for is_incoming in (True, False):
-        ends = (other, interface.address) if is_incoming else (interface.address, other)
-        make = partial(SamplePacket, source=ends[0], interface=interface.name, is_incoming=is_incoming)
+        source = other if is_incoming else interface.address
+        target = interface.address if is_incoming else other
+        make = partial(SamplePacket, source=source, interface=interface.name, is_incoming=is_incoming)
         if interface.broadcast:
             packets.append(make("udp", port, target=interface.broadcast, kind="broadcast"))
         packets.append(make("udp", port, target=group, kind="multicast"))
         packets.append(make("udp", MDNS_PORT, target=_MDNS[interface.family], kind="multicast"))
         if interface.family == 4 and interface.hardware == Hardware.ETHERNET:
-            packets.append(make("arp", 0, target=ends[1]))
+            packets.append(make("arp", 0, target=target))
         first, last = _bounds(needs.ports)
         for number in (first, (first + last) // 2, last):
-            packets += [make(protocol, number, target=ends[1]) for protocol in ("tcp", "udp")]
+            packets += [make(protocol, number, target=target) for protocol in ("tcp", "udp")]
         if needs.uses_multicast:
             feeds = group_of(0, interface.family)
             packets.append(
@@ -129,18 +129,18 @@ def _sample_packets(interface: Interface, port: int, other: str, needs: PortNeed
             )
         if is_incoming:
             packets += [
-                make(protocol, DOCTOR_PORT, target=ends[1], purpose=_DOCTOR) for protocol in ("tcp", "udp")
+                make(protocol, DOCTOR_PORT, target=target, purpose=_DOCTOR) for protocol in ("tcp", "udp")
             ]
         if is_incoming and needs.seed_port:
-            packets.append(make("tcp", needs.seed_port, target=ends[1], purpose="this host's seed"))
+            packets.append(make("tcp", needs.seed_port, target=target, purpose="this host's seed"))
     return packets
 
 
 def _bounds(ports: PortRange) -> tuple[int, ...]:
     """Return the first and the last port that nodes may take."""
-    return (
-        (ports.first, ports.last) if ports.first else _read_sysctl("ipv4/ip_local_port_range", 32768, 60999)
-    )
+    if ports.first:
+        return ports.first, ports.last
+    return _read_sysctl("ipv4/ip_local_port_range", 32768, 60999)
 
 
 def _read_sysctl(name: str, *defaults: int) -> tuple[int, ...]:
@@ -190,7 +190,9 @@ def _chain_findings(facts: FirewallFacts, beacons: int) -> Iterator[Finding]:
         elif port == MDNS_PORT:
             what = "mDNS (UDP port 5353), which `covey join` needs, and which is the fallback for beacons"
         elif port == beacons:
-            what = f"{f'{packet.kind} to ' if len(found) == 1 else ''}UDP port {port}"
+            what = f"UDP port {port}"
+            if len(found) == 1:
+                what = f"{packet.kind} to {what}"
             verdict = Verdict.FAULT
         elif protocol == "arp":
             what = "ARP"
@@ -251,9 +253,8 @@ def _accept_host_command(where: str, family: str, end: str, host: str) -> str:
     """Return the command that accepts packets from or to a host in a chain."""
     if legacy := _legacy_command(where):
         return f"{legacy} {'-s' if end == 'saddr' else '-d'} {host} -j ACCEPT"
-    return (
-        f"nft insert rule {where} {f'arp {end} ip' if family == 'arp' else f'{family} {end}'} {host} accept"
-    )
+    field = f"arp {end} ip" if family == "arp" else f"{family} {end}"
+    return f"nft insert rule {where} {field} {host} accept"
 
 
 def _legacy_command(where: str) -> str:

@@ -66,9 +66,8 @@ def find_address_conflicts(interfaces: Iterable[Interface]) -> dict[str, tuple[s
     own = own_macs()
     for interface in interfaces:
         if interface.family == 4 and interface.hardware == Hardware.ETHERNET:
-            others = [
-                mac for mac in resolve_macs(interface, interface.address, is_own=True) if mac not in own
-            ]
+            macs = resolve_macs(interface, interface.address, is_own=True)
+            others = [mac for mac in macs if mac not in own]
             if others:
                 found[interface.address] = tuple(others)
     return found
@@ -207,6 +206,7 @@ def _echo_socket() -> socket.socket:
 def _echo_request(cookie: bytes, position: int, size: int) -> bytes:
     body = _ECHO_LAYOUT.pack(_ECHO_REQUEST, 0, 0, os.getpid() & 0xFFFF, position, cookie, position)
     body = body.ljust(size + 8, b"\0")
+    # The Internet checksum is the complement of the one's complement sum of all 16-bit words.
     total = sum(struct.unpack(f"!{len(body) // 2}H", body[: len(body) & ~1]))
     if len(body) % 2:
         total += body[-1] << 8

@@ -52,7 +52,10 @@ class MulticastProbe:
     """
 
     def __init__(self, interface: Interface, numbers: Sequence[int]) -> None:
-        shared, private, self._foreign = (group_of(number, interface.family) for number in numbers)
+        shared_number, private_number, foreign_number = numbers
+        shared = group_of(shared_number, interface.family)
+        private = group_of(private_number, interface.family)
+        self._foreign = group_of(foreign_number, interface.family)
         self._endpoints = [group_endpoint(interface, group, PORT) for group in (shared, private)]
         self._arrived = 0
         with ExitStack() as stack:

@@ -81,9 +81,8 @@ async def examine_network(
             )
             findings += diagnose_path(path)
             others = tuple(other for other in others if other.address not in (path.addresses or ()))
-        return findings + diagnose_neighbour_paths(
-            await probe_neighbours(others, listener, used, host.mtus), [*known, *findings]
-        )
+        paths = await probe_neighbours(others, listener, used, host.mtus)
+        return findings + diagnose_neighbour_paths(paths, [*known, *findings])
 
 
 async def _listen(listener: BeaconListener, wait: float, *, has_peer: bool) -> LanFacts:

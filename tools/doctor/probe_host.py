@@ -107,10 +107,15 @@ def _inodes(table: str, port: int) -> list[str]:
         lines = (Path("/proc/net") / table).read_text().splitlines()[1:]
     except OSError:
         return []
-    columns = [line.split() for line in lines]
-    return [
-        column[9] for column in columns if len(column) > 9 and int(column[1].rpartition(":")[2], 16) == port
-    ]
+    inodes = []
+    for line in lines:
+        columns = line.split()
+        if len(columns) <= 9:
+            continue
+        local_port = int(columns[1].rpartition(":")[2], 16)
+        if local_port == port:
+            inodes.append(columns[9])
+    return inodes
 
 
 def _join_errors(interfaces: Sequence[Interface]) -> dict[str, str]:
@@ -162,15 +167,10 @@ def queues(names: Iterable[str]) -> tuple[Queue, ...]:
         kind = str(row.get("kind"))
         options = row.get("options")
         if name in wanted and isinstance(options, dict) and kind in ("netem", "tbf"):
-            found.append(
-                Queue(
-                    name,
-                    kind,
-                    _option(options.get("loss-random"), "loss"),
-                    _option(options.get("delay"), "delay"),
-                    _option(options.get("rate"), "rate"),
-                )
-            )
+            loss = _option(options.get("loss-random"), "loss")
+            delay = _option(options.get("delay"), "delay")
+            rate = _option(options.get("rate"), "rate")
+            found.append(Queue(name, kind, loss, delay, rate))
     for name in sorted(wanted):
         for direction in ("ingress", "egress"):
             if any(_drops(row) for row in _tc_rows("filter", "show", "dev", name, direction)):

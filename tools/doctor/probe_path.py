@@ -330,12 +330,9 @@ def _ping_all(
     measured = []
     for path in found:
         round_trips = small.get(path.target, {})
-        facts = replace(
-            path,
-            udp=ProbeResults(
-                _SMALL_COUNT if round_trips else 0, len(round_trips), round_trips=tuple(round_trips.values())
-            ),
-        )
+        sent = _SMALL_COUNT if round_trips else 0
+        results = ProbeResults(sent, len(round_trips), round_trips=tuple(round_trips.values()))
+        facts = replace(path, udp=results)
         if round_trips:
             facts = _probe_mtu(facts, mtus.get(path.on_link[0], _ETHERNET_MTU))
         if ":" not in path.target and path.tcp != "connected":
@@ -390,14 +387,7 @@ def probe_standard_mtu(facts: PathFacts, own: int) -> PathFacts:
 
 
 def _probe_arp(facts: PathFacts, interfaces: Sequence[Interface]) -> PathFacts:
-    link = next(
-        (
-            interface
-            for interface in interfaces
-            if interface.name == facts.on_link[0] and interface.family == 4
-        ),
-        None,
-    )
+    link = next((row for row in interfaces if row.name == facts.on_link[0] and row.family == 4), None)
     if link is None or link.hardware != Hardware.ETHERNET:
         return facts
     return replace(

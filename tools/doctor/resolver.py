@@ -61,9 +61,8 @@ async def check_resolver(server: TcpAddress, domain: str, *, is_expected: bool) 
     except OSError:
         absent = f"no agent answers DNS at {server}"
         if not is_expected:
-            return [
-                note(_CHECK, absent, "if you use `covey agent --dns PORT`, run `covey doctor --dns PORT`")
-            ]
+            remedy = "if you use `covey agent --dns PORT`, run `covey doctor --dns PORT`"
+            return [note(_CHECK, absent, remedy)]
         return [fault(_CHECK, absent, f"start `covey agent --dns {server.port}`; then {lines}")]
     if not addresses:
         remedy = "use the agent's --mesh and --dns-domain here; if it has just started, try again"
@@ -75,11 +74,9 @@ async def check_resolver(server: TcpAddress, domain: str, *, is_expected: bool) 
             return [answers, inside, ok(_CHECK, "they also get answers for other names")]
         problem = f"programs on this machine get no answer for names outside {domain}, such as {_OUTSIDE}"
         remedy = f"the agent answers only for {domain}, so the resolver needs an upstream server too"
-        return [
-            answers,
-            inside,
-            warning(_CHECK, problem, f"{remedy}: {lines}" if _RESOLVED_STUB in resolv_conf else remedy),
-        ]
+        if _RESOLVED_STUB in resolv_conf:
+            remedy = f"{remedy}: {lines}"
+        return [answers, inside, warning(_CHECK, problem, remedy)]
     return [answers, warning(_CHECK, f"programs on this machine cannot resolve names in {domain}", lines)]
 
 
@@ -154,7 +151,10 @@ def read_setup(root: Path = Path("/")) -> Setup:
     main = next((text for folder in reversed(folders) if (text := _read(folder / "resolved.conf"))), "")
     for text in (main, *(_read(drop_ins[name]) for name in sorted(drop_ins))):
         for key, value in re.findall(r"^[ \t]*(DNS|FallbackDNS)[ \t]*=(.*)$", text, re.M):
-            settings[key] = [*settings[key], *value.split()] if value.strip() else []
+            if value.strip():
+                settings[key] += value.split()
+            else:
+                settings[key] = []  # An empty assignment resets the list.
     in_use = re.findall(r"^nameserver\s+(\S+)", _read(root / "run/systemd/resolve/resolv.conf"), re.M)
     # The distribution's own fallback servers appear only as a comment.
     built_in = " ".join(re.findall(r"^#\s*FallbackDNS=(.*)$", main, re.M)).split()
@@ -162,9 +162,8 @@ def read_setup(root: Path = Path("/")) -> Setup:
     states = [_read(path) for place in _LINK_STATES for path in _files(root / place, "*")]
     links = " ".join(re.findall(r"^(?:DNS|SERVERS)=(.*)$", "\n".join(states), re.M)).split()
     known = {entry.partition("#")[0] for entry in (*settings["DNS"], *fallback)}
-    links = [
-        entry for entry in (*links, *(host for host in in_use if host not in known)) if not _is_local(entry)
-    ]
+    links += [host for host in in_use if host not in known]
+    links = [entry for entry in links if not _is_local(entry)]
     programs = {_read(path).strip() for path in _files(root / "proc", "[0-9]*/comm")} & _RESOLVERS
     return Setup(tuple(settings["DNS"]), tuple(links), tuple(fallback), tuple(sorted(programs)))
 
@@ -214,6 +213,6 @@ async def _ask(server: TcpAddress, name: str) -> tuple[str, set[str]]:
             raise ConnectionError(str(error)) from error
     finally:
         writer.close()
-    return dns.rcode.to_text(response.rcode()), {
-        str(record) for records in response.answer for record in records
-    }
+    code = dns.rcode.to_text(response.rcode())
+    addresses = {str(record) for records in response.answer for record in records}
+    return code, addresses

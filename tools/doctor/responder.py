@@ -54,7 +54,9 @@ async def answer(
             with closing(Responder(listener, key, echoes, node_port)) as responder:
                 on_ready()
                 while True:
-                    await rep.send(encode(await responder.reply(await rep.recv_multipart())))
+                    request = await rep.recv_multipart()
+                    reply = await responder.reply(request)
+                    await rep.send(encode(reply))
 
 
 class Responder:

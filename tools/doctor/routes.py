@@ -84,23 +84,22 @@ def route_to(address: str, source: str = "") -> KernelRoute | None:
     """
     if "%" in address:
         zone = address.partition("%")[2]
-        return KernelRoute(
-            next(
-                (interface.name for interface in interface_addresses() if zone == str(interface.index)), zone
-            )
-        )
+        for interface in interface_addresses():
+            if zone == str(interface.index):
+                return KernelRoute(interface.name)
+        return KernelRoute(zone)
     if not hasattr(socket, "AF_NETLINK"):
         return _route_by_source(address)
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    ends = [
-        (RTA_DST, ip_address(address).packed),
-        *([(RTA_SRC, ip_address(source).packed)] if source else ()),
-    ]
-    payload = b"".join(_ATTRIBUTE.pack(_ATTRIBUTE.size + len(end), kind) + end for kind, end in ends)
+    packed_target = ip_address(address).packed
+    packed_source = ip_address(source).packed if source else b""
+    payload = _ATTRIBUTE.pack(_ATTRIBUTE.size + len(packed_target), RTA_DST) + packed_target
+    if source:
+        payload += _ATTRIBUTE.pack(_ATTRIBUTE.size + len(packed_source), RTA_SRC) + packed_source
     length = _REQUEST.size + len(payload)
-    bits = 8 * len(ends[0][1])
-    head = (length, RTM_GETROUTE, NLM_F_REQUEST, 1, 0, family, bits, 8 * len(ends[-1][1]) * bool(source))
-    request = _REQUEST.pack(*head, *(0,) * 6) + payload
+    netlink_header = (length, RTM_GETROUTE, NLM_F_REQUEST, 1, 0)
+    route_header = (family, 8 * len(packed_target), 8 * len(packed_source), 0, 0, 0, 0, 0, 0)
+    request = _REQUEST.pack(*netlink_header, *route_header) + payload
     try:
         with open_socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
             kernel.sendto(request, (0, 0))  # The answer is ready when this returns.
@@ -246,8 +245,9 @@ def neighbour(interface: Interface, exclude: Collection[str] = (), *, is_last: b
         is_last: start at the end of the network.
     """
     network = ip_interface(f"{interface.address}/{interface.prefix_length}").network
-    edge = int(interface.family == 4 and interface.prefix_length < 31)
-    span = range(edge, network.num_addresses - edge)
+    span = range(network.num_addresses)
+    if interface.family == 4 and interface.prefix_length < 31:
+        span = span[1:-1]  # Skip the network and broadcast addresses.
     if is_last:
         span = span[::-1]
     for offset in span:
@@ -307,5 +307,6 @@ def _find_misroute(
 def _routes() -> Iterator[tuple[IPv4Network, bool]]:
     """Yield the networks in the main routing table, and whether their routes refuse packets."""
     for row in read_columns("/proc/net/route")[1:]:
-        base, mask = (int.from_bytes(bytes.fromhex(row[place]), "little") for place in (1, 7))
+        base = int.from_bytes(bytes.fromhex(row[1]), "little")
+        mask = int.from_bytes(bytes.fromhex(row[7]), "little")
         yield IPv4Network((base, mask.bit_count())), row[0] == _REJECT_INTERFACE

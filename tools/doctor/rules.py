@@ -150,8 +150,10 @@ def _meta(key: str, packet: SamplePacket) -> str | int | None:
         "nfproto": "ipv6" if packet.family == "ip6" else "ipv4",
         "protocol": packet.family,
         "pkttype": packet.kind if packet.is_incoming else "host",
-        **dict.fromkeys(("iif", "iifname"), inward),
-        **dict.fromkeys(("oif", "oifname"), outward),
+        "iif": inward,
+        "iifname": inward,
+        "oif": outward,
+        "oifname": outward,
     }
     return known.get(key)
 
@@ -292,7 +294,8 @@ def _read(ruleset: str) -> dict[tuple[str, str], _Table]:
     except (ValueError, KeyError, TypeError, RecursionError):
         return {}
     tables: dict[tuple[str, str], _Table] = {}
-    for kind, entry in ((kind, entry) for row in rows for kind, entry in row.items()):
+    entries = [item for row in rows for item in row.items()]
+    for kind, entry in entries:
         if not isinstance(entry, dict) or kind not in ("chain", "rule", "set", "map"):
             continue
         table = tables.setdefault((str(entry.get("family")), str(entry.get("table"))), _Table())
@@ -319,9 +322,10 @@ def _applies(chain: Mapping[str, Any], family: str, packet: SamplePacket) -> boo
 
 def _follow(table: _Table, name: str, packet: SamplePacket, depth: int = 0) -> set[str]:
     """Return all possible outcomes of a packet in a chain: a final verdict, or the end of the chain."""
+    if depth >= _MAX_DEPTH:
+        return {_END}
     outcomes: set[str] = set()
-    rules = table.rules.get(name, ()) if depth < _MAX_DEPTH else ()
-    for statements in rules:
+    for statements in table.rules.get(name, ()):
         if _matches_only_established(statements):
             continue
         results = [statement_matches(statement, packet, table.sets) for statement in statements]
@@ -335,7 +339,9 @@ def _follow(table: _Table, name: str, packet: SamplePacket, depth: int = 0) -> s
             elif verdict == "return":
                 found = {_END}
             continues = verdict == "jump" and _END in found
-            outcomes |= found - {_END} if verdict == "jump" else found
+            if continues:
+                found = found - {_END}  # After a jump, the packet returns to this chain.
+            outcomes |= found
         if not continues and None not in results:
             return outcomes
     return outcomes | {_END}

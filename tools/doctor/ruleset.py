@@ -56,7 +56,9 @@ def _statements(words: list[str], family: str, chains: set[str]) -> Iterator[_St
     """Yield the matches of a rule and its verdict."""
     while words:
         is_negated = words[0] == "!"
-        option, *words = words[is_negated:]
+        if is_negated:
+            words = words[1:]
+        option, *words = words
         values = []
         while words and not words[0].startswith("-") and words[0] != "!":
             values.append(words.pop(0))
@@ -84,7 +86,9 @@ def _verdict(option: str, name: str, chains: set[str]) -> Iterator[_Statement]:
 def _match(option: str, values: list[str], family: str) -> tuple[_Statement | None, Any]:
     """Return the expression and the value that an option compares; None for an unknown option."""
     if option == "--tcp-flags" and len(values) == 2:
-        is_syn = {"SYN"} & set(values[0].split(",")) == set(values[1].split(",")) - {"NONE"}
+        mask = set(values[0].split(","))
+        required = set(values[1].split(",")) - {"NONE"}
+        is_syn = (mask & {"SYN"}) == required
         return {"payload": {"protocol": "tcp", "field": "flags"}}, "syn" if is_syn else "other"
     known = _OPTIONS.get(option)
     if known is None or len(values) != 1:
@@ -171,7 +175,9 @@ def read_ruleset() -> tuple[str | None, bool]:
             legacy = run(f"{program}-legacy-save") or run(f"{program}-save")
             is_partial |= legacy is None
             rows += as_nft(legacy or "", family, LEGACY)
-    return (json.dumps({"nftables": rows}) if output or rows else None), is_partial
+    if not output and not rows:
+        return None, is_partial
+    return json.dumps({"nftables": rows}), is_partial
 
 
 def _has_opaque_matches(rows: list[_Row], family: str) -> bool:

@@ -55,7 +55,9 @@ async def _check_hub(endpoint: str) -> list[Finding]:
             remedy = "another program uses that port, or the seed is stopped"
             return [fault("seed", f"the program at {address} does not answer as a seed", remedy)]
     findings = [ok("seed", f"the seed or hub at {address} answers")]
-    return [*findings, *await _check_packet_size(endpoint, address)] if PROCESS in hub.metadata else findings
+    if PROCESS in hub.metadata:
+        findings += await _check_packet_size(endpoint, address)
+    return findings
 
 
 async def _check_port(address: TcpAddress) -> Finding | None:
@@ -177,7 +179,8 @@ async def _explain_failure(url: str, error: CoveyError) -> tuple[str, str]:
             f"check cable, routes and firewalls for TCP port {port}",
         )
     is_tls = await _speaks_tls(host, port)
-    if is_tls is (parts.scheme == "http"):
+    expects_tls = parts.scheme != "http"
+    if is_tls is not None and is_tls != expects_tls:
         protocol, scheme = ("TLS", "https") if is_tls else ("plain HTTP", "http")
         return f"{start}it uses {protocol}", f"use {scheme}://{host}:{port}"
     reason = error.reason if isinstance(error, ResourceError) else str(error)

@@ -35,8 +35,10 @@ class PairingChannel:
         self, streams: tuple[asyncio.StreamReader, asyncio.StreamWriter], key: bytes, *, is_initiator: bool
     ) -> None:
         self._reader, self._writer = streams
-        keys = AeadKey(key[:32]), AeadKey(key[32:])
-        self._send_key, self._receive_key = keys if is_initiator else keys[::-1]
+        initiator_key = AeadKey(key[:32])
+        responder_key = AeadKey(key[32:])
+        self._send_key = initiator_key if is_initiator else responder_key
+        self._receive_key = responder_key if is_initiator else initiator_key
         self._sent = 0
         self._received = 0
         self.origin = ""

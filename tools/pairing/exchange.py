@@ -115,7 +115,8 @@ async def send_membership(
     await channel.send(msgspec.json.encode(offer))
     if approve is not None:
         request = JoinRequest.decode(await channel.receive())
-        await channel.send((await asyncio.to_thread(approve, request)).encode())
+        membership = await asyncio.to_thread(approve, request)
+        await channel.send(membership.encode())
     if await channel.receive() != _STORED:
         raise ProtocolError("its confirmation is invalid")
 
@@ -215,7 +216,8 @@ def _request(folder: str, name: str) -> bytes:
 
 def _store_membership(offer: SecretOffer, text: str, store: Store, *, replace: bool) -> NewMember:
     folder = store.folder(offer.mesh)
-    certified = Membership.decode(document_in(MEMBERSHIP_TITLE, text, _SOURCE)[0]).certificate.mesh
+    data, _ = document_in(MEMBERSHIP_TITLE, text, _SOURCE)
+    certified = Membership.decode(data).certificate.mesh
     if certified != offer.mesh:
         raise ProtocolError(f"the invitation is to {offer.mesh!r}, but its certificate is for {certified!r}")
     with _backed_up(folder, _MEMBERSHIP_FILES if replace else ()) as former:

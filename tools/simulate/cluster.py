@@ -61,7 +61,8 @@ class Cluster:
     def _introduce(self, host: Host) -> None:
         """Do the seed's job: tell a node and all others within reach about each other."""
         self._crowd.appeared(host)
-        for other in list(self.network.living if host.is_full else self.network.full):
+        others = self.network.living if host.is_full else self.network.full
+        for other in list(others):
             if other is not host and self.network.reaches(host, other):
                 self._refer(host, other)
                 self._refer(other, host)

@@ -89,8 +89,10 @@ class Crowd:
         for host in hosts:
             if host in self._nodes and host.is_alive:
                 if host not in self._monitors:
-                    callbacks = partial(self._report, host), partial(self.declared_dead, host)
-                    self._monitors[host] = Monitor(self._network, host, self._settings.interval, *callbacks)
+                    on_report = partial(self._report, host)
+                    on_exit = partial(self.declared_dead, host)
+                    interval = self._settings.interval
+                    self._monitors[host] = Monitor(self._network, host, interval, on_report, on_exit)
                 self._monitors[host].watch(self._views[host.side].around(host, _SECTION))
 
     def _report(self, sender: Host, report: SendReport) -> None:
@@ -129,6 +131,6 @@ class Crowd:
         for full in network.full:
             for neighbour in self._views[side].around(full, _NEIGHBOURS):
                 if neighbour.side == side and neighbour in self._nodes and network.is_running(neighbour):
-                    report = host.uuid, Suspicion.UNREACHABLE, [full.uuid]
-                    self._nodes[neighbour].announcer.report(*report, now, broadcast=False)
+                    announcer = self._nodes[neighbour].announcer
+                    announcer.report(host.uuid, Suspicion.UNREACHABLE, [full.uuid], now, broadcast=False)
                     network.flush(neighbour)

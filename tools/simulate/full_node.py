@@ -43,7 +43,9 @@ class _BeforeTheRing(Membership):
         return super().met(uuid, replace(advertisement, probe_interval=0.0), place, partial=partial)
 
     def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
-        super().heard(uuid, advertisement and replace(advertisement, probe_interval=0.0), partial=partial)
+        if advertisement is not None:
+            advertisement = replace(advertisement, probe_interval=0.0)
+        super().heard(uuid, advertisement, partial=partial)
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         pass
@@ -70,9 +72,8 @@ class FullNode(MembershipHost):
             return OpenAnnouncer(host.uuid, OpenSealing(), listener, 1, network.random.randbytes)
 
         self.clock = lambda: network.schedule.now
-        self._membership = (Membership if on_ring else _BeforeTheRing)(
-            host.uuid, ADVERTISEMENT.mesh, TIMINGS, self, new_announcer
-        )
+        membership_type = Membership if on_ring else _BeforeTheRing
+        self._membership = membership_type(host.uuid, ADVERTISEMENT.mesh, TIMINGS, self, new_announcer)
         self.table = self._membership.table
         self.announcer = self._membership.announcer
         self.announcer.update(ADVERTISEMENT if on_ring else replace(ADVERTISEMENT, probe_interval=0.0))
@@ -132,10 +133,12 @@ class FullNode(MembershipHost):
         table = self.table
         self._membership.handle_changes()
         while table.events:
-            if not isinstance(event := table.events.popleft(), Recovered):
+            event = table.events.popleft()
+            if not isinstance(event, Recovered):
                 self._on_event(event)
         while table.actions:
-            if not self._membership.perform(action := table.actions.popleft()) and isinstance(action, Probe):
+            action = table.actions.popleft()
+            if not self._membership.perform(action) and isinstance(action, Probe):
                 self._probe(action.uuid, action.timeout)
         self.core.broadcast_reports(now)
         broadcast = [(route.mode, datagram) for route, datagram in self.core.datagrams_to_send()]

@@ -62,14 +62,14 @@ class SharedView:
 
     def around(self, host: Host, reach: int) -> list[Host]:
         """Return up to `reach` hosts on each side of `host` on the ring."""
-        start = bisect_left(self._ring, _position(host), key=_position)
         ring = self._ring
-        indexes = range(start - reach, start + reach + (host in self._members)) if ring else ()
-        return [
-            other
-            for other in dict.fromkeys(ring[index % len(ring)] for index in indexes)
-            if other is not host
-        ]
+        if not ring:
+            return []
+        start = bisect_left(ring, _position(host), key=_position)
+        end = start + 1 if host in self._members else start
+        # On a small ring, the two sides overlap.
+        nearby = dict.fromkeys(ring[index % len(ring)] for index in range(start - reach, end + reach))
+        return [other for other in nearby if other is not host]
 
 
 def _position(host: Host) -> int:

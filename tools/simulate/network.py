@@ -191,7 +191,8 @@ class Network:
 
     def _broadcast(self, sender: Host, datagram: bytes, mode: Mode) -> None:
         self.on_broadcast(sender, datagram)
-        for host in list(self.living if sender.is_full else self.full):
+        receivers = self.living if sender.is_full else self.full
+        for host in list(receivers):
             if host is not sender:
                 self._deliver(sender, host, datagram, mode)
 

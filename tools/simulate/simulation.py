@@ -62,7 +62,10 @@ class _Simulation:
 
     def _plan_churn(self, time: float) -> None:
         rate = self._scenario.churn * self._scenario.nodes / 60
-        if rate and (time := time + self._random.expovariate(rate)) < self._scenario.churn_ends:
+        if not rate:
+            return
+        time += self._random.expovariate(rate)
+        if time < self._scenario.churn_ends:
             self._schedule.at(time, self._inject_fault)
 
     def _inject_fault(self) -> None:
@@ -97,9 +100,8 @@ class _Simulation:
         # Frozen nodes cannot take part; `Outcome.missing` shows whether they caught up.
         living = {host.uuid for host in self._network.living if self._network.is_running(host)}
         for host in filter(self._network.is_running, self._network.full):
-            self._healed.add(
-                host.uuid, living - self._cluster.nodes[host].table.records.keys() - {host.uuid}, now
-            )
+            known = self._cluster.nodes[host].table.records.keys()
+            self._healed.add(host.uuid, living - known - {host.uuid}, now)
 
     # -- results
 
@@ -135,6 +137,7 @@ class _Simulation:
         detected = sorted(self._detected)
         steady = range(int(scenario.calm / 2), max(1, int(scenario.calm)))
         early = sum(number for second, number in network.unicasts.items() if second < scenario.calm)
+        late = network.unicasts.total() - early
         living = {host.uuid for host in network.living}
         views = {host: self._cluster.nodes[host].table.records.keys() for host in network.full}
         return Outcome(
@@ -146,9 +149,7 @@ class _Simulation:
             octets_steady=sum(network.broadcast_bytes[second] for second in steady) / len(steady),
             sent_steady=sum(network.sent[second] for second in steady) / len(steady) / scenario.full_nodes,
             answers_start=early / scenario.full_nodes,
-            answers_busy=(network.unicasts.total() - early)
-            / scenario.full_nodes
-            / (scenario.ends - scenario.calm),
+            answers_busy=late / scenario.full_nodes / (scenario.ends - scenario.calm),
             detected_median=median(detected) if detected else inf,
             detected_99=detected[len(detected) * 99 // 100] if detected else inf,
             detected_worst=max(detected, default=inf),

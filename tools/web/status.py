@@ -104,7 +104,13 @@ class Status:
 
     def fields(self) -> dict[str, object]:
         """Return the whole status."""
-        counters = self._node.statistics()
+        statistics = self._node.statistics()
+        counters = [
+            {"name": name, "meaning": meaning, "value": getattr(statistics, name)}
+            for name, meaning in COUNTERS.items()
+        ]
+        for name, value in self.dns_counters.items():
+            counters.append({"name": name, "meaning": DNS_COUNTERS[name], "value": value})
         peers = sorted(self._node.peers(), key=lambda peer: (peer.name, peer.uuid))
         return {
             "node": self.node_fields(),
@@ -112,14 +118,7 @@ class Status:
             "peers": [peer_fields(peer) for peer in peers],
             "offers": [instance_fields(instance) for instance in self._node.instances()],
             "interfaces": self.interfaces(),
-            "counters": [
-                {"name": name, "meaning": meaning, "value": getattr(counters, name)}
-                for name, meaning in COUNTERS.items()
-            ]
-            + [
-                {"name": name, "meaning": DNS_COUNTERS[name], "value": value}
-                for name, value in self.dns_counters.items()
-            ],
+            "counters": counters,
             "refusals": self.refusals(),
             "events": [event for _, event in self._recent],
         }
