@@ -34,8 +34,10 @@ def dispatch_by_prefix(
         start = _peek(sock, len(prefix))
         if start == b"":  # Every new peer checks the port this way, so it must be cheap.
             sock.close()
+        elif start == prefix:
+            other(sock)
         else:
-            (other if start == prefix else default)(sock)
+            default(sock)
 
     def is_undecided(sock: socket.socket) -> bool:
         start = _peek(sock, len(prefix))

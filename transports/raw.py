@@ -35,12 +35,13 @@ class RawConnection:
 
     def encode(self, messages: Sequence[Message]) -> list[bytes]:
         """Return the frames unchanged."""
-        return [
-            frame
-            for message in messages
-            for frame in ([message] if isinstance(message, bytes) else message)
-            if frame
-        ]
+        frames = []
+        for message in messages:
+            if isinstance(message, bytes):
+                frames.append(message)
+            else:
+                frames += message
+        return [frame for frame in frames if frame]
 
     def overhead(self, message: Message) -> int:
         """Return a negative overhead that cancels out the frame headers, since raw connections have none."""

@@ -131,7 +131,7 @@ class SealedGroupLink:
         counts = self._group.counts()
         altered = counts.forged - before.forged
         replayed = counts.replayed - before.replayed
-        if not altered + replayed:
+        if not altered and not replayed:
             return
         if self._report is not None:
             self._report(self.address, MalformedReport(altered + replayed))

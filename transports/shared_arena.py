@@ -110,4 +110,5 @@ class Arena:
 
 
 def _in_whole_pages(size: int) -> int:
-    return -(-size // mmap.PAGESIZE) * mmap.PAGESIZE
+    pages = (size + mmap.PAGESIZE - 1) // mmap.PAGESIZE
+    return pages * mmap.PAGESIZE

@@ -49,9 +49,10 @@ async def connect_through(
     method = _PASSWORD if username else _NO_AUTHENTICATION
     await _send(sock, bytes((_VERSION, 1, method)))
     version, chosen = await _receive(sock, 2)
-    if version != _VERSION or chosen != method:
-        reason = "does not speak SOCKS5" if version != _VERSION else "requires another authentication method"
-        raise ProxyRefused(f"the proxy {reason}")
+    if version != _VERSION:
+        raise ProxyRefused("the proxy does not speak SOCKS5")
+    if chosen != method:
+        raise ProxyRefused("the proxy requires another authentication method")
     if method == _PASSWORD:
         try:
             user = username.encode()
@@ -63,7 +64,8 @@ async def connect_through(
                 f"the proxy user name and password must have at most {_MAX_FIELD_LENGTH} bytes each"
             )
         await _send(sock, bytes((1, len(user))) + user + bytes((len(secret),)) + secret)
-        if (await _receive(sock, 2))[1] != 0:
+        _, status = await _receive(sock, 2)
+        if status != 0:
             raise ProxyRefused("the proxy rejected the user name or password")
     await _send(sock, bytes((_VERSION, _CONNECT, 0)) + _destination(host) + port.to_bytes(2))
     await _receive_reply(sock)
@@ -91,10 +93,15 @@ async def _receive_reply(sock: socket.socket) -> None:
         raise ProxyRefused("the proxy does not speak SOCKS5")
     if reply != 0:
         raise ProxyRefused(f"the proxy could not connect: {_REPLY_TEXTS.get(reply, f'reply {reply}')}")
-    if kind not in (_IPV4, _NAME, _IPV6):
+    if kind == _IPV4:
+        size = 4
+    elif kind == _IPV6:
+        size = 16
+    elif kind == _NAME:
+        (size,) = await _receive(sock, 1)
+    else:
         raise ProxyRefused(f"the proxy's reply has the unknown address type {kind}")
-    size = (await _receive(sock, 1))[0] if kind == _NAME else {_IPV4: 4, _IPV6: 16}[kind]
-    await _receive(sock, size + 2)
+    await _receive(sock, size + 2)  # Skip the address and the port.
 
 
 async def _send(sock: socket.socket, data: bytes) -> None:

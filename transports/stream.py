@@ -108,7 +108,8 @@ class StreamLink(StreamSender):
         if self._closed or self._sock.family not in (socket.AF_INET, socket.AF_INET6):
             return ""
         host, _, *rest = self._sock.getsockname()
-        return f"{host.partition('%')[0]}%{rest[1]}" if rest and rest[1] else str(host)
+        zone = rest[1] if rest else 0
+        return f"{host.partition('%')[0]}%{zone}" if zone else str(host)
 
     @property
     def remote_host(self) -> str:
@@ -214,9 +215,8 @@ class StreamLink(StreamSender):
         self._handshake_reads += 1
         if self._handshake_reads > _UNTHROTTLED_READS:
             self.pause_reading()
-            self._loop.call_later(
-                _READ_DELAY_STEP * (self._handshake_reads - _UNTHROTTLED_READS), self.resume_reading
-            )
+            delay = _READ_DELAY_STEP * (self._handshake_reads - _UNTHROTTLED_READS)
+            self._loop.call_later(delay, self.resume_reading)
 
     def _feed(self, data: bytes | memoryview) -> None:
         """Decode and deliver messages, until none is complete or the owner accepts no more."""

@@ -256,9 +256,8 @@ class StreamSender:
 
     def _adapt_batches(self, count: int, size: int) -> None:
         """Size the next batch from the message count and byte count of the last one."""
-        max_bytes = min(
-            self.max_batch_bytes, _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
-        )
+        preferred = _SEALED_BATCH_BYTES if self._core.seals_stream else _BATCH_BYTES
+        max_bytes = min(self.max_batch_bytes, preferred)
         self._batch_limit = max(1, min(_BATCH_MESSAGES, self._batch_limit * 8, max_bytes * count // size))
 
     def _move_to_shared_memory(

@@ -69,7 +69,8 @@ class TcpTransport:
             return [_adopt(endpoint, options)]
         address = parse_tcp(endpoint, for_bind=True)
         addresses = await _bind_addresses(endpoint, address, options)
-        for attempts_left in reversed(range(_BIND_ATTEMPTS if address.port == 0 else 1)):
+        attempts = _BIND_ATTEMPTS if address.port == 0 else 1
+        for attempts_left in reversed(range(attempts)):
             try:
                 opened = _listen_at(addresses, options, everywhere=address.host == "*")
                 break

@@ -69,9 +69,8 @@ class GroupSender(DatagramSender):
     @property
     def max_datagram_size(self) -> int:
         """The largest UDP payload that is not fragmented. Jumbo frames are not used: receivers may not support them."""
-        return (
-            min(path_mtu(self._sock) or _ETHERNET_MTU, _ETHERNET_MTU) - _HEADER_SIZES[self.interface.family]
-        )
+        mtu = min(path_mtu(self._sock) or _ETHERNET_MTU, _ETHERNET_MTU)
+        return mtu - _HEADER_SIZES[self.interface.family]
 
     def close(self) -> None:
         """Close the socket, and stop tracking the interface."""

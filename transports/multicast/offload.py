@@ -45,7 +45,8 @@ class OffloadedSender:
     def waiting(self) -> int:
         """Datagrams that the kernel has not accepted yet."""
         sizes = (len(self._data) - self._position, *map(len, self._later))
-        return sum(-(-size // max(self._segment, 1)) for size in sizes)
+        segment = max(self._segment, 1)
+        return sum((size + segment - 1) // segment for size in sizes)
 
     def send(self, data: bytes, segment: int, later: Iterable[bytes] = ()) -> bool:
         """Send `data`, and then each `later` run, in datagrams of `segment` bytes; return False if some wait."""

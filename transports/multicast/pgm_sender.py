@@ -209,11 +209,9 @@ class PgmSenderLink(BaseGroupLink):
         now = self._loop.time()
         for _ in range(_MAX_READS_PER_ITERATION):
             try:
+                data, where = sock.recvfrom(65_535)
                 if self.endpoint.raw and not self.endpoint.address.is_ipv6:
-                    data, where = sock.recvfrom(65_535)
                     data = strip_ip(data)
-                else:
-                    data, where = sock.recvfrom(65_535)
             except OSError:
                 break
             source = f"{where[0]} {where[1]}"

@@ -36,7 +36,7 @@ def sender_settings(options: StreamOptions, *, is_ipv6: bool, raw: bool) -> Send
         raise OptionError(
             "multicast_maxtpdu", f"must be from {minimum} to {_MAX_PACKET_SIZE} here; got {given}"
         )
-    rate = options.rate * 125.0 if options.rate > 0 else None
+    rate = options.rate * 125.0 if options.rate > 0 else None  # 1 kbit/s is 125 bytes per second.
     seconds = options.recovery_ivl / 1000
     window = min(max(int(rate * seconds), _MIN_WINDOW), _MAX_WINDOW) if rate else _UNLIMITED_WINDOW
     packet = tsdu + DATA_RESERVE

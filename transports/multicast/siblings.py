@@ -28,9 +28,10 @@ def _other_address(address: str) -> str:
     """Return an address of this machine to which the sender at `address` is not bound; empty if there is none."""
     if ":" in address:
         return _LOOPBACK if address != _LOOPBACK else ""
-    others = (
-        [SPARE_LOOPBACK] if SPARE_LOOPBACK else [interface.address for interface in interface_addresses()]
-    )
+    if SPARE_LOOPBACK:
+        others = [SPARE_LOOPBACK]
+    else:
+        others = [interface.address for interface in interface_addresses()]
     return next((other for other in others if other != address and ":" not in other), "")
 
 
@@ -57,7 +58,9 @@ class SiblingSocket:
         """Forward an upstream packet for another session; return False if it is for ours."""
         if len(packet) < HEADER_SIZE or packet[4] not in UPSTREAM_TYPES:
             return False
-        tsi = packet[8:14] + packet[2:4]
+        gsi = packet[8:14]
+        source_port = packet[2:4]  # An upstream packet has the ports in reverse order.
+        tsi = gsi + source_port
         if tsi == self._tsi:
             return False
         if not HAS_UNIX_SOCKETS:

@@ -102,7 +102,7 @@ class StripedReceiver(GroupReceiver):
         stripe = self.capacity - _MAX_RUN + 1
         if stripe < _MAX_RUN:
             return
-        count = min(-(-capacity // stripe), _MAX_SOCKETS)
+        count = min((capacity + stripe - 1) // stripe, _MAX_SOCKETS)
         with suppress(OSError, ResourceError), ExitStack() as undo:
             added = [
                 self._open_socket(self._tracker.interface, self.groups[0], undo) for _ in range(count - 1)

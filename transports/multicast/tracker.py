@@ -77,4 +77,7 @@ class InterfaceTracker:
             candidates = matching_interfaces(address, usable)
         else:
             candidates = matching_interfaces(address, usable) or same_name
-        return next(filter(self._is_current, candidates), candidates[0] if candidates else None)
+        for candidate in candidates:
+            if self._is_current(candidate):
+                return candidate
+        return candidates[0] if candidates else None

@@ -89,13 +89,11 @@ class FlowControl:
             return self._silent_from + _SILENT_BURST + int(self._span * share) if share < 1 else None
         if self._limit is None:
             span = self._span
-            self._limit = (
-                min(
-                    min(reporter.lead + reporter.window, reporter.expected + span)
-                    for reporter in self._reporters.values()
-                )
-                + 1
+            last_allowed = min(
+                min(reporter.lead + reporter.window, reporter.expected + span)
+                for reporter in self._reporters.values()
             )
+            self._limit = last_allowed + 1
         return self._limit
 
     def give_up(self, sequence: int, blocked_since: float, now: float) -> float:
@@ -106,11 +104,10 @@ class FlowControl:
         """
         if self._given_up_at is not None and now - self._given_up_at > _TIMEOUT_RESET_AFTER:
             self._unproven_timeout = min(self._timeout, _UNPROVEN_TIMEOUT)
-        again = now + (
-            min(_PROBE_INTERVAL, max(self._unproven_timeout, _MIN_CHECK_INTERVAL))
-            if self._reporters
-            else _MIN_CHECK_INTERVAL
-        )
+        interval = _MIN_CHECK_INTERVAL
+        if self._reporters:
+            interval = min(_PROBE_INTERVAL, max(self._unproven_timeout, _MIN_CHECK_INTERVAL))
+        again = now + interval
         overdue: list[str] = []
         for receiver, reporter in self._reporters.items():
             if min(reporter.lead + reporter.window, reporter.expected + self._span) >= sequence:

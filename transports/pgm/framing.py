@@ -74,13 +74,10 @@ class Stretch(Struct):
         # Count the packets that begin at or before the first start, and the last.
         before = min(first // begins.step + 1, len(begins))
         within = min(last // begins.step + 1, len(begins))
+        distances = range(first, first - within * begins.step, -begins.step)
         return [
-            *range(first, first - before * begins.step, -begins.step),
-            *map(
-                mod,
-                range(first - before * begins.step, first - within * begins.step, -begins.step),
-                repeat(step),
-            ),
+            *distances[:before],
+            *map(mod, distances[before:], repeat(step)),
             *repeat(c.NO_BOUNDARY, len(begins) - within),
         ]
 
@@ -98,7 +95,8 @@ class Packer:
 
     def __len__(self) -> int:
         """Return the number of queued messages, including a partially sent one."""
-        return len(self._queue) - self._cursor + bool(self._rest)
+        queued = len(self._queue) - self._cursor
+        return queued + 1 if self._rest else queued
 
     def put(self, messages: Iterable[Message]) -> None:
         """Append messages; frames are not copied."""

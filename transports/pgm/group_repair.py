@@ -63,7 +63,7 @@ class GroupRepair:
         """Whether the source sends parity on request."""
         self.tag = tag
         self._detector = detector
-        self._floor = -(-first // self.group_size) * self.group_size
+        self._floor = self.group_of(first + self.group_size - 1)
         self._groups: dict[int, _ReceivedGroup] = {}
         self.byte_count = 0
         """Total size of the stored parity packets."""

@@ -56,10 +56,8 @@ def encode_options(options: Sequence[PacketOption]) -> bytes:
     parts = [b""]
     for index, option in enumerate(options):
         kind = option.type | _END if index == final else option.type
-        parts += (
-            _HEAD.pack(kind, _HEAD.size + len(option.value), option.coding, option.specific),
-            option.value,
-        )
+        head = _HEAD.pack(kind, _HEAD.size + len(option.value), option.coding, option.specific)
+        parts += (head, option.value)
     body = b"".join(parts)
     return _BLOCK_HEAD.pack(0, _BLOCK_HEAD.size, _BLOCK_HEAD.size + len(body)) + body
 

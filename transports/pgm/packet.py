@@ -183,8 +183,11 @@ class Polr(_Body):
 
 Body = Spm | Data | Nak | Spmr | Poll | Polr | Ack
 _BODIES: Final[dict[int, Any]] = {
-    **dict.fromkeys((c.ODATA, c.RDATA), Data),
-    **dict.fromkeys((c.NAK, c.NNAK, c.NCF), Nak),
+    c.ODATA: Data,
+    c.RDATA: Data,
+    c.NAK: Nak,
+    c.NNAK: Nak,
+    c.NCF: Nak,
     c.SPM: Spm,
     c.SPMR: Spmr,
     c.POLL: Poll,

@@ -103,7 +103,8 @@ def scan_plain(data: bytes, position: int, step: int) -> tuple[PlainRun, int] | 
     if data[position + c.TYPE_OFFSET : position + c.CHECKSUM_OFFSET] not in _PLAIN_HEADS:
         return None
     kinds = data[position + c.TYPE_OFFSET : end : step]
-    count = min((end - position) // step, len(kinds) - len(kinds.lstrip(kinds[:1])))
+    same_kind = len(kinds) - len(kinds.lstrip(kinds[:1]))
+    count = min((end - position) // step, same_kind)
     if count > 1 and step >= PLAIN_SIZE:
         run = _scan_columns(data, position, step, count)
         if run is not None:

@@ -210,17 +210,20 @@ class ReceiveWindow:
         self.lost += count
         losses = self.losses
         position = len(self._unpacker.messages)
-        if losses and losses[-1][0] + losses[-1][1] == first and losses[-1][2] == position:
-            losses[-1] = (losses[-1][0], losses[-1][1] + count, position)
-        else:
-            losses.append((first, count, position))
+        if losses:
+            last_first, last_count, last_position = losses[-1]
+            if last_first + last_count == first and last_position == position:
+                losses[-1] = (last_first, last_count + count, position)
+                return
+        losses.append((first, count, position))
 
     def limit_of(self, byte_count: int) -> int:
         """Return the sequence before which to abandon missing packets, to release at least `byte_count` if possible."""
         sequence = self.expected
         for sequence in sorted(self._stored):
             item = self._stored[sequence]
-            byte_count -= len(item) if item is not None else 0
+            if item is not None:
+                byte_count -= len(item)
             if byte_count <= 0:
                 break
         return sequence + 1

@@ -290,7 +290,8 @@ class PgmReceiver:
         header = packet.header
         body = packet.body
         is_upstream = header.type in c.UPSTREAM_TYPES
-        if (header.source_port if is_upstream else header.destination_port) != self._port:
+        data_port = header.source_port if is_upstream else header.destination_port
+        if data_port != self._port:
             self._ignored += 1
             return
         if is_upstream:
@@ -374,12 +375,13 @@ class PgmReceiver:
         source = PgmSource(identity, first, self._settings, self._writer(key), self._random_bytes, now)
         evicted = self._sources.add(key, source)
         if evicted is not None:
-            self._memory.forget(evicted[1])
-            self._timers.cancel(evicted[0])
-            self._dirty.pop(evicted[0], None)
+            evicted_key, evicted_source = evicted
+            self._memory.forget(evicted_source)
+            self._timers.cancel(evicted_key)
+            self._dirty.pop(evicted_key, None)
             self._recent = None
-            if self._left.pop(evicted[0], None) is None:
-                self._events.append(SourceLeft(evicted[1].id, Departure.EVICTED))
+            if self._left.pop(evicted_key, None) is None:
+                self._events.append(SourceLeft(evicted_source.id, Departure.EVICTED))
         self._events.append(SourceJoined(identity))
         return source
 

@@ -49,8 +49,10 @@ class RepairQueue:
         if sequence in self._pending or len(self._pending) >= _MAX_PENDING:
             return False
         recent = self._recent.get(sequence)
-        if recent is not None and recent[0] + recent[1] > now:
-            return False
+        if recent is not None:
+            repaired_at, pause = recent
+            if repaired_at + pause > now:
+                return False
         self._pending[sequence] = None
         return True
 
@@ -64,8 +66,10 @@ class RepairQueue:
         recent = self._recent
         before = recent.pop(sequence, None)
         linger = self._linger
-        if before is not None and before[0] + _HISTORY_LIFETIME > now:
-            linger = min(before[1] * _GROWTH, _LINGER_MAX)
+        if before is not None:
+            repaired_at, pause = before
+            if repaired_at + _HISTORY_LIFETIME > now:
+                linger = min(pause * _GROWTH, _LINGER_MAX)
         recent[sequence] = (now, linger)
         while (oldest := next(iter(recent))) != sequence:
             has_expired = recent[oldest][0] + _HISTORY_LIFETIME <= now

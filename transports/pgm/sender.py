@@ -181,9 +181,8 @@ class Sender:
             return
         session = self.session
         answer = PacketHeader(session.source_port, session.destination_port, c.NCF, session.gsi, header.flags)
-        self._control.append(
-            encode_packet(answer, Nak(nak.sequence, session.nla, session.group, nak.options))
-        )
+        body = Nak(nak.sequence, session.nla, session.group, nak.options)
+        self._control.append(encode_packet(answer, body))
         self._confirmations += 1
 
     def _on_ack(self, ack: Ack, source: str, now: float) -> None:
@@ -242,17 +241,18 @@ class Sender:
         self._spms += 1
         self._meter.add(0, now)
         self._heartbeat.spm_sent(now)
-        return encode_packet(
-            PacketHeader(session.source_port, session.destination_port, c.SPM, session.gsi), spm
-        )
+        header = PacketHeader(session.source_port, session.destination_port, c.SPM, session.gsi)
+        return encode_packet(header, spm)
 
     def _spm_options(self) -> tuple[PacketOption, ...]:
         options: list[PacketOption] = []
         parity = self._settings.parity
         if parity is not None:
-            flags = (c.PARITY_ON_DEMAND if parity.on_demand else 0) | (
-                c.PARITY_PROACTIVE if parity.proactive else 0
-            )
+            flags = 0
+            if parity.on_demand:
+                flags |= c.PARITY_ON_DEMAND
+            if parity.proactive:
+                flags |= c.PARITY_PROACTIVE
             options.append(ParityParameters(flags, parity.group_size).to_option())
         if self._settings.join_offer:
             options.append(JoinOption(self._window.trail & c.SEQUENCE_MASK).to_option())

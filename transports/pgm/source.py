@@ -450,7 +450,8 @@ class PgmSource:
             naks += self._writer.naks(plan.parity, plan.seen, parity.tag)
             counts.requested += plan.count
             sequences = plan.individually
-        naks += self._writer.naks(sequences) if sequences else ()
+        if sequences:
+            naks += self._writer.naks(sequences)
         self._outbox += naks
         counts.naks += len(naks)
         counts.requested += len(sequences)

@@ -131,11 +131,10 @@ class DataBuilder:
         size = capacity + c.FRAMING_HEAD_SIZE
         # A 32-bit number equals the sum of its two words, because 2**16 is 1 modulo 65535.
         fixed = self._fixed_sum + word_sum(edge) + size
+        totals = sums_of_payloads(data, capacity, count)
         checksums = [
             _MODULUS - (total * _SWAP + fixed + wire + offset) % _MODULUS
-            for total, wire, offset in zip(
-                sums_of_payloads(data, capacity, count), wires, offsets, strict=True
-            )
+            for total, wire, offset in zip(totals, wires, offsets, strict=True)
         ]
         prefix = repeat(self._prefix)
         gsi = repeat(self._gsi)
@@ -158,7 +157,8 @@ def as_repair(packet: bytes, trail: int) -> bytes:
     repair = bytearray(packet)
     edge = _EDGE.pack(trail & c.SEQUENCE_MASK)
     old = _CHECKSUM.unpack_from(packet, c.CHECKSUM_OFFSET)[0]
-    change = (c.RDATA - c.ODATA << 8) + word_sum(edge) - word_sum(packet[_TRAIL_OFFSET : _TRAIL_OFFSET + 4])
+    old_edge = packet[_TRAIL_OFFSET : _TRAIL_OFFSET + 4]
+    change = ((c.RDATA - c.ODATA) << 8) + word_sum(edge) - word_sum(old_edge)
     repair[c.TYPE_OFFSET] = c.RDATA
     repair[_TRAIL_OFFSET : _TRAIL_OFFSET + 4] = edge
     _CHECKSUM.pack_into(repair, c.CHECKSUM_OFFSET, _MODULUS - (_MODULUS - old + change) % _MODULUS)

@@ -69,15 +69,20 @@ class UpstreamWriter:
         If `seen` gives the parity packet count for each group (see `ParitySeen`), they are parity NAKs that
         carry our `tag`.
         """
-        self._is_confirmed = self._is_confirmed and not sequences
+        if sequences:
+            self._is_confirmed = False
         result: list[Upstream] = []
         for begin in range(0, len(sequences), c.MAX_NAK_LIST + 1):
             end = begin + c.MAX_NAK_LIST + 1
             first, *others = [sequence & c.SEQUENCE_MASK for sequence in sequences[begin:end]]
-            options = [NakList(tuple(others)).to_option()] if others else []
+            options = []
+            flags = 0
+            if others:
+                options.append(NakList(tuple(others)).to_option())
+                flags |= c.OPTIONS_NETWORK
             if seen:
                 options.append(ParitySeen(tag, tuple(seen[begin:end])).to_option())
-            flags = (c.OPTIONS_NETWORK if others else 0) | (c.OPTIONS_PARITY if seen else 0)
+                flags |= c.OPTIONS_PARITY
             nak = Nak(first, self._nla, self._group, tuple(options))
             packet = encode_packet(self._header(c.NAK, flags), nak)
             result.append(Upstream(packet, self._destination, self._route))

@@ -204,7 +204,10 @@ def _parse_suffix(endpoint: str, text: str) -> tuple[int, Scope]:
         raise EndpointError(endpoint, "expected @zone.cluster.node, @node or @cluster after the service")
     if match[4] and "}" in text[:start]:
         raise EndpointError(endpoint, "one closing brace too many")
-    return _node(endpoint, *(_uint32(endpoint, number) for number in match.groups()[:3])), Scope.CLUSTER
+    zone = _uint32(endpoint, match[1])
+    cluster = _uint32(endpoint, match[2])
+    node = _uint32(endpoint, match[3])
+    return _node(endpoint, zone, cluster, node), Scope.CLUSTER
 
 
 def _node(endpoint: str, zone: int, cluster: int, node: int) -> int:

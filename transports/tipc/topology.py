@@ -106,9 +106,10 @@ def decode_event(packet: bytes) -> TopologyEvent:
     if kind not in (PUBLISHED, WITHDRAWN):
         raise ProtocolError(f"unknown topology event {kind}")
     if service == TYPE_NODE_STATE:
-        return (NodeUp if kind == PUBLISHED else NodeDown)(lower)
+        return NodeUp(lower) if kind == PUBLISHED else NodeDown(lower)
     if service == TYPE_LINK_STATE:
-        return (LinkUp if kind == PUBLISHED else LinkDown)(lower, port & 0xFFFF)
+        bearer = port & 0xFFFF
+        return LinkUp(lower, bearer) if kind == PUBLISHED else LinkDown(lower, bearer)
     change = ServicePublished if kind == PUBLISHED else ServiceWithdrawn
     return change(service, lower, upper, SocketAddress(node, port))
 

@@ -173,7 +173,8 @@ class UdpDgramLink(UdpReader):
         report: LinkReporter | None,
     ) -> None:
         super().__init__(endpoint, address, options, owner, report)
-        self._unicast = (address.is_multicast and open_unicast_sender(address, options)) or self._receiver
+        sender = open_unicast_sender(address, options) if address.is_multicast else None
+        self._unicast = sender or self._receiver
 
     def close(self) -> None:
         """Close immediately."""
@@ -184,7 +185,8 @@ class UdpDgramLink(UdpReader):
         host, port = source[:2]
         if len(source) == 4 and source[3] and "%" not in host:
             host = f"{host}%{source[3]}"  # A link-local address needs its interface, for replies.
-        return [(f"[{host}]:{port}" if ":" in host else f"{host}:{port}").encode(), datagram]
+        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        return [address.encode(), datagram]
 
     def transmit(self, outbox: deque[Message]) -> None:
         """Send until `outbox` is empty or the kernel accepts no more."""

@@ -37,9 +37,8 @@ def open_sender(
         ResourceError: a system call fails.
     """
     if address.is_multicast:
-        return GroupSender(
-            _resolve(endpoint, address.interface, address.host, address.port), options, on_drained
-        )
+        group = _resolve(endpoint, address.interface, address.host, address.port)
+        return GroupSender(group, options, on_drained)
     return _UnicastSender(partial(_connect, endpoint, address, options), on_drained)
 
 
@@ -68,7 +67,8 @@ def open_receiver(
         raise EndpointError(
             endpoint, f"{address.host!r} is neither an address nor an interface of this machine"
         )
-    named = _resolve(endpoint, address.host, "ff02::1" if options.ipv6 else "224.0.0.1", address.port)
+    all_hosts = "ff02::1" if options.ipv6 else "224.0.0.1"
+    named = _resolve(endpoint, address.host, all_hosts, address.port)
     return _InterfaceReceiver(named, bind, on_readable)
 
 

@@ -466,12 +466,12 @@ class Connection:
         if self._mechanism.sealing is not Sealing.MESSAGE:
             return v1_overhead(message) if self._encode is encode_v1 else 0
         frames = (message,) if isinstance(message, bytes) else message
-        return sum(
-            len(encode_frame_header(len(frame) + SEAL_OVERHEAD))
-            + SEAL_OVERHEAD
-            - len(encode_frame_header(len(frame)))
-            for frame in frames
-        )
+        total = 0
+        for frame in frames:
+            sealed_header = encode_frame_header(len(frame) + SEAL_OVERHEAD)
+            plain_header = encode_frame_header(len(frame))
+            total += SEAL_OVERHEAD + len(sealed_header) - len(plain_header)
+        return total
 
     def data_to_send(self) -> list[bytes]:
         """Remove and return the data that the protocol itself must send (greeting, handshake, PING, PONG)."""

@@ -107,17 +107,17 @@ def _encode_columns(columns: list[Sequence[bytes]]) -> list[bytes]:
     if is_uniform and all(len(head[0]) < _JOIN_LIMIT and head.count(head[0]) == count for head in heads):
         # The messages differ only in their last frame, as is typical within one topic.
         before = [encode_frame_header(len(head[0]), MORE) + head[0] for head in heads]
-        return [b"".join((*before, encode_frame_header(sizes[0]))).join((b"", *bodies))]
+        prefix = b"".join((*before, encode_frame_header(sizes[0])))
+        return [prefix.join((b"", *bodies))]
     out = [b""] * (step * count)
     for column, frames in enumerate(columns):
         more = MORE if column < len(heads) else 0
         sizes = [*map(len, frames)]
-        is_short = max(sizes) <= SHORT_FRAME_MAX
-        out[2 * column :: step] = (
-            map(_SHORT_HEADERS[more].__getitem__, sizes)
-            if is_short
-            else map(encode_frame_header, sizes, repeat(more))
-        )
+        if max(sizes) <= SHORT_FRAME_MAX:
+            headers = map(_SHORT_HEADERS[more].__getitem__, sizes)
+        else:
+            headers = map(encode_frame_header, sizes, repeat(more))
+        out[2 * column :: step] = headers
         out[2 * column + 1 :: step] = frames
     return _join_small(out)
 
@@ -321,7 +321,8 @@ class FrameDecoder:
             self._data = data
             self._position = 0
             position = 0
-        if not data.startswith(data[position : position + layout[0][0]], position + (RUN_MIN - 1) * stride):
+        first_header = data[position : position + layout[0][0]]
+        if not data.startswith(first_header, position + (RUN_MIN - 1) * stride):
             return False
         count = count_equal(data, position, layout, stride, count)
         if count < RUN_MIN:

@@ -43,8 +43,10 @@ class Heartbeat:
 
     def next_timeout(self) -> float | None:
         """Return the time of the next deadline, or None."""
-        if self._next_ping is None or self._deadline is None:
-            return self._deadline if self._next_ping is None else self._next_ping
+        if self._next_ping is None:
+            return self._deadline
+        if self._deadline is None:
+            return self._next_ping
         return min(self._next_ping, self._deadline)
 
     def silence(self, now: float) -> float | None:

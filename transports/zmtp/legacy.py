@@ -40,10 +40,12 @@ def encode_v1(messages: Sequence[Message]) -> list[bytes]:
 def v1_overhead(message: Message) -> int:
     """Return how many more bytes a message takes than in ZMTP 2 and 3."""
     frames = [message] if isinstance(message, bytes) else message
-    return sum(
-        (2 if len(frame) + 1 < _LONG else 10) - (2 if len(frame) <= SHORT_FRAME_MAX else 9)
-        for frame in frames
-    )
+    total = 0
+    for frame in frames:
+        v1_header_size = 2 if len(frame) + 1 < _LONG else 10
+        v3_header_size = 2 if len(frame) <= SHORT_FRAME_MAX else 9
+        total += v1_header_size - v3_header_size
+    return total
 
 
 def split_v1(data: bytes | bytearray, at: int, max_size: int) -> tuple[int, bytes, int] | None:

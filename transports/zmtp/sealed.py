@@ -73,8 +73,10 @@ class SealedStream:
     def next_timeout(self, other: float | None) -> float | None:
         """Return the earlier of `other` and the time at which `handle_timeout` is due, or None."""
         due = self._retire_at
-        if due is None or other is None:
-            return due if other is None else other
+        if due is None:
+            return other
+        if other is None:
+            return due
         return min(due, other)
 
     def handle_timeout(self, now: float) -> None:

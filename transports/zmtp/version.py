@@ -124,11 +124,10 @@ class VersionExchange:
         if self._sent < _LEGACY_GREETING_SIZE:
             self._sent = _LEGACY_GREETING_SIZE
             out += bytes((SOCKET_TYPE_NUMBERS[self._socket_type],))
-            out += (
-                encode_v1([self._identity])[0]
-                if major == 1
-                else encode_frame_header(len(self._identity)) + self._identity
-            )
+            if major == 1:
+                out += encode_v1([self._identity])[0]
+            else:
+                out += encode_frame_header(len(self._identity)) + self._identity
         if len(early) < _LEGACY_GREETING_SIZE:
             return out, None
         name = _TYPE_NAMES.get(early[SIGNATURE_SIZE + 1], "")
