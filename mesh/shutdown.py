@@ -177,16 +177,16 @@ class Shutdown:
             is_waiting = False
             for uuid in unconnected:
                 _, since = self._awaited.setdefault(uuid, (table.peers[uuid].name, now))
-                is_waiting |= now < since + timeouts.SUBSCRIBE.at(table.round_trip(uuid))
+                if now < since + timeouts.SUBSCRIBE.at(table.round_trip(uuid)):
+                    is_waiting = True
             if not is_waiting:
                 return
             await asyncio.sleep(_POLL_INTERVAL)
 
     def _warn_of_unconnected(self, connections: Connections) -> None:
         table = connections.table
-        unconnected = connections.topics.unconnected(
-            table.subscribers(self._loop.time(), includes_evasive=True)
-        )
+        subscribers = table.subscribers(self._loop.time(), includes_evasive=True)
+        unconnected = connections.topics.unconnected(subscribers)
         for uuid, (name, _) in self._awaited.items():
             if uuid in unconnected or _is_lost(connections, uuid):
                 self.missed.append(name)

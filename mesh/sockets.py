@@ -166,8 +166,10 @@ class SocketNames:
             PermissionDenied: the node's certificate does not permit connecting to this name.
         """
         trust = self._trust
-        if trust is not None and not (permitted := trust.permissions_of(None).call).overlaps(f"{endpoint} "):
-            raise PermissionDenied("connect to", endpoint, str(permitted))
+        if trust is not None:
+            permitted = trust.permissions_of(None).call
+            if not permitted.overlaps(f"{endpoint} "):
+                raise PermissionDenied("connect to", endpoint, str(permitted))
         follower = object()
         self._followers[follower] = endpoint, partial(_post, loop, found)
         self._schedule_refresh()
@@ -216,19 +218,19 @@ class SocketNames:
         if self.node._runtime is not None:  # Existing connections work without the node.
             self._known = {key: self._known.get(key) or make() for key, make in self._bound_sockets()}
         for endpoint, found in self._followers.values():
-            found(
-                [
-                    bound
-                    for key, bound in self._known.items()
-                    if key.partition(" ")[2].startswith(f"{endpoint} ") and bound.is_permitted()
-                ]
-            )
+            matching = []
+            for key, bound in self._known.items():
+                _, _, service = key.partition(" ")
+                if service.startswith(f"{endpoint} ") and bound.is_permitted():
+                    matching.append(bound)
+            found(matching)
 
     def _bound_sockets(self) -> Iterator[tuple[str, Callable[[], BoundSocket]]]:
         """Yield a key for each bound socket, and a function that creates its description."""
         node = self.node
         trust = self._trust
-        own_host = (node._running.ports.addresses or ["127.0.0.1"])[0]
+        addresses = node._running.ports.addresses
+        own_host = addresses[0] if addresses else "127.0.0.1"
         own_key = None if trust is None else trust.keys.public_bytes
         for service in self._own:
             key = f"{node.uuid} {service}"
@@ -247,7 +249,8 @@ def _describe(key: str, host: str, trust: Trust | None, public_key: bytes | None
     security = None
     if trust is not None and public_key is not None:
         security = trust.client_security(public_key)
-    is_permitted = partial(_permits, trust, key.partition(" ")[2], server=public_key)
+    _, _, service = key.partition(" ")
+    is_permitted = partial(_permits, trust, service, server=public_key)
     endpoint = f"tcp://{TcpAddress(host, int(port))}"
     return BoundSocket(key, endpoint, socket_type, security, is_permitted, key.encode())
 
@@ -271,6 +274,5 @@ def _permits(
 
 
 def _reject_call(call: Call) -> bytes:
-    raise ServiceError(
-        f"this name is a socket, not a service; connect a socket to {call.service.partition(' ')[0]}"
-    )
+    endpoint, _, _ = call.service.partition(" ")
+    raise ServiceError(f"this name is a socket, not a service; connect a socket to {endpoint}")

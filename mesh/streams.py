@@ -124,8 +124,10 @@ class EventStream:
         """Queue an event, and count any that it evicts as missed."""
         if isinstance(event, (Whisper, Shout)):
             size = sum(map(len, event.frames))
+        elif isinstance(event, (Entered, Evasive, Exited)):
+            size = size_of(event.peer.headers)
         else:
-            size = size_of(event.peer.headers) if isinstance(event, (Entered, Evasive, Exited)) else 0
+            size = 0
         before = self._queue.dropped
         self._queue.put(event, size)
         self._bus.missed += self._queue.dropped - before

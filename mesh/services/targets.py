@@ -88,7 +88,8 @@ def why_not_found(peers: Sequence[Peer], name: str, found: Sequence[Peer]) -> st
         choices = names if len(names) == len(found) else [str(peer.uuid) for peer in found]
         return f"{len(found)} nodes have the name {name!r}; choose one of {', '.join(choices)}"
     close = closest(name, [peer.name for peer in peers])
-    return f"no node has the name {name!r}" + (f"; did you mean {close!r}?" if close else "")
+    hint = f"; did you mean {close!r}?" if close else ""
+    return f"no node has the name {name!r}{hint}"
 
 
 def _is_id_of(uuid: UUID, text: str) -> bool:

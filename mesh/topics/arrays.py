@@ -19,6 +19,8 @@ from .tables import check_table
 _ARRAY = 1
 _STRUCTURES = 2
 """The extension types of arrays."""
+_EXT_32 = 0xC9
+"""MessagePack's type byte for an extension with a 32-bit length."""
 _LARGE = 1 << 16
 """Arrays larger than this many bytes bypass the encoder, which would copy them."""
 _ALWAYS_COPIED = 8 << 10
@@ -74,7 +76,8 @@ def encode_array(value: Any) -> bytes:
     """Return the MessagePack of any object with an `__array__` method."""
     if getattr(value, "nbytes", 0) > _LARGE:
         code, header, elements = _array_content(value)
-        return b"".join((struct.pack("!BIb", 0xC9, len(header) + len(elements), code), header, elements))
+        prefix = struct.pack("!BIb", _EXT_32, len(header) + len(elements), code)
+        return b"".join((prefix, header, elements))
     return msgspec.msgpack.encode(to_extension(value))
 
 
@@ -125,7 +128,9 @@ def from_extension(code: int, data: memoryview) -> Any:
 
 def _read_extension(code: int, data: memoryview) -> Any:
     if code == _ARRAY:
-        end = 2 + data[0] + 8 * data[1 + data[0]]
+        name_length = data[0]
+        dimensions = data[1 + name_length]
+        end = 2 + name_length + 8 * dimensions
         header = data[:end].tobytes()
         make, shape, dtype = _plain_layout(header, len(data) - end)
         if len(data) <= _ALWAYS_COPIED:
@@ -149,7 +154,8 @@ def _read_extension(code: int, data: memoryview) -> Any:
 def _plain_layout(header: bytes, size: int) -> tuple[Any, tuple[int, ...], Any]:
     """Read the header of an array without fields."""
     length = header[0]
-    shape = struct.unpack_from(f"!{header[1 + length]}Q", header, 2 + length)
+    dimensions = header[1 + length]
+    shape = struct.unpack_from(f"!{dimensions}Q", header, 2 + length)
     return _checked_layout(header[1 : 1 + length].decode("ascii"), shape, size)
 
 

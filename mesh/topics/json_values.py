@@ -139,7 +139,8 @@ def _to_json(builtins: Callable[[], object]) -> bytes:
             return text
         reason = f"it would have more than {MAX_SIZE} bytes"
     except (InvalidValue, ValueError, RecursionError, MemoryError) as error:
-        reason = ascii(str(error)[:200])[1:-1]
+        quoted = ascii(str(error)[:200])
+        reason = quoted[1:-1]
     raise InvalidValue(f"no JSON form: {reason}")
 
 
@@ -204,8 +205,10 @@ def _check_size(encoding: int, data: bytes) -> None:
     if encoding == Encoding.MSGPACK:
         items, overhead = _measure_msgpack(data)
     elif encoding != Encoding.BYTES:
-        items = 0 if encoding == Encoding.TEXT else sum(map(data.count, (b",", b"[", b"{")))
-        overhead = _escape_overhead(data) if _ESCAPE_GROWTH * len(data) > MAX_SIZE else 0
+        if encoding != Encoding.TEXT:
+            items = data.count(b",") + data.count(b"[") + data.count(b"{")
+        if _ESCAPE_GROWTH * len(data) > MAX_SIZE:
+            overhead = _escape_overhead(data)
     if items > MAX_ITEMS:
         raise InvalidValue(f"the value has more than {MAX_ITEMS} items")
     if overhead > MAX_SIZE:

@@ -167,9 +167,8 @@ def walk(info: inspect.Type, *, only_required: bool = False) -> Iterator[inspect
 def _parts(info: inspect.Type, *, only_required: bool) -> list[inspect.Type]:
     if only_required and is_pydantic_dataclass(info):
         return []
-    parts = [
-        getattr(info, name) for name in ("type", "item_type", "key_type", "value_type") if hasattr(info, name)
-    ]
+    attributes = ("type", "item_type", "key_type", "value_type")
+    parts = [getattr(info, name) for name in attributes if hasattr(info, name)]
     parts += getattr(info, "item_types", ())
     parts += [field.type for field in getattr(info, "fields", ()) if field.required or not only_required]
     if isinstance(info, inspect.UnionType) and not only_required:

@@ -42,9 +42,8 @@ class Losses(dict[tuple[str, UUID | None], int]):
     def report(self, messages: Messages) -> Messages:
         """Return the messages with pending losses added to the first one of each topic and publisher."""
         if isinstance(messages, MessageBlock):
-            return replace(
-                messages, missed=messages.missed + self._take(messages.topic, messages.sender.uuid)
-            )
+            missed = self._take(messages.topic, messages.sender.uuid)
+            return replace(messages, missed=messages.missed + missed)
         messages = messages[:]
         for at, message in enumerate(messages):
             if missed := self._take(message.topic, message.sender.uuid):

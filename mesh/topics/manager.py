@@ -188,9 +188,8 @@ class Topics:
                 reason = f"{unconnected} of them are not connected"
             else:
                 reason = "they or the network are too slow"
-            raise TimeoutError(
-                f"not all subscribers have the messages after {timeout:g} s: {reason}"
-            ) from None
+            text = f"not all subscribers have the messages after {timeout:g} s: {reason}"
+            raise TimeoutError(text) from None
 
     def _count_unflushed(self) -> int:
         unconnected = self._audience.missing(includes_away=True)

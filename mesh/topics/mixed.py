@@ -104,7 +104,8 @@ class MixedReader:
         if parts is None or not self._fits(info, parts):  # The library that finishes the value judges it.
             return self._decode(data, Any)
         if isinstance(parts, list):
-            return list(map(self._read, chain(_item_types(info), repeat(_ANY)), parts))
+            item_types = chain(_item_types(info), repeat(_ANY))
+            return list(map(self._read, item_types, parts))
         if isinstance(info, inspect.DictType):
             keys = [self._read_key(info.key_type, key) for key in parts]
             values = [self._read(info.value_type, part) for part in parts.values()]

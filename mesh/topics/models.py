@@ -242,7 +242,8 @@ def may_hold_dataclass(value: Any) -> bool:
             return True
         level = [part for part in level if type(part) in kinds]
         if depth > 0:  # Repeated parts would multiply with each level of a value that contains itself.
-            level = [*{id(part): part for part in level}.values()]
+            distinct = {id(part): part for part in level}
+            level = list(distinct.values())
         if classes:  # The collector cannot list the fields of a `Struct` with `gc=False`.
             level = [astuple(part) if isinstance(part, Struct) else part for part in level]
         level = gc.get_referents(*level)

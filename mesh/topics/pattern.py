@@ -62,7 +62,7 @@ class TopicPattern:
         is_plain = b"*" not in encoded
         self.is_prefix = is_plain and not exact
         self.is_exact = is_plain and bool(exact)
-        self.ends_in_level = self.is_prefix and encoded[-1:] not in b"/"
+        self.ends_in_level = self.is_prefix and encoded[-1:] not in (b"", b"/")
         self.keys: tuple[bytes, ...] = ()
         self.end_keys: tuple[bytes, ...] = ()
         self.literals: tuple[bytes, ...] = ()
@@ -77,7 +77,8 @@ class TopicPattern:
         self.keys = _before_stars(level_keys(encoded))
         self.end_keys = _before_stars(key for key in end_keys(encoded) if b"*" in key)
         literal, *others = encoded.split(b"*")
-        self.literals = tuple(filter(None, (other.strip(b"/") for other in others)))[-_MAX_KEYS:]
+        texts = [other.strip(b"/") for other in others]
+        self.literals = tuple(filter(None, texts))[-_MAX_KEYS:]
         # `robot/**` also matches `robot`.
         self.prefix = literal[:-1] if encoded[len(literal) :].startswith(b"**") and literal else literal
         for level in encoded.split(b"/"):
@@ -85,9 +86,8 @@ class TopicPattern:
                 if not self._levels or self._levels[-1] is not None:
                     self._levels.append(None)
             elif b"**" in level:
-                raise OptionError(
-                    "pattern", f"must have ** as a level of its own, between slashes; got {text!r}"
-                )
+                reason = f"must have ** as a level of its own, between slashes; got {text!r}"
+                raise OptionError("pattern", reason)
             else:
                 self._levels.append(_level(level))
 
@@ -112,7 +112,8 @@ class TopicPattern:
         return self.is_prefix or len(topic) == len(self.prefix)
 
     def __repr__(self) -> str:
-        return f"TopicPattern({self.text!r}{', exact=True' * self.is_exact})"
+        options = ", exact=True" if self.is_exact else ""
+        return f"TopicPattern({self.text!r}{options})"
 
 
 class _Buckets(Generic[P]):
@@ -173,16 +174,19 @@ class PatternIndex(Generic[P]):
         """Add a pattern, replacing the owner's previous one."""
         self.remove(owner)
         keys = _before_stars(_tails(pattern.text.encode())) if pattern.keys else ()
-        places = [(self._by_prefix, pattern.prefix), *((self._by_level, key) for key in keys)]
-        places += ((self._by_end, key) for key in pattern.end_keys[::-1])
-        buckets, key = min(places, key=lambda at: len(at[0].by_key.get(at[1], ())))
+        places = [(self._by_prefix, pattern.prefix)]
+        places += [(self._by_level, key) for key in keys]
+        places += [(self._by_end, key) for key in reversed(pattern.end_keys)]
+        sizes = [len(buckets.by_key.get(key, ())) for buckets, key in places]
+        buckets, key = places[sizes.index(min(sizes))]
         self._places[owner] = buckets, key
         buckets.add(key, owner, pattern)
 
     def remove(self, owner: P) -> None:
         """Remove an owner's pattern, if present."""
         if (place := self._places.pop(owner, None)) is not None:
-            place[0].remove(place[1], owner)
+            buckets, key = place
+            buckets.remove(key, owner)
 
     def find(self, topic: bytes) -> Iterator[P]:
         """Yield the owners of the patterns that match a topic."""
@@ -202,7 +206,8 @@ class PrefixWarnings:
     def check(self, pattern: TopicPattern, topic: bytes) -> None:
         """Check a topic that has matched a pattern."""
         end = len(pattern.prefix)
-        if pattern.ends_in_level and topic[end : end + 1] not in b"/" and pattern.text not in self._warned:
+        splits_level = pattern.ends_in_level and topic[end : end + 1] not in (b"", b"/")
+        if splits_level and pattern.text not in self._warned:
             self._warned[pattern.text] = None
             _log.warning(
                 "%r also matches the topic %r, because a pattern without * is a prefix. Use exact=True or --exact for"
@@ -230,7 +235,8 @@ def _tails(topic: bytes) -> dict[bytes, None]:
 
 def _before_stars(parts: Iterable[bytes]) -> tuple[bytes, ...]:
     """Return how the last few parts of a pattern begin."""
-    return tuple(filter(None, (part.partition(b"*")[0] for part in parts)))[-_MAX_KEYS:]
+    starts = [part.partition(b"*")[0] for part in parts]
+    return tuple(filter(None, starts))[-_MAX_KEYS:]
 
 
 def without_mqtt(text: str) -> str:

@@ -155,6 +155,6 @@ _parse_cached = lru_cache(1000)(_parse)
 
 
 def _is_mapping_of_text(value: object) -> bool:
-    return isinstance(value, Mapping) and all(
-        isinstance(text, str) for pair in value.items() for text in pair
-    )
+    if not isinstance(value, Mapping):
+        return False
+    return all(isinstance(name, str) and isinstance(text, str) for name, text in value.items())

@@ -113,9 +113,8 @@ class Eligibility:
             if link not in objections:
                 objections[link] = "" if self._host.multicast else self._wifi_risk(link)
             if objections[link]:
-                self.explain(
-                    subscriber, f"{objections[link]}; multicast=True or COVEY_MULTICAST=yes overrides this"
-                )
+                reason = f"{objections[link]}; multicast=True or COVEY_MULTICAST=yes overrides this"
+                self.explain(subscriber, reason)
             else:
                 links[subscriber] = link
         return links

@@ -59,9 +59,7 @@ class _Route:
                 self.feeds.append((feed, members, pipes <= conflated))
                 served |= pipes
             else:
-                self.fenced += [
-                    member for member in members if member.pipe in complete or member.pipe in conflated
-                ]
+                self.fenced += [slot for slot in members if slot.pipe in complete or slot.pipe in conflated]
         self.direct = [pipe for pipe in topic.pipes if pipe not in served]
 
 
@@ -185,9 +183,8 @@ class Feeds:
         copies = 0
         for feed, (members, is_conflated, wanted) in carried.items():
             served.update(member.pipe for member in members)
-            sent = self._write_selection(
-                feed, members, batch.select(wanted), is_conflated=is_conflated, at_once=at_once
-            )
+            selection = batch.select(wanted)
+            sent = self._write_selection(feed, members, selection, is_conflated=is_conflated, at_once=at_once)
             copies += sent * len(members)
         for route in by_route:
             for slot in route.fenced:
@@ -341,10 +338,8 @@ class Feeds:
 
     def _explain_topics(self) -> None:
         """Log the busy topics that several members get over their connections."""
-        bypassing = {
-            load.topic.name: len(_Route(load.topic, self._feeds).fenced) for load in self._heaviest()
-        }
-        bypassing = {name: members for name, members in bypassing.items() if members >= tuning.MIN_REMAINING}
+        fenced = {load.topic.name: len(_Route(load.topic, self._feeds).fenced) for load in self._heaviest()}
+        bypassing = {name: members for name, members in fenced.items() if members >= tuning.MIN_REMAINING}
         for name in bypassing.keys() - self._explained:
             _log.info(
                 "topic %r goes by TCP to %d subscribers: others in their feed do not get it, "
@@ -385,9 +380,8 @@ class Feeds:
                 feed.opened_at = self._loop.time()  # On a busy machine, the offers may have taken long.
 
     def _heaviest(self) -> list[_Load]:
-        return nlargest(
-            tuning.MAX_AUDIENCES, self._busy.values(), key=lambda load: load.size * len(load.topic.pipes)
-        )
+        loads = self._busy.values()
+        return nlargest(tuning.MAX_AUDIENCES, loads, key=lambda load: load.size * len(load.topic.pipes))
 
     def _candidates(self, loads: list[_Load]) -> set[TopicSubscriber]:
         """Return the subscribers of busy topics, except those whose subscriptions rule out a feed."""
@@ -400,9 +394,8 @@ class Feeds:
                 self._eligibility.explain(candidate, "it subscribes to a busy topic with max_age")
             elif len(candidate.merged) > 1:
                 interested.remove(candidate)
-                self._eligibility.explain(
-                    candidate, "it is an MQTT broker that keeps several filters in order"
-                )
+                reason = "it is an MQTT broker that keeps several filters in order"
+                self._eligibility.explain(candidate, reason)
         return interested
 
     def _groups(self) -> list[tuple[Interface, frozenset[TopicSubscriber]]]:
@@ -429,10 +422,10 @@ class Feeds:
             for group_members in group(link_audiences, self._is_worthwhile, present)
         ]
         groups = sorted(groups, key=lambda group: -len(group[1]))[: tuning.MAX_FEEDS]
-        for left_out in set(links).difference(*(members for _, members in groups)):
-            self._eligibility.explain(
-                left_out, f"fewer than {self._min_members} subscribers on its link can share a feed with it"
-            )
+        grouped = [members for _, members in groups]
+        for left_out in set(links).difference(*grouped):
+            reason = f"fewer than {self._min_members} subscribers on its link can share a feed with it"
+            self._eligibility.explain(left_out, reason)
         return groups
 
     def _is_worthwhile(self, subscribers: frozenset[TopicSubscriber]) -> bool:
@@ -448,10 +441,9 @@ class Feeds:
                 on_room=self._on_feed_room,
             )
         except ResourceError as error:
+            reason = f"this node cannot send multicast: {error}"
             for subscriber in subscribers:
-                self._eligibility.record_failure(
-                    subscriber, f"this node cannot send multicast: {error}", self._loop.time()
-                )
+                self._eligibility.record_failure(subscriber, reason, self._loop.time())
             return None
         self._feeds.append(feed)
         return feed
@@ -485,7 +477,7 @@ class Feeds:
 
     def progress(self) -> int:
         """Return a number that changes while members receive."""
-        return sum(slot.received for feed in self._feeds for slot in feed.slots)
+        return sum(member.received for feed in self._feeds for member in feed.slots)
 
     async def leave(self, deadline: float) -> None:
         """Send what is queued until the deadline (loop time), and then move all members back to their connections."""

@@ -47,22 +47,28 @@ def group(
     @cache
     def savings(members: frozenset[S]) -> float:
         # Even a single member is worth a little, for an owner that wants a feed for it.
-        saved = max(len(members) - 1, 0.01) * sum(
-            load for audience, load in loads.items() if members <= audience
-        )
-        return saved * tuning.HYSTERESIS if any(group <= members for group in intact) else saved
+        copies = max(len(members) - 1, 0.01)
+        shared_load = sum(load for audience, load in loads.items() if members <= audience)
+        saved = copies * shared_load
+        keeps_group = any(group <= members for group in intact)
+        return saved * tuning.HYSTERESIS if keeps_group else saved
 
     @cache
     def best(remaining: frozenset[S], breadth: int) -> tuple[float, list[frozenset[S]]]:
         choices = dict.fromkeys(candidate & remaining for candidate in candidates)
-        result: tuple[float, list[frozenset[S]]] = 0, []
-        for members in nlargest(breadth, filter(is_worthwhile, filter(None, choices)), key=savings):
+        worthwhile = (members for members in choices if members and is_worthwhile(members))
+        most_saved: float = 0
+        best_groups: list[frozenset[S]] = []
+        for members in nlargest(breadth, worthwhile, key=savings):
             saved, others = best(remaining - members, max(1, breadth // 2))
-            if saved + savings(members) > result[0]:
-                result = saved + savings(members), [members, *others]
-        return result
+            saved += savings(members)
+            if saved > most_saved:
+                most_saved = saved
+                best_groups = [members, *others]
+        return most_saved, best_groups
 
-    return best(everybody, tuning.SEARCH_BREADTH)[1]
+    _, groups = best(everybody, tuning.SEARCH_BREADTH)
+    return groups
 
 
 def _intersections(audiences: list[frozenset[S]]) -> list[frozenset[S]]:
@@ -70,7 +76,8 @@ def _intersections(audiences: list[frozenset[S]]) -> list[frozenset[S]]:
     found = dict.fromkeys(audiences)
     earlier: dict[frozenset[S], None] = {}
     for audience in audiences:
-        earlier |= dict.fromkeys([audience, *(audience & other for other in earlier)])
+        overlaps = [audience & other for other in earlier]
+        earlier |= dict.fromkeys([audience, *overlaps])
         if len(earlier) >= tuning.SEARCH_WIDTH:
             break
     return list(found | earlier)

@@ -91,8 +91,11 @@ class Merger:
                 self.ready.append(frame)
             elif frame[0] == _GO:
                 self._permits += 1
-            elif int.from_bytes(frame[1:9]) > self.fed - len(self._fed):
-                return
+            else:
+                awaited = int.from_bytes(frame[1:9])
+                passed = self.fed - len(self._fed)
+                if awaited > passed:
+                    return  # This AFTER waits for more frames of the feed.
             self.direct_bytes -= _cost(direct.popleft())
 
     def _pass_fed(self) -> bool:

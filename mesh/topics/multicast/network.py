@@ -34,9 +34,9 @@ def peer_host(pipe: Pipe) -> str:
 
 def _contains(interface: Interface, host: str) -> bool:
     address = _parse(host)
-    return address is not None and address in ip_network(
-        (interface.address, interface.prefix_length), strict=False
-    )
+    if address is None:
+        return False
+    return address in ip_network((interface.address, interface.prefix_length), strict=False)
 
 
 def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None:
@@ -57,10 +57,10 @@ def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None
 
 def is_on_link(address: str, link: Interface, interfaces: Iterable[Interface]) -> bool:
     """Return whether an address is in one of a link's subnets. A link-local one must have the link's zone."""
-    is_in_zone = address.partition("%")[2] in ("", link.name, str(link.index))
-    return is_in_zone and any(
-        interface.index == link.index and _contains(interface, address) for interface in interfaces
-    )
+    zone = address.partition("%")[2]
+    if zone not in ("", link.name, str(link.index)):
+        return False
+    return any(interface.index == link.index and _contains(interface, address) for interface in interfaces)
 
 
 def _endpoint(link: Interface, feed: int) -> MulticastEndpoint:

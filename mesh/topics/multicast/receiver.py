@@ -202,7 +202,8 @@ class FeedReceiver:
     def _handle_repair(self, frame: bytes) -> None:
         if self._next:
             for at in range(1, len(frame), self._size):
-                self._store(DATAGRAM.unpack_from(frame, at)[1], frame[at : at + self._size])
+                _, number, _ = DATAGRAM.unpack_from(frame, at)
+                self._store(number, frame[at : at + self._size])
 
     def _handle_key(self, frame: bytes) -> None:
         (_, epoch, first, completed) = wire.KEY.unpack_from(frame)
@@ -285,7 +286,8 @@ class FeedReceiver:
         self._heard = end
         if flags & ASK:
             self._ask(end)
-        self._records.append((first, end, b"".join(wire.slicer(size, full + 1, _HEADER)(memoryview(data)))))
+        cut_pieces = wire.slicer(size, full + 1, _HEADER)
+        self._records.append((first, end, b"".join(cut_pieces(memoryview(data)))))
         self._open_records()
         return True
 
@@ -463,7 +465,7 @@ class FeedReceiver:
                 published = max(published, completed + waiting)
         # Datagrams that could not be verified stand for at least one message.
         has_unverified = self.is_listening and self._heard > self._received
-        return max(published - self._completed, int(has_unverified))
+        return max(published - self._completed, 1 if has_unverified else 0)
 
     def _unopened_records(self) -> list[tuple[int, bytes]]:
         """Return the complete records, including those behind a gap."""

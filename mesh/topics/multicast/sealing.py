@@ -76,11 +76,13 @@ class Sealer:
         self._members = members
         shared = self._random_bytes(_KEY_SIZE)
         self._aead = self._cipher.aead(shared)
-        own = [self._random_bytes(_KEY_SIZE) for _ in range(members if self._prefers_macs else 0)]
-        self._mac_keys = [*map(self._cipher.aead, own)]
+        macs = members if self._prefers_macs else 0
+        own = [self._random_bytes(_KEY_SIZE) for _ in range(macs)]
+        self._mac_keys = [self._cipher.aead(key) for key in own]
         self._signer = None if self._prefers_macs else Signer(self._random_bytes(_KEY_SIZE))
-        self.overhead = _TAG_SIZE + (_MAC_SIZE * len(own) or SIGNATURE_SIZE)
-        head = self._cipher.code, len(own)
+        proof_size = _MAC_SIZE * macs if macs else SIGNATURE_SIZE
+        self.overhead = _TAG_SIZE + proof_size
+        head = self._cipher.code, macs
         if self._signer is None:
             return [_KEYS.pack(*head, slot, shared, key) for slot, key in enumerate(own)]
         return [_KEYS.pack(*head, 0, shared, self._signer.public_bytes)] * members
@@ -112,7 +114,7 @@ class Opener:
             self._mac_key = aead_by_code(code, self._proof_key) if macs else None
         except OptionError as error:
             raise ProtocolError(f"a feed has an unknown cipher: {error}") from error
-        self._proof_size = _MAC_SIZE * macs or SIGNATURE_SIZE
+        self._proof_size = _MAC_SIZE * macs if macs else SIGNATURE_SIZE
 
     def open(self, number: int, record: memoryview) -> bytes | None:
         """Return the content of a record, or None if the publisher did not send it."""

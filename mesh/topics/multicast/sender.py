@@ -221,7 +221,10 @@ class FeedSender:
         # Without its key it cannot verify anything.
         progress = member.heard if member.awaits_backlog else member.received
         index = bisect_right(self._fastest, progress, key=_NUMBER_OF)
-        return self._ticks - self._fastest[index][1] if index < len(self._fastest) else 0
+        if index == len(self._fastest):
+            return 0
+        _, reported_at = self._fastest[index]
+        return self._ticks - reported_at
 
     def _repair(self, member: Member, begin: int, end: int) -> None:
         held = self._held
@@ -385,7 +388,7 @@ class FeedSender:
             record = sealer.seal(first, content, self._epoch)
             if sealer.wants_rotation:
                 self._key_end = 0
-        self._next = first + -(-len(record) // piece)
+        self._next = first + (len(record) + piece - 1) // piece
         self._announced_messages = queue.published
         flags = LAST
         ends_requested_frame = taken < self._ask_until and bool(entries)
@@ -500,7 +503,7 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
     pack = DATAGRAM.pack
     if len(record) <= piece:
         return pack(feed, first, FIRST | last_flags) + record
-    count = -(-len(record) // piece)
+    count = (len(record) + piece - 1) // piece
     # Packing each header would cost more than copying its piece. Apart from one carry, only their ends differ.
     head = pack(feed, first, FIRST)
     last = pack(feed, first + count - 1, last_flags)
@@ -515,7 +518,8 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
 
 def _rest_for(member: Member, entries: Iterable[Entry]) -> Iterator[Output]:
     for batch in _batches(entries):
-        rest = encode_rest(batch[0].number - (member.first_frame or 0), [entry.frame for entry in batch])
+        preceding = batch[0].number - (member.first_frame or 0)
+        rest = encode_rest(preceding, [entry.frame for entry in batch])
         yield Output(member, rest, is_urgent=False, messages=sum(entry.messages for entry in batch))
 
 

@@ -93,6 +93,7 @@ class Status(enum.IntEnum):
 
 
 _STATUSES: Final = (*Status, *[Status.CANNOT_JOIN] * (256 - len(Status)))
+"""The status for each value of its byte. An unknown one means that the member leaves."""
 
 
 class Report(msgspec.Struct, frozen=True, gc=False):
@@ -133,4 +134,6 @@ def slicer(size: int, count: int, skip: int = 0) -> Callable[[memoryview], tuple
 
 def group_of(feed: int, family: int = 4) -> str:
     """Return the multicast group of a feed for an IP version."""
-    return f"239.254.{feed >> 8 & 255}.{feed & 255}" if family == 4 else f"ff12::c0:{feed & 0xFFFF:x}"
+    if family == 4:
+        return f"239.254.{feed >> 8 & 255}.{feed & 255}"
+    return f"ff12::c0:{feed & 0xFFFF:x}"

@@ -70,7 +70,8 @@ class BaseConflator(ABC):
         """Send a message, or hold it back. `skipped` counts the skipped messages immediately before it."""
         held = self._held.get(topic)
         if held is not None:
-            self._held[topic] = frame, held[1] + 1 + skipped
+            _, skipped_before = held
+            self._held[topic] = frame, skipped_before + 1 + skipped
             self.replaced += 1
             return
         if self._held or not self._has_room():
@@ -177,7 +178,8 @@ class Conflator(BaseConflator):
     def skip(self, topic: bytes) -> None:
         """Skip the held message of a topic, if any, because a feed carries a newer one."""
         if (held := self._held.pop(topic, None)) is not None:
-            self._connection.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, held[1] + 1) + topic)
+            _, skipped = held
+            self._connection.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, skipped + 1) + topic)
 
     def _has_room(self) -> bool:
         return self._sent - self._acknowledged < self._window

@@ -219,7 +219,9 @@ def count_abandoned(table: TopicTable, tcp_pipes: Collection[Pipe]) -> int:
             continue
         if link.is_retransmitting or link.is_unacknowledged:
             lost[subscriber.uuid] += count_in_transit(pipe, subscriber)
-    for uuid, count in (+lost).items():
+    for uuid, count in lost.items():
+        if count <= 0:
+            continue
         _log.warning("leaving: subscriber %s is cut off, and has not received %d messages", uuid.hex, count)
     return lost.total()
 

@@ -72,7 +72,8 @@ def _count_messages(frames: list[Message], last_words: LastWords) -> int:
     for head in map(_head_of, frames):
         if head[0] == Kind.NUMBERED and head[WITH_LONG_NUMBER.size] != Kind.EXPIRED:
             name, count = published_in(head[WITH_LONG_NUMBER.size + WITH_NUMBER.size :])
-            replayed[name, WITH_LONG_NUMBER.unpack_from(head)[1]] = count
+            _, number = WITH_LONG_NUMBER.unpack_from(head)
+            replayed[name, number] = count
     for topic, value in last_words.items():
         replayed.pop((topic.encoded, value.number), None)
     return live + sum(replayed.values())

@@ -269,7 +269,8 @@ class Invitations:
             if uuid in self.pending:
                 self.pending[uuid].keep_only(topics)
             if added := [topic for topic in topics if not former.may_receive(topic.encoded)]:
-                self._invite(uuid, added).forbidden_until |= {topic: topic.messages for topic in added}
+                invitation = self._invite(uuid, added)
+                invitation.forbidden_until |= {topic: topic.messages for topic in added}
 
     # -- invitations
 

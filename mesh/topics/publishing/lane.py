@@ -57,7 +57,9 @@ def scope_of(frame: Message) -> Scope:
     if (at := _TOPIC_AT.get(kind)) is not None:
         topic = head[at:]
     elif (at := _MESSAGE_AT.get(kind)) is not None:
-        topic = head[at + HEAD.size : at + HEAD.size + HEAD.unpack_from(head, at)[1]]
+        length = HEAD.unpack_from(head, at)[1]
+        start = at + HEAD.size
+        topic = head[start : start + length]
     if kind == Kind.MISSED and not topic:  # The topic is unknown.
         topic = None
     return Scope(topic=topic, is_barrier=kind not in _COUNTED)

@@ -180,7 +180,8 @@ class Lanes:
         if lanes is None:
             if len(self._by_topic) >= _MAX_CACHED_TOPICS:
                 self._by_topic.clear()
-            lanes = tuple(filter(None, map(self._lanes.get, self._connection.subscriptions_to(topic))))
+            numbers = self._connection.subscriptions_to(topic)
+            lanes = tuple(self._lanes[number] for number in numbers if number in self._lanes)
             self._by_topic[topic] = lanes
         return lanes
 
@@ -326,7 +327,9 @@ class Lanes:
         max_bytes = share * _MAX_BYTES
         in_total = self.size + _ENTRY_BYTES * self._entries
         in_lane = lane.size + _ENTRY_BYTES * len(lane.entries)
-        lanes = len(self._lanes) + (self.shared is not None)
+        lanes = len(self._lanes)
+        if self.shared is not None:
+            lanes += 1
         has_its_share = in_total >= max_bytes and in_lane * lanes >= max_bytes
         return has_its_share or len(lane.entries) >= share * max_frames
 
