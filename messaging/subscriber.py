@@ -83,10 +83,8 @@ class _Subscriber(Receiver[Any]):
 
     def is_wanted(self, message: Any) -> bool:
         """Return whether the message's topic is still subscribed."""
-        return (
-            self._topics.matches(message if type(message) is bytes else message[0])
-            is not self.invert_matching
-        )
+        topic = message if type(message) is bytes else message[0]
+        return self._topics.matches(topic) is not self.invert_matching
 
 
 class Sub(Conflating, _Subscriber):

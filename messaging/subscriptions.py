@@ -83,7 +83,12 @@ class SubscriptionTable(Generic[P]):
 
     def remove_peer(self, peer: P) -> list[bytes]:
         """Remove a peer; return the topics that have no subscribers left."""
-        return [topic for topic in list(self._topics.get(peer, ())) if self.remove(topic, peer)[0]]
+        abandoned = []
+        for topic in self.topics(peer):
+            was_last, _ = self.remove(topic, peer)
+            if was_last:
+                abandoned.append(topic)
+        return abandoned
 
     def topics(self, peer: P) -> list[bytes]:
         """Return the topics that a peer has subscribed to."""

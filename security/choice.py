@@ -76,7 +76,8 @@ class ServerChoice:
     @authenticator.setter
     def authenticator(self, authenticator: Authenticator | None) -> None:
         """Replace both servers with copies that use a different authenticator."""
-        first, second = (copy.copy(server) for server in self._servers)
+        first = copy.copy(self._servers[0])
+        second = copy.copy(self._servers[1])
         for server in (first, second):
             cast("Any", server).authenticator = authenticator
         self._servers = (first, second)

@@ -126,18 +126,18 @@ def decode_metadata(data: bytes) -> dict[str, bytes]:
         count += 1
         if count > MAX_PROPERTIES:
             raise ProtocolError(f"more than {MAX_PROPERTIES} metadata properties")
-        start = offset + 1
-        stop = start + data[offset]
-        begin = stop + _LENGTH.size
-        if begin > size:
+        name_start = offset + 1
+        name_end = name_start + data[offset]
+        value_start = name_end + _LENGTH.size
+        if value_start > size:
             raise ProtocolError(f"metadata truncated in the property at byte {offset}")
-        offset = begin + _LENGTH.unpack_from(data, stop)[0]
+        offset = value_start + _LENGTH.unpack_from(data, name_end)[0]
         if offset > size:
-            if begin == size:
+            if value_start == size:
                 break
-            raise ProtocolError(f"the metadata value at byte {begin} is truncated")
-        name = data[start:stop].decode("latin-1")
-        value = data[begin:offset]
+            raise ProtocolError(f"the metadata value at byte {value_start} is truncated")
+        name = data[name_start:name_end].decode("latin-1")
+        value = data[value_start:offset]
         if properties.setdefault(name, value) != value and name == "Socket-Type":
             raise ProtocolError("the metadata has two socket types")
     return properties

@@ -79,11 +79,8 @@ class CommandHandshake(Mechanism):
         if reply.status != ACCEPTED:
             self._fail()
             if reply.status != _TEMPORARY_FAILURE:
-                self._send(
-                    encode_error(
-                        str(reply.status if reply.status in _PERMANENT_FAILURES else _PERMANENT_FAILURES[-1])
-                    )
-                )
+                status = reply.status if reply.status in _PERMANENT_FAILURES else _PERMANENT_FAILURES[-1]
+                self._send(encode_error(str(status)))
             refused = AuthenticationFailed(f"{self.name}: refused, {reply.status} {reply.text}".rstrip())
             refused.verdict = reply.text
             raise refused

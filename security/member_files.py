@@ -274,7 +274,9 @@ def membership_advice(mesh: str, *, for_python: bool = True) -> str:
     names = list(found)
     holders = {store.holder for store in found.values()}
     holder = holders.pop() if len(holders) == 1 else "this account"
-    listed = ", ".join(map(repr, names[:_MAX_LISTED])) + (", ..." if len(names) > _MAX_LISTED else "")
+    listed = ", ".join(map(repr, names[:_MAX_LISTED]))
+    if len(names) > _MAX_LISTED:
+        listed += ", ..."
     which = "it" if len(names) == 1 else "one"
     advice = f"{holder} is a member of {listed}: select {which} with --mesh {shell_command(names[0])}"
     return f"{advice} (in Python, mesh={names[0]!r})" if for_python else advice

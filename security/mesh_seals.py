@@ -81,9 +81,8 @@ class RequestSealer(_Sealer):
 
     def seal(self, content: bytes, location: bytes = b"") -> bytes:
         """Return the sealed `content`."""
-        return super().seal(
-            self._signer.public_bytes + self._signer.sign(_REQUEST, content) + content, location
-        )
+        signature = self._signer.sign(_REQUEST, content)
+        return super().seal(self._signer.public_bytes + signature + content, location)
 
     def open(self, data: bytes, location: bytes = b"") -> bytes | None:
         """Return the content, or None unless it is signed by the node whose uuid it starts with."""

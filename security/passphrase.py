@@ -121,17 +121,18 @@ def unlock(text: str, passphrase: bytes, context: bytes, path: str) -> bytes:
 
 def _parse(text: str) -> tuple[Cost, bytes, bytes]:
     try:
-        scheme, operations, kib, salt, sealed = text.split("$")
+        scheme, operations, kib, salt_hex, sealed_hex = text.split("$")
         cost = Cost(int(operations), int(kib))
-        raw = bytes.fromhex(salt), bytes.fromhex(sealed)
+        salt = bytes.fromhex(salt_hex)
+        sealed = bytes.fromhex(sealed_hex)
     except ValueError:
         raise OptionError("secret", "is damaged: it does not have the form of a locked secret") from None
     is_cost_supported = 1 <= cost.operations <= _MAX_OPERATIONS and 8 <= cost.kib <= _MAX_KIB
     if scheme != _SCHEME or not is_cost_supported:
         raise OptionError("secret", "is locked in a way that this version does not support")
-    if len(raw[0]) != _SALT_SIZE or len(raw[1]) < _NONCE_SIZE + _TAG_SIZE:
+    if len(salt) != _SALT_SIZE or len(sealed) < _NONCE_SIZE + _TAG_SIZE:
         raise OptionError("secret", "is damaged: it is too short")
-    return cost, *raw
+    return cost, salt, sealed
 
 
 def _key(passphrase: bytes, salt: bytes, cost: Cost) -> bytes:
@@ -141,6 +142,5 @@ def _key(passphrase: bytes, salt: bytes, cost: Cost) -> bytes:
     try:
         return argon2id.kdf(_KEY_SIZE, passphrase, salt, opslimit=cost.operations, memlimit=cost.kib << 10)
     except (MemoryError, SodiumFailed):
-        raise ResourceError(
-            "memory", f"a passphrase needs {max(cost.kib >> 10, 1)} MiB of free memory"
-        ) from None
+        mib = max(cost.kib >> 10, 1)
+        raise ResourceError("memory", f"a passphrase needs {mib} MiB of free memory") from None

@@ -168,7 +168,9 @@ class Secret:
     def take_from(self, other: Secret, now: float = inf) -> bool:
         """Apply the successor in `other`, a fresh copy of our file; return whether anything changed."""
         known = next((secret for secret in self.in_use if secret == other), None)
-        return known is not None and other.successor is not None and self._follow(known, other.successor, now)
+        if known is None or other.successor is None:
+            return False
+        return self._follow(known, other.successor, now)
 
     def _follow(self, current: Secret, successor: Successor, now: float) -> bool:
         """Apply the successor of `current`, which is this secret or, in the next rotation, its successor."""
@@ -306,9 +308,8 @@ class Secret:
         label = purpose.encode("utf-8")
         if len(label) > _MAX_PURPOSE_BYTES:
             raise OptionError("purpose", f"must have at most {_MAX_PURPOSE_BYTES} bytes")
-        return expand(
-            self._key, bytes((len(label),)) + label + mesh.encode("utf-8", "surrogatepass"), SECRET_SIZE
-        )
+        info = bytes((len(label),)) + label + mesh.encode("utf-8", "surrogatepass")
+        return expand(self._key, info, SECRET_SIZE)
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Secret):

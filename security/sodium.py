@@ -140,7 +140,8 @@ def shared_secret(secret: bytes, public: bytes) -> bytes | None:
             return None
     ffi, lib = _bound
     shared = ffi.new("unsigned char[]", KEY_SIZE)
-    return None if lib.crypto_scalarmult(shared, secret, public) else bytes(ffi.buffer(shared, KEY_SIZE))
+    failed = lib.crypto_scalarmult(shared, secret, public)
+    return None if failed else bytes(ffi.buffer(shared, KEY_SIZE))
 
 
 def signing_pair_of(seed: bytes) -> tuple[bytes, bytes]:

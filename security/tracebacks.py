@@ -28,9 +28,9 @@ def scrub_traceback(function: Callable[P, R]) -> Callable[P, R]:
             del args, kwargs
             found = error.__cause__
             error.__context__ = None
-            cause = (
-                OSError(found.errno, found.strerror, found.filename) if isinstance(found, OSError) else None
-            )
+            cause = None
+            if isinstance(found, OSError):
+                cause = OSError(found.errno, found.strerror, found.filename)
             raise error.with_traceback(None) from cause
         except BaseException as error:
             del args, kwargs

@@ -20,7 +20,8 @@ def parse_zpl(text: str) -> dict[str, str]:
     values: dict[str, str] = {}
     sections: list[tuple[int, str]] = []
     """The sections that contain the current line: indentation and name of each."""
-    for number, line in enumerate(text.replace("\r\n", "\n").replace("\r", "\n").split("\n"), start=1):
+    lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
+    for number, line in enumerate(lines, start=1):
         if number > _MAX_LINES:
             raise ValueError(f"more than {_MAX_LINES} lines")
         content = line.lstrip()
@@ -50,7 +51,7 @@ def _split_line(content: str, number: int) -> tuple[str, str | None]:
 
 def _value(raw: str, number: int) -> str:
     quote = raw[:1]
-    if quote not in ("'", '"') or not quote:
+    if quote not in ("'", '"'):
         return raw.partition(" #")[0].rstrip()
     value, closing, _ = raw[1:].partition(quote)
     if not closing:

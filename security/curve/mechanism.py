@@ -132,8 +132,9 @@ class CurveMechanism(CommandHandshake):
                     raise Tampered(f"CURVE: a frame of {len(body)} bytes that is not a MESSAGE")
                 short = body[8:16]
                 if short <= last:  # Equal-length big-endian nonces compare like the numbers they encode.
-                    numbers = int.from_bytes(short, "big"), int.from_bytes(last, "big")
-                    raise Tampered(f"CURVE: nonce {numbers[0]} after {numbers[1]}: a replay, or out of order")
+                    received = int.from_bytes(short, "big")
+                    previous = int.from_bytes(last, "big")
+                    raise Tampered(f"CURVE: nonce {received} after {previous}: a replay, or out of order")
                 content = open_box(body, prefix + short)  # Name and nonce are as long as the padding.
                 last = short
                 flags.append(content[0] & _KNOWN_FLAGS)

@@ -103,14 +103,17 @@ def describe(path: str | os.PathLike[str], *, is_public: bool = False) -> KeyInf
     name = os.fspath(path).removesuffix(SECRET_SUFFIX)
     has_secret = not is_public and os.path.lexists(name + SECRET_SUFFIX)
     values = read_certificate(name + SECRET_SUFFIX if has_secret else name, secret=has_secret)
-    metadata = {key[9:]: value for key, value in values.items() if key.startswith("metadata/")}
+    section = "metadata/"
+    metadata = {key.removeprefix(section): value for key, value in values.items() if key.startswith(section)}
     stored = values.get(PROTECTED_PATH)
     if not has_secret:
         protection = Protection.NONE
     elif stored is None:
         protection = Protection.CLEAR
+    elif stored == IN_KEY_STORE:
+        protection = Protection.KEY_STORE
     else:
-        protection = Protection.KEY_STORE if stored == IN_KEY_STORE else Protection.PASSPHRASE
+        protection = Protection.PASSPHRASE
     return KeyInfo(name, public_key_in(name, values), protection, metadata)
 
 

@@ -35,9 +35,8 @@ class Generation:
     def __init__(self, chain: bytes, cipher: int, group: bytes) -> None:
         from ..noise.ciphers import aead_by_code
 
-        keys = expand(
-            chain, _LABEL + b" keys" + bytes((cipher,)) + group, _KEY_SIZE + _SALT_SIZE + KEY_ID_SIZE
-        )
+        info = _LABEL + b" keys" + bytes((cipher,)) + group
+        keys = expand(chain, info, _KEY_SIZE + _SALT_SIZE + KEY_ID_SIZE)
         aead = aead_by_code(cipher, keys[:_KEY_SIZE])
         self._encrypt = aead.encrypt
         self._decrypt = aead.decrypt

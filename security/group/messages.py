@@ -116,7 +116,6 @@ KeyMessage = Key | Have | Want
 
 def encode(group: bytes, message: KeyMessage) -> bytes:
     """Encode a key-exchange message for `group`, whose name has at most 255 bytes."""
-    head = MAGIC
     if isinstance(message, Key):
         kind = _KEY
         content = _KEY_LAYOUT.pack(
@@ -128,15 +127,16 @@ def encode(group: bytes, message: KeyMessage) -> bytes:
     else:
         kind = _WANT
         content = b""
-    return head + bytes((kind, len(group))) + group + content
+    return MAGIC + bytes((kind, len(group))) + group + content
 
 
 def group_of(message: bytes) -> bytes | None:
     """Return the group of a key-exchange message, or None for any other message."""
     start = len(MAGIC) + 2
-    if not message.startswith(MAGIC) or len(message) < start or len(message) < start + message[start - 1]:
+    if not message.startswith(MAGIC) or len(message) < start:
         return None
-    return message[start : start + message[start - 1]]
+    end = start + message[start - 1]
+    return message[start:end] if end <= len(message) else None
 
 
 def decode(message: bytes) -> tuple[bytes, KeyMessage]:

@@ -158,7 +158,8 @@ class GroupReceiver:
                 self._drop(_pop_unused_epoch(epochs))
             if len(self._epochs) > MAX_SENDERS:
                 non_members = (sender for sender in self._epochs if not self._is_member(sender))
-                self.forget(next(non_members, next(iter(self._epochs))))
+                oldest = next(iter(self._epochs))
+                self.forget(next(non_members, oldest))
         generation = Generation(key.chain, key.cipher, self._group)
         self._index_generation(epoch, generation)
         return generation.key_id
@@ -172,9 +173,8 @@ class GroupReceiver:
         for _ in range(LOOK_AHEAD + 1):
             if generation.key_id not in epoch.ids:
                 epoch.ids[generation.key_id] = generation
-                others = (
-                    other for other in self._by_id.get(generation.key_id, ()) if other.sender != epoch.sender
-                )
+                known = self._by_id.get(generation.key_id, ())
+                others = [other for other in known if other.sender != epoch.sender]
                 self._by_id[generation.key_id] = (*others, epoch)
             generation = generation.next()
         while len(epoch.ids) > 2 * LOOK_AHEAD:
@@ -210,7 +210,9 @@ class GroupReceiver:
 
     def _open_with_any(self, record: bytes, epochs: tuple[_Epoch, ...], now: float) -> list[Message]:
         """Open a record with whichever of `epochs` it belongs to; they all share its key id."""
-        first, flags, key_id, number = HEADER.unpack_from(record)
+        version_and_cipher, flags, key_id, number = HEADER.unpack_from(record)
+        cipher = version_and_cipher & 0x0F
+        is_signed = bool(flags & SIGNED)
         is_old = True
         for epoch in epochs:
             if now >= epoch.ends_at or not epoch.window.is_fresh(number):
@@ -218,12 +220,14 @@ class GroupReceiver:
             is_old = len(epochs) > 1 and _was_accepted(number, epoch, epochs)
             if is_old:
                 break
-            if first & 15 == epoch.ids[key_id].cipher and bool(flags & SIGNED) == bool(epoch.verifying_key):
-                messages = self._open_one(record, number, epoch, epoch.ids[key_id])
-                if messages is not None:
-                    if messages and epoch.previous is not None:
-                        epoch.expire_previous(now)
-                    return messages
+            generation = epoch.ids[key_id]
+            if cipher != generation.cipher or is_signed != bool(epoch.verifying_key):
+                continue
+            messages = self._open_one(record, number, epoch, generation)
+            if messages is not None:
+                if messages and epoch.previous is not None:
+                    epoch.expire_previous(now)
+                return messages
         if is_old:
             self._replayed += 1
         else:

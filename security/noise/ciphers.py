@@ -147,7 +147,9 @@ class SodiumAead:
         opened = bytearray(max(len(data) - TAG_SIZE, 0))
         associated = associated or b""
         _check_short_nonce(nonce)
-        if len(data) < TAG_SIZE or self._decrypt(
+        if len(data) < TAG_SIZE:
+            raise InvalidTag
+        failed = self._decrypt(
             _pointer(opened),
             _NULL,
             _NULL,
@@ -157,7 +159,8 @@ class SodiumAead:
             len(associated),
             nonce,
             self._key,
-        ):
+        )
+        if failed:
             raise InvalidTag
         return bytes(opened)
 
@@ -342,9 +345,8 @@ class Cipher(Value):
 
 
 def _noise_cipher(name: str, code: int, nonce: str, sodium_name: str) -> Cipher:
-    return Cipher(
-        name, code, functools.partial(_bulk_aead, sodium_name), Struct(nonce), TAG_SIZE, sodium_name
-    )
+    aead = functools.partial(_bulk_aead, sodium_name)
+    return Cipher(name, code, aead, Struct(nonce), TAG_SIZE, sodium_name)
 
 
 _CHACHAPOLY = _noise_cipher("ChaChaPoly", 1, "<4xQ", "chacha20poly1305_ietf")

@@ -159,7 +159,8 @@ class NoiseClientMechanism(NoiseMechanism):
     def _send_hello(self, cookie: bytes = b"") -> None:
         known = self._plan.server_key if self._plan.pattern.knows_responder else None
         hello = self._hello + cookie
-        self._send(make_command(HELLO, hello + gate_tag(gate_key(self._plan.psk, known or b""), hello)))
+        key = gate_key(self._plan.psk, known or b"")
+        self._send(make_command(HELLO, hello + gate_tag(key, hello)))
         self._expect(WELCOME, self._receive_welcome)
 
     def _dispatch(self, name: bytes, data: bytes) -> None:
@@ -253,9 +254,11 @@ class NoiseServerMechanism(NoiseMechanism):
         psks = (self._plan.psk,) if self._plan.psks is None else self._plan.psks()
         hello = data[:-GATE_SIZE]
         tag = data[-GATE_SIZE:]
-        tags = ((candidate, gate_tag(gate_key(candidate, known), hello)) for candidate in psks)
-        psk = next((candidate for candidate, expected in tags if hmac.compare_digest(expected, tag)), None)
-        if psk is None:
+        for psk in psks:
+            expected = gate_tag(gate_key(psk, known), hello)
+            if hmac.compare_digest(expected, tag):
+                break
+        else:
             raise HandshakeFailed("NOISE: a HELLO from a client without the pre-shared key or our public key")
         message = self._fresh_message(hello[HEADER_SIZE:])
         if message is None:

@@ -54,7 +54,9 @@ class NoiseSealer:
             _LENGTH.pack_into(out, 0, size + overhead - _HEADER_SIZE)
             cipher.encrypt_into(b"".join(plaintext), out[_HEADER_SIZE:])
             return [out]
-        out = get_buffer(size + (size // MAX_RECORD_CONTENT + 1) * 2 * overhead)
+        max_records = size // MAX_RECORD_CONTENT + 1
+        # Each record may follow an empty one that announces a new key.
+        out = get_buffer(size + max_records * 2 * overhead)
         end = 0
         for piece in _contents(plaintext):
             if cipher.nonce >= self._last:
@@ -183,7 +185,9 @@ class NoiseOpener:
             taken = 1
             if len(partial) < _HEADER_SIZE:
                 return None
-        end = taken + _HEADER_SIZE + self._checked_length(_LENGTH.unpack_from(partial)[0]) - len(partial)
+        length = self._checked_length(_LENGTH.unpack_from(partial)[0])
+        missing = _HEADER_SIZE + length - len(partial)
+        end = taken + missing
         partial += view[taken:end]
         return end if end <= len(view) else None
 

@@ -94,9 +94,8 @@ class NoiseClient:
 
     def __repr__(self) -> str:
         suite = self._plan.suite
-        return (
-            f"NoiseClient({self.keys!r}, {self._plan.pattern.name}, {suite.records.name}, {suite.hash_name})"
-        )
+        pattern = self._plan.pattern
+        return f"NoiseClient({self.keys!r}, {pattern.name}, {suite.records.name}, {suite.hash_name})"
 
 
 def checked_psk(psk: bytes | None) -> bytes:

@@ -117,9 +117,9 @@ class EpochKeys:
     def sealing_key(self, random: Callable[[int], bytes]) -> tuple[bytes, bytes]:
         """Return a nonce and the key to seal with."""
         rest = random(_RANDOM_SIZE)
-        return self._masked(self.sealing_number.to_bytes(_NUMBER_SIZE, "big"), rest) + rest, self._key(
-            self.sealing_number
-        )
+        number = self.sealing_number.to_bytes(_NUMBER_SIZE, "big")
+        nonce = self._masked(number, rest) + rest
+        return nonce, self._key(self.sealing_number)
 
     def opening_key(self, nonce: bytes) -> bytes | None:
         """Return the key for a datagram with this nonce; None for an outsider's, or if we lack the list."""
@@ -140,8 +140,11 @@ class EpochKeys:
             for number in self._unreadable.values()
             if self.newest < number <= self.newest + _MAX_LISTS_AHEAD
         )
+        if not numbers:
+            return 0
+        commonest, count = numbers.most_common(1)[0]
         needed = min(_MIN_SIGHTINGS, len(self._unreadable))
-        return next((number for number, count in numbers.most_common(1) if count >= needed), 0)
+        return commonest if count >= needed else 0
 
     def is_behind(self, nonce: bytes) -> bool:
         """Whether the sender of this nonce has an older list, and so may be unable to read our announcements."""

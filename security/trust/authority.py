@@ -178,7 +178,8 @@ class Authority:
         if known == membership.authority:
             return
         if rotation is None or known not in rotation.keys:
-            words, previous = (Fingerprint.of(key).words for key in (membership.authority, known))
+            words = Fingerprint.of(membership.authority).words
+            previous = Fingerprint.of(known).words
             remedy = shell_command("covey", "join", "accept", path, "--dir", self.directory)
             raise OptionError(
                 "membership",
@@ -280,9 +281,8 @@ def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
 
     Raises KeyFileError if the folder has no membership, or its authority did not sign `text` with its current key.
     """
-    list_path, membership_path = (
-        os.path.join(directory, name) for name in (REVOCATIONS_FILE, MEMBERSHIP_FILE)
-    )
+    list_path = os.path.join(directory, REVOCATIONS_FILE)
+    membership_path = os.path.join(directory, MEMBERSHIP_FILE)
     files = read_existing(membership_path, list_path)
     membership = read_document(membership_path, MEMBERSHIP_TITLE, Membership.decode)
     keys = _keys(membership, rotation_in({**files, f"{path} (new)": text}, membership))
@@ -292,7 +292,9 @@ def newer_list(directory: str, path: str, text: str) -> RevocationList | None:
     current = membership.revocations
     with contextlib.suppress(KeyFileError):  # The file may be missing or damaged.
         current = _later_list(current, list_path, files.get(list_path, ""), keys)
-    return current if current != candidate and _later_list(current, path, text, keys) is current else None
+    if current == candidate:
+        return None
+    return current if _later_list(current, path, text, keys) is current else None
 
 
 def rotation_in(files: Mapping[str, str], membership: Membership) -> Rotation | None:
@@ -304,7 +306,8 @@ def rotation_in(files: Mapping[str, str], membership: Membership) -> Rotation | 
     for path, text in files.items():
         try:
             data = find_armored(ROTATION_TITLE, text)
-            found += [] if data is None else [Rotation.decode(data)]
+            if data is not None:
+                found.append(Rotation.decode(data))
         except ProtocolError as error:
             raise KeyFileError(path, str(error)) from error
     ours = [

@@ -129,10 +129,8 @@ class Certificate(Document):
 
     def replaces(self, other: Certificate) -> bool:
         """Whether this certificate supersedes another for the same key, that is, whether it starts later."""
-        ours, theirs = (
-            (certificate.not_before, certificate.not_after, certificate.serial)
-            for certificate in (self, other)
-        )
+        ours = (self.not_before, self.not_after, self.serial)
+        theirs = (other.not_before, other.not_after, other.serial)
         return ours > theirs
 
 
@@ -235,9 +233,11 @@ class Rotation(Value):
 
         Raises OptionError if there were too many rotations or there are too many certificates.
         """
-        keys = (*(previous.keys if previous is not None else (old.public_bytes,)), new.public_bytes)
+        old_keys = (old.public_bytes,) if previous is None else previous.keys
+        old_signatures = () if previous is None else previous.signatures
+        keys = (*old_keys, new.public_bytes)
         signed = old.sign(_NEXT_KEY_PURPOSE, text8("mesh", mesh) + new.public_bytes)
-        signatures = (*(previous.signatures if previous is not None else ()), signed)
+        signatures = (*old_signatures, signed)
         ids = sorted({key_id(certificate.encode()) for certificate in certificates})
         if len(signatures) > _MAX_STEPS or len(ids) > _MAX_CERTIFICATES:
             raise OptionError(
@@ -279,9 +279,9 @@ class Rotation(Value):
 
     def keeps(self, certificate: Certificate) -> bool:
         """Whether a certificate that an old key signed stays valid."""
-        return key_id(certificate.encode()) in self.certificates and any(
-            certificate.is_issued_by(key) for key in reversed(self.keys[:-1])
-        )
+        if key_id(certificate.encode()) not in self.certificates:
+            return False
+        return any(certificate.is_issued_by(key) for key in reversed(self.keys[:-1]))
 
 
 def document_text(title: str, data: bytes, rotation: bytes = b"") -> str:

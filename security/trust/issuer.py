@@ -45,6 +45,7 @@ from .signing import SEED_SIZE, Signer, text8
 
 _MIN_PASSPHRASE_LENGTH = 8
 """Minimum length in characters. Anyone who has the file can make unlimited guesses at 0.2 s each."""
+_MIN_DISTINCT_CHARACTERS = 4
 _MIN_DIGITS = 4
 """Minimum length of a fingerprint prefix that selects a member."""
 
@@ -99,7 +100,7 @@ class Issuer:
         """
         name = os.fspath(folder)
         check_name(mesh)
-        if passphrase is not None and (len(passphrase) < _MIN_PASSPHRASE_LENGTH or len(set(passphrase)) < 4):
+        if passphrase is not None and _is_easy_to_guess(passphrase):
             raise OptionError(
                 "passphrase",
                 f"is too easy to guess for an authority; use {_MIN_PASSPHRASE_LENGTH} characters or more",
@@ -220,7 +221,8 @@ class Issuer:
             number = max(number, current.number) + 1
         entry = replace(last, revoked=revoked, number=number)
         self._apply(entry, self._next_list(entry, revoked) if number > current.number else None)
-        self.has_withdrawn |= bool(last.certificates and last.revoked)
+        if last.certificates and last.revoked:
+            self.has_withdrawn = True
         self.notices.append(f"completed an interrupted command: {', '.join(last.names)} {last.action}")
 
     def _commit(self, entry: Entry) -> None:
@@ -304,10 +306,11 @@ class Issuer:
                     certificate = replace(certificate, not_before=begins, not_after=end)
             signed = certificate.signed(self._signer)
             withdrawn = frozenset[bytes]()
+            number = revocations.number
             if previous is not None and permits_more(previous, signed):
                 withdrawn = frozenset((certificate_id(previous),))
                 self.has_withdrawn = True
-            number = revocations.number + bool(withdrawn)
+                number += 1
             time = now or certificate.not_before
             self._commit(Entry("approved", time, (signed.name,), (signed.encode(),), withdrawn, number))
             return signed
@@ -414,6 +417,10 @@ class Issuer:
         if self._epoch is None or self._epoch.number != number:
             self._epoch = EpochSecret(MAX_LISTS, self._secret).at(number)
         return self._epoch.value
+
+
+def _is_easy_to_guess(passphrase: bytes) -> bool:
+    return len(passphrase) < _MIN_PASSPHRASE_LENGTH or len(set(passphrase)) < _MIN_DISTINCT_CHARACTERS
 
 
 def check_name(mesh: str) -> None:

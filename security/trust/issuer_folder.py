@@ -182,12 +182,9 @@ def _member_file(certificate: Certificate) -> str:
 def read_keys(folder: str, passphrase: PassphraseSource | None) -> tuple[str, Signer, bytes]:
     """Return an authority's mesh, signer and announcement secret. Raises KeyFileError or WrongPassphrase."""
     path = os.path.join(folder, SIGNING_KEY_FILE)
+    create_command = ("covey", "authority", "new", "MESH")
     try:
-        values = parse_zpl(
-            read_key_file(
-                path, secret=True, create_command=("covey", "authority", "new", "MESH"), mark="kept"
-            )
-        )
+        values = parse_zpl(read_key_file(path, secret=True, create_command=create_command, mark="kept"))
         mesh = values["metadata/mesh"]
         stored = values["authority/kept"]
         public = bytes.fromhex(values["authority/public-key"])

@@ -40,7 +40,7 @@ _KEY_SIZE = 32
 _SEALED_SIZE = SECRET_SIZE + 48
 _MAX_SIZE = len(_MAGIC) + _KEY_SIZE + _SEALED_SIZE + 6 + MAX_CERTIFICATE + MAX_REVOCATIONS + SIGNATURE_SIZE
 _REQUEST_MAGIC = b"CVJ\x01"
-_MAX_REQUEST_SIZE = len(_REQUEST_MAGIC) + 256 + 64 + SIGNATURE_SIZE
+_MAX_REQUEST_SIZE = len(_REQUEST_MAGIC) + 256 + 2 * _KEY_SIZE + SIGNATURE_SIZE
 
 
 class Membership(Value):
@@ -124,8 +124,8 @@ class JoinRequest(Document):
         """Return the decoded request. Raises ProtocolError if it is malformed, or its signature is wrong."""
         reader = Reader(data, "a join request", _REQUEST_MAGIC, _MAX_REQUEST_SIZE)
         name = reader.text()
-        curve_key = reader.take(32)
-        signing_key = reader.take(32)
+        curve_key = reader.take(_KEY_SIZE)
+        signing_key = reader.take(_KEY_SIZE)
         request = cls(name, curve_key, signing_key, signature=reader.end()[1])
         if not is_canonical_key(curve_key):
             raise ProtocolError("a join request without a valid CURVE key")

@@ -90,7 +90,9 @@ def _read_documents(ours: IssuerFolder, path: str) -> tuple[list[Certificate], l
     membership = os.path.join(path, MEMBERSHIP_FILE)
     if os.path.lexists(membership):
         found = read_document(membership, MEMBERSHIP_TITLE, Membership.decode)
-        lists += [found.revocations] if found.authority in ours.public_keys else []
+        if found.authority in ours.public_keys:
+            lists.append(found.revocations)
     if not lists:
         raise KeyFileError(path, "neither a copy of this authority nor the folder of one of its members")
-    return copy.members() if os.path.isdir(copy.members_path) else [], lists
+    members = copy.members() if os.path.isdir(copy.members_path) else []
+    return members, lists

@@ -113,13 +113,19 @@ class Permissions(Value):
         groups = self.groups
         if self.whisper.given is not None:
             given = (_ALL_GROUPS,) if groups.given is None else groups.given
-            groups = Patterns((*given, *(_WHISPER + pattern for pattern in self.whisper.given or ("",))))
+            whisper = self.whisper.given or ("",)  # A bare prefix forbids all whispers.
+            prefixed = tuple(_WHISPER + pattern for pattern in whisper)
+            groups = Patterns((*given, *prefixed))
         return b"".join(map(_encode, (self.publish, self.subscribe, groups, self.offer, self.call)))
 
     @classmethod
     def read(cls, reader: Reader) -> Self:
         """Read the permissions from `reader`. Raises ProtocolError if they are malformed."""
-        publish, subscribe, groups, offer, call = (_read(reader) for _ in range(5))
+        publish = _read(reader)
+        subscribe = _read(reader)
+        groups = _read(reader)
+        offer = _read(reader)
+        call = _read(reader)
         given = list(groups.given or ())
         whisper = list[str]()
         while given and given[-1].startswith(_WHISPER):
@@ -127,9 +133,8 @@ class Permissions(Value):
         if not whisper:
             return cls(publish, subscribe, groups, offer, call)
         groups = EVERYTHING if given == [_ALL_GROUPS] else Patterns(tuple(given))
-        return cls(
-            publish, subscribe, groups, offer, call, NOTHING if whisper == [""] else Patterns(tuple(whisper))
-        )
+        recipients = NOTHING if whisper == [""] else Patterns(tuple(whisper))
+        return cls(publish, subscribe, groups, offer, call, recipients)
 
 
 def _encode(patterns: Patterns) -> bytes:

@@ -280,9 +280,11 @@ class MemberAnnouncements:
             content = self._nacl.crypto_box_open_afternm(inner[_KEY_SIZE:], nonce, self._shared_with(sender))
         except self._error:
             return None
-        body_at = int.from_bytes(content[:2], "big") + _LENGTHS_SIZE
-        end = body_at + int.from_bytes(content[2:_LENGTHS_SIZE], "big")
-        return (content[_LENGTHS_SIZE:body_at], sender, content[body_at:end]) if end <= len(content) else None
+        body_end = _LENGTHS_SIZE + int.from_bytes(content[:2], "big")
+        certificate_end = body_end + int.from_bytes(content[2:_LENGTHS_SIZE], "big")
+        if certificate_end > len(content):
+            return None
+        return content[_LENGTHS_SIZE:body_end], sender, content[body_end:certificate_end]
 
     def _shared_with(self, key: bytes) -> bytes:
         shared = self._shared.get(key)

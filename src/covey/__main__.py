@@ -11,7 +11,8 @@ _SHORT_COMMANDS = frozenset({"call", "find", "get", "peers", "pub"})
 
 def main() -> int:
     """Run the command line and return its exit status."""
-    is_short = next((word for word in sys.argv[1:] if not word.startswith("-")), "") in _SHORT_COMMANDS
+    command = next((word for word in sys.argv[1:] if not word.startswith("-")), "")
+    is_short = command in _SHORT_COMMANDS
     # Imports create many long-lived objects, which every collection would traverse. A short command needs none.
     gc.set_threshold(200_000 if is_short else 50_000)
     from covey.system.limits import raise_file_limit

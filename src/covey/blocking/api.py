@@ -233,7 +233,8 @@ class Blocking:
     def __dir__(self) -> list[str]:
         own = [name for name in ("close", "next", "open") if hasattr(type(self), name)]
         own += [name for name in super().__dir__() if name.startswith("__")]
-        return sorted({*own, *(name for name in dir(self._inner) if not name.startswith("_"))})
+        public = [name for name in dir(self._inner) if not name.startswith("_")]
+        return sorted({*own, *public})
 
     def __del__(self) -> None:
         try:
@@ -309,9 +310,9 @@ def _wrapped(value: Any, keep_alive: object) -> Any:
 
 def _unwrap_all(arguments: Iterable[Any], options: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
     """Apply `_unwrap` to all arguments of a call."""
-    return [_unwrap(argument) for argument in arguments], {
-        key: _unwrap(value) for key, value in options.items()
-    }
+    args = [_unwrap(argument) for argument in arguments]
+    kwargs = {key: _unwrap(value) for key, value in options.items()}
+    return args, kwargs
 
 
 def _name_in(arguments: list[Any], options: dict[str, Any]) -> str | None:
@@ -594,8 +595,11 @@ def _copy_signature(
             "timeout", inspect.Parameter.KEYWORD_ONLY, default=None, annotation="float | None"
         )
         parameters = list(signature.parameters.values())
-        at = len(parameters) - (bool(parameters) and parameters[-1].kind is inspect.Parameter.VAR_KEYWORD)
-        signature = signature.replace(parameters=[*parameters[:at], extra, *parameters[at:]])
+        if parameters and parameters[-1].kind is inspect.Parameter.VAR_KEYWORD:
+            parameters.insert(-1, extra)
+        else:
+            parameters.append(extra)
+        signature = signature.replace(parameters=parameters)
     wrapper.__doc__ = _without_await(original.__doc__)
     wrapper.__module__ = _MODULE
     del wrapper.__wrapped__  # type: ignore[attr-defined]
