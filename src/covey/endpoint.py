@@ -87,9 +87,8 @@ class TcpAddress(Value):
 def _parse_port(text: str, endpoint: str, *, wildcard: bool) -> int:
     port = 0 if text == "*" and wildcard else parse_number(text, 65535)
     if port is None:
-        raise EndpointError(
-            endpoint, f"{text!r} is not a port; use a number up to 65535" + (" or *" * wildcard)
-        )
+        alternative = " or *" if wildcard else ""
+        raise EndpointError(endpoint, f"{text!r} is not a port; use a number up to 65535{alternative}")
     if port == 0 and not wildcard:
         raise EndpointError(endpoint, "cannot connect to port 0")
     return port
@@ -144,10 +143,13 @@ def _ipv4_or_name(host: str) -> str | None:
 
 def _ipv4(parts: list[str]) -> str | None:
     """Convert numbers to an IPv4 address like `inet_aton`: the last one fills the remaining bytes. None if invalid."""
-    *first, last = (_aton_number(part) for part in parts)
-    if len(first) > 3 or max(first, default=0) > 255 or last >= 256 ** (4 - len(first)):
+    octets = [_aton_number(part) for part in parts]
+    last = octets.pop()
+    last_size = 4 - len(octets)
+    if last_size < 1 or max(octets, default=0) > 255 or last >= 256**last_size:
         return None
-    return ".".join(map(str, (*first, *last.to_bytes(4 - len(first)))))
+    octets.extend(last.to_bytes(last_size))
+    return ".".join(map(str, octets))
 
 
 def _aton_number(text: str) -> int:

@@ -65,7 +65,8 @@ def _is_importing(frame: FrameType | None) -> bool:
         module = str(frame.f_globals.get("__name__"))
         if is_in_import and module.startswith("covey."):
             return True
-        is_in_import |= module.startswith(("importlib", "_frozen_importlib"))
+        if module.startswith(("importlib", "_frozen_importlib")):
+            is_in_import = True
         frame = frame.f_back
     return False
 
@@ -74,7 +75,8 @@ def _before_fork() -> None:
     this_thread = _get_ident()
     held: list[Any] = []
     _held[this_thread] = held
-    for lock in [*(lock for get_locks in _lock_sources for lock in get_locks()), _import_gate]:
+    locks = [lock for get_locks in _lock_sources for lock in get_locks()]
+    for lock in [*locks, _import_gate]:
         if lock.acquire(timeout=_LOCK_TIMEOUT):
             held.append(lock)  # noqa: PERF401 - Ctrl-C must not lose the list.
     deadline = monotonic() + _TIMEOUT

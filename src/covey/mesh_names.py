@@ -90,7 +90,8 @@ _shared_nodes: dict[_Key, asyncio.Task[SocketNames]] = {}
 async def _with_shared(running: Program, use: Callable[[SocketNames], Awaitable[T]]) -> T:
     """Get the shared node and use it in one step, so that it cannot leave while the caller's loop is busy."""
     variables = {**os.environ, TEST_PORT: str(isolation_port())}
-    key = running, frozenset(item for item in variables.items() if item[0].startswith("COVEY_"))
+    settings = frozenset((name, value) for name, value in variables.items() if name.startswith("COVEY_"))
+    key = running, settings
     starting = _shared_nodes.get(key)
     if starting is None:
         starting = asyncio.create_task(_start(running, key))

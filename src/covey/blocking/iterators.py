@@ -156,9 +156,8 @@ class Reader:
         async with self._filling:
             try:
                 if not self.buffer:
-                    self.buffer.extend(
-                        await self._source.next_many() if many else [await anext(self._source)]
-                    )
+                    items = await self._source.next_many() if many else [await anext(self._source)]
+                    self.buffer.extend(items)
                     if self._take_ready is not None:
                         self.buffer.extend(self._take_ready())
             except StopAsyncIteration:

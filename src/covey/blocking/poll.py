@@ -53,13 +53,15 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
             has_news = any(socket.state & wanted or socket.interruption for socket, wanted in sockets)
             due = min((socket.loop.due for socket, _ in sockets), default=until) - monotonic()
             pause = 0.0 if has_news else max(0.0, min(left, due))
-            events = dict(poller.poll(None if pause == float("inf") else pause * 1000 + (pause > 0)))
+            milliseconds = pause * 1000 + 1 if pause > 0 else 0.0
+            events = dict(poller.poll(None if pause == float("inf") else milliseconds))
         finally:
             for socket, _ in sockets:
                 socket.loop.end_poll()
-        found = ready_sockets + [
+        ready_descriptors: list[tuple[Item, int]] = [
             (item, _bits(events[item])) for item, _ in items if isinstance(item, int) and item in events
         ]
+        found = ready_sockets + ready_descriptors
         has_timed_out = left <= 0 and not has_news
         if found or has_timed_out:
             return found

@@ -127,9 +127,10 @@ class BlockingSocket(Generic[S]):
 
     def _detect_stream(self, began: float) -> None:
         """Start batching if the program is sending a long burst."""
-        self._burst_length = (
-            self._burst_length + 1 if began - self._last_sent < _MAX_BURST_GAP else self._burst_length // 2
-        )
+        if began - self._last_sent < _MAX_BURST_GAP:
+            self._burst_length += 1
+        else:
+            self._burst_length //= 2
         self._last_sent = monotonic()
         is_burst = self._burst_length > _MIN_BURST_LENGTH
         if is_burst and not self.is_streaming and not 0 < self.socket.sndhwm < MAX_BATCH:
@@ -331,8 +332,12 @@ class BlockingSocket(Generic[S]):
     def state(self) -> int:
         """The socket's readiness, as a mask of `CAN_RECEIVE` and `CAN_SEND`."""
         socket = self.socket
-        can_receive = bool(self.received) or socket.can_receive
-        return CAN_RECEIVE * can_receive + CAN_SEND * socket.can_send
+        state = 0
+        if self.received or socket.can_receive:
+            state |= CAN_RECEIVE
+        if socket.can_send:
+            state |= CAN_SEND
+        return state
 
     def poll_events(self) -> int:
         """Read what has arrived, and return the state."""
@@ -405,7 +410,8 @@ class BlockingSocket(Generic[S]):
                     return None
                 left = None if until is None else until - monotonic()
                 if not loop.poll(self._poller, self._direct, left):
-                    return 0 if until is not None and monotonic() >= until else None
+                    has_timed_out = until is not None and monotonic() >= until
+                    return 0 if has_timed_out else None
                 with loop:
                     link.read()
 

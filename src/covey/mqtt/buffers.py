@@ -88,10 +88,10 @@ class BufferBudget:
         self._is_shedding = False
         sizes = {connection: connection.buffered() for connection in self._connections}
         total = sum(sizes.values())
-        for connection in sorted(sizes, key=sizes.__getitem__, reverse=True):
+        for connection, size in sorted(sizes.items(), key=lambda item: item[1], reverse=True):
             if total < 0.9 * self._hard_limit:
                 break
-            total -= sizes[connection]
+            total -= size
             connection.evict()
 
     def check(self) -> None:

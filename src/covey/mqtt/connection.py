@@ -89,6 +89,7 @@ _LINGER = 1.0
 """Seconds for which a closed connection is still read. Closing at once would reset it, and the client would never see
 the reason."""
 _PUBACK = bytes((PUBACK << 4, 2))
+_NO_PROPERTIES = b"\0"
 _V3_RETURN_CODES = {
     UNSUPPORTED_VERSION: 1,
     BAD_CLIENT: 2,
@@ -209,9 +210,8 @@ class ClientConnection(asyncio.Protocol):
         self._update_reading()
 
     def _update_reading(self) -> None:
-        is_blocked = (
-            self._task is not None or self._is_throttled or self._unread_replies > _MAX_UNREAD_REPLIES
-        )
+        has_reply_backlog = self._unread_replies > _MAX_UNREAD_REPLIES
+        is_blocked = self._task is not None or self._is_throttled or has_reply_backlog
         should_pause = is_blocked and not self._is_closed
         if should_pause != self._is_paused and not self._input_ended:
             self._is_paused = should_pause
@@ -417,7 +417,8 @@ class ClientConnection(asyncio.Protocol):
             self._packets = self._reader.read(self._input.popleft())
         elif self._deferred and not _is_subscribe(incoming):
             # Consecutive SUBSCRIBE packets share one lookup.
-            self._packets = chain([incoming] if incoming else [], self._packets)
+            if incoming:
+                self._packets = chain([incoming], self._packets)
             self._wait_for(self._replay_deferred())
         elif incoming is not None:
             self._handle(incoming)
@@ -489,10 +490,10 @@ class ClientConnection(asyncio.Protocol):
             self._handle_subscribe(session, content)
         elif kind == UNSUBSCRIBE:
             identifier, names = read_unsubscribe(content, version)
-            codes = bytes(
-                0 if self._broker.exchange.unsubscribe(session, name) else NO_SUBSCRIPTION for name in names
-            )
-            self._reply(packet(UNSUBACK << 4, identifier + (b"\0" + codes if version == 5 else b"")))
+            unsubscribe = self._broker.exchange.unsubscribe
+            codes = bytes(GRANTED if unsubscribe(session, name) else NO_SUBSCRIPTION for name in names)
+            results = _NO_PROPERTIES + codes if version == 5 else b""
+            self._reply(packet(UNSUBACK << 4, identifier + results))
         elif kind == PUBREL:
             number, _ = read_ack(kind, content, version)
             session.received.discard(number)
@@ -570,7 +571,8 @@ class ClientConnection(asyncio.Protocol):
         self._reader.max_packet = limits.largest
         self._reader.max_aliases = limits.aliases
         properties = encode_properties(granted) if request.version == 5 else b""
-        self.send(packet(CONNACK << 4, bytes((existed and request.version > 3, GRANTED)) + properties))
+        session_present = existed and request.version > 3
+        self.send(packet(CONNACK << 4, bytes((session_present, GRANTED)) + properties))
         _log.info("the MQTT client %r connected from %s", client[:80], self.address)
         broker.sessions.attach(self.session, self)
         broker.cluster.client_connected(self.session)
@@ -643,7 +645,8 @@ class ClientConnection(asyncio.Protocol):
                     self._broker.admission.warn(
                         self.address, f"the MQTT client {client!r} cannot subscribe: {error}"
                     )
-        self._reply(packet(SUBACK << 4, identifier + (b"\0" if session.version == 5 else b"") + codes))
+        properties = _NO_PROPERTIES if session.version == 5 else b""
+        self._reply(packet(SUBACK << 4, identifier + properties + codes))
         self._replays += to_replay.values()
 
 

@@ -122,9 +122,8 @@ class Bridge:
                 subscription = self._node.subscribe(pattern.text, exact=pattern.is_exact)
                 subscription.wants_current = False  # `KeptValues` compares the values of publishers.
                 subscription.forgotten = partial(self._handle_forgotten, state)
-                forwarders.append(
-                    partial(self._forward, state, await stack.enter_async_context(subscription))
-                )
+                messages = await stack.enter_async_context(subscription)
+                forwarders.append(partial(self._forward, state, messages))
             # Retained messages are cleared if the mesh has no value for them, so all values must be known first.
             for message in await self._route.kept_values(self._node):
                 self._handle_kept(state, message)

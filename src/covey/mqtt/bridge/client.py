@@ -286,12 +286,7 @@ class BrokerClient:
         client.on_unsubscribe = lambda _c, _u, mid, reasons, _p: post(self._handle_reply, mid, reasons)
         client.on_publish = lambda _c, _u, mid, reason, _p: post(self._handle_puback, mid, reason)
         client.on_message = lambda _c, _u, message: self._post_message(message)
-        client.on_disconnect = lambda _c, _u, flags, reason, _p: post(
-            self._handle_end,
-            f"it disconnected: {reason}"
-            if flags.is_disconnect_packet_from_server
-            else "the connection ended",
-        )
+        client.on_disconnect = lambda _c, _u, flags, reason, _p: self._post_disconnect(flags, reason)
         client.on_end = self._post_end
         properties: Any = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
         properties.ReceiveMaximum = _RECEIVE_MAXIMUM
@@ -310,6 +305,12 @@ class BrokerClient:
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
         close_paho(self._paho)
+
+    def _post_disconnect(self, flags: paho.DisconnectFlags, reason: object) -> None:
+        if flags.is_disconnect_packet_from_server:
+            self._post(self._handle_end, f"it disconnected: {reason}")
+        else:
+            self._post(self._handle_end, "the connection ended")
 
     def _post_end(self, reason: str) -> None:
         self._has_ended.set()

@@ -39,7 +39,8 @@ class KeptValues:
         topic = message.topic
         node = message.sender.uuid
         known = self._by_topic.get(topic, {}).get(node)
-        if message.published <= (known.published if known else self._forgotten.get(hash((topic, node)), -1)):
+        outdated_until = known.published if known else self._forgotten.get(hash((topic, node)), -1)
+        if message.published <= outdated_until:
             return True
         self._remove(topic, node)
         if self._bytes + _size(message) > MAX_BYTES:

@@ -157,9 +157,9 @@ def _locate(host: str) -> tuple[str, tuple[str, ...]]:
         names = [socket.gethostname().lower(), f"{socket.gethostname().lower()}.local"]
         names += sorted(ip for ip in own if not ip_address(ip).is_loopback)
         return machine_id(), tuple(names[:_MAX_NAMES])
-    return "", (host, *sorted(address for address in addresses if not ip_address(address).is_global))[
-        :_MAX_NAMES
-    ]
+    private = sorted(address for address in addresses if not ip_address(address).is_global)
+    names = [host, *private]
+    return "", tuple(names[:_MAX_NAMES])
 
 
 @lru_cache(64)

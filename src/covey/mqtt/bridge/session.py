@@ -180,7 +180,7 @@ class Session:
     def _count_unacknowledged(self) -> None:
         messages = list(self.client.in_flight.values())
         if messages and messages[0].retain:
-            self._state.suspects[hash(messages[0][:2])] += 1
+            self._state.suspects[_suspect_key(messages[0])] += 1
         for message in messages:
             if not message.retain:
                 self._state.losses.add("the connection ended before the acknowledgement", message.topic)
@@ -244,10 +244,9 @@ class Session:
         """Subscribe briefly, to see the retained messages of topics that do not enter the mesh."""
         if not filters or not self.client.can_retain:
             return
-        replies = asyncio.gather(
-            *(self.client.subscribe(topic_filter, no_local=False) for topic_filter in filters)
-        )
-        refusals = dict(zip(filters, await self._round_trip(replies) or (), strict=False))
+        replies = [self.client.subscribe(topic_filter, no_local=False) for topic_filter in filters]
+        reasons = await self._round_trip(asyncio.gather(*replies))
+        refusals = dict(zip(filters, reasons or (), strict=False))
         if any(refusals.values()) and not self._was_refused:
             self._was_refused = True
             name, reason = next(item for item in refusals.items() if item[1])
@@ -306,9 +305,8 @@ class Session:
         del self._retained[topic]
         self._withdrawn.discard(topic)
         if self.client.can_retain:
-            self.client.publish(
-                Outgoing(topic, b"", True, mark._replace(bridge=self._state.node.uuid.hex).encode())
-            )
+            own_mark = mark._replace(bridge=self._state.node.uuid.hex)
+            self.client.publish(Outgoing(topic, b"", retain=True, properties=own_mark.encode()))
 
     # -- to the broker
 
@@ -332,7 +330,7 @@ class Session:
         outgoing = Outgoing(topic, to_payload(message.encoding, message.data), retain, properties)
         if outgoing.size > self.client.max_packet:
             state.losses.add(f"the broker accepts at most {self.client.max_packet} bytes", topic)
-        elif retain and state.suspects and state.suspects[hash(outgoing[:2])] >= _MAX_DISCONNECTS:
+        elif retain and state.suspects and state.suspects[_suspect_key(outgoing)] >= _MAX_DISCONNECTS:
             state.losses.add("the broker ends the connection when it gets this value", topic)
         else:
             self.client.publish(outgoing)
@@ -353,7 +351,7 @@ class Session:
             self._state.losses.add(f"the broker rejects it ({rejection})", message.topic)
             self._retained.pop(message.topic, None)
         elif self._state.suspects:
-            self._state.suspects.pop(hash(message[:2]), None)
+            self._state.suspects.pop(_suspect_key(message), None)
 
     # -- from the broker
 
@@ -363,9 +361,8 @@ class Session:
         try:
             topic = message.topic
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
-            has_returned = any(
-                self._is_own(mark, is_retained=bool(message.retain)) for mark in reversed(marks)
-            )
+            is_retained = bool(message.retain)
+            has_returned = any(self._is_own(mark, is_retained=is_retained) for mark in reversed(marks))
             if message.retain:
                 self._observe(topic, marks[-1] if marks else _FOREIGN, is_cleared=not message.payload)
             if has_returned:
@@ -415,6 +412,10 @@ class Session:
         if is_kept:
             state.imported.add(topic)
             self._confirmed.add(topic)
+
+
+def _suspect_key(message: Outgoing) -> int:
+    return hash((message.topic, message.payload))
 
 
 def _origin(message: TopicMessage[Any]) -> tuple[str, str]:

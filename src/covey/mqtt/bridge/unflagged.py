@@ -60,10 +60,10 @@ class UnflaggedValues:
             self._pending = set()
             started = time.monotonic()
             for message in await self._route.kept_values(self._node, pending):
-                if (
-                    not message.keep
-                    and self._is_kept.get(hash((message.topic, message.sender.uuid))) is False
-                ):
+                if message.keep:
+                    continue
+                key = hash((message.topic, message.sender.uuid))
+                if self._is_kept.get(key) is False:
                     found(message)
             # A lookup is slow if the mesh keeps many values, and some publishers never run out of new topics.
             await asyncio.sleep(max(_LOOKUP_INTERVAL, 5 * (time.monotonic() - started)))

@@ -82,7 +82,8 @@ class OtherBroker:
     def set_will(self, topic: str, will: Retained | None) -> None:
         """Store or remove a will."""
         former = self.wills.pop(topic, None)
-        self._will_bytes -= statement_size(former) if former else 0
+        if former:
+            self._will_bytes -= statement_size(former)
         if will is not None and self._will_bytes < _MAX_WILL_BYTES:
             self.wills[topic] = will
             self._will_bytes += statement_size(will)

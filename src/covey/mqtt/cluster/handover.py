@@ -109,9 +109,8 @@ class Handover:
         self._fetching[key] = done
         try:
             async with self._slots:
-                return await self._fetch(
-                    ClientSession(client, guest, self._exchange.accounts), is_clean=is_clean
-                )
+                session = ClientSession(client, guest, self._exchange.accounts)
+                return await self._fetch(session, is_clean=is_clean)
         finally:
             del self._fetching[key]
             done.set()
@@ -119,12 +118,11 @@ class Handover:
     async def _fetch(self, session: ClientSession, *, is_clean: bool) -> ClientSession | None:
         others = list(self._cluster.others.values())
         holding = set() if is_clean else {other for other in others if wire.HOLD in other.peer.services}
-        answers = await asyncio.gather(
-            *(
-                self._ask(other, wire.HOLD if other in holding else wire.CLAIM, session.key)
-                for other in others
-            )
-        )
+        requests = []
+        for other in others:
+            service = wire.HOLD if other in holding else wire.CLAIM
+            requests.append(self._ask(other, service, session.key))
+        answers = await asyncio.gather(*requests)
         found = {other: state for other, state in zip(others, answers, strict=True) if state is not None}
         if is_clean or not found:
             self._exchange.accounts.dropped += sum(state.message_count for state in found.values())
@@ -155,9 +153,8 @@ class Handover:
         self, other: OtherBroker, service: str, key: str, timeout: float = _ANSWER_TIMEOUT
     ) -> SessionState | None:
         try:
-            state: SessionState | None = wire.decode_session(
-                await self._node.call(service, key.encode(), peer=other.peer, timeout=timeout)
-            )
+            answer = await self._node.call(service, key.encode(), peer=other.peer, timeout=timeout)
+            state: SessionState | None = wire.decode_session(answer)
         except (CoveyError, msgspec.DecodeError, UnicodeDecodeError, TypeError) as error:
             _log.info("the broker %s did not answer for a session: %s", other.peer.name, error)
             return None
@@ -224,10 +221,10 @@ class Handover:
         moved = _MovedSession(session, self._exchange.accounts, stalled)
         with suppress(PacketRefused):
             for name, subscription in session.subscriptions.items():
-                if not (subscription.options.group or subscription.filter.startswith(RESERVED)):
-                    self._exchange.subscribe(
-                        moved, FilterRequest(name, subscription.filter, subscription.options, NEVER_RETAINED)
-                    )
+                if subscription.options.group or subscription.filter.startswith(RESERVED):
+                    continue
+                request = FilterRequest(name, subscription.filter, subscription.options, NEVER_RETAINED)
+                self._exchange.subscribe(moved, request)
         self._moved.append(moved)
         self._has_moved.set()
 

@@ -109,7 +109,9 @@ def statement_size(statement: Statement) -> int:
     if isinstance(statement, LastWill):
         message = statement.message
         return _STATEMENT_OVERHEAD + len(statement.topic) + (statement_size(message) if message else 0)
-    return _STATEMENT_OVERHEAD + (len(statement.client) if isinstance(statement, ClientConnected) else 0)
+    if isinstance(statement, ClientConnected):
+        return _STATEMENT_OVERHEAD + len(statement.client)
+    return _STATEMENT_OVERHEAD
 
 
 class MessageState(Value):
@@ -186,7 +188,8 @@ class SessionState(Value):
 def _moves(pending: Pending) -> bool:
     # The other broker may use all topics, but not necessarily all services.
     batch = pending.batch
-    return bool(pending.first & 6) and batch.sender != SERVICE and not batch.topic.startswith(RESERVED)
+    delivery_qos = pending.first >> 1 & 3
+    return delivery_qos > 0 and batch.sender != SERVICE and not batch.topic.startswith(RESERVED)
 
 
 decode_statements = Decoder(list[Statement]).decode

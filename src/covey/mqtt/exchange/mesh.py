@@ -95,9 +95,8 @@ class MeshLink:
 
     def set_last_words(self, topic: str, will: Batch | None) -> None:
         """Set or withdraw the will that subscribers get if this broker dies."""
-        self.outbox.submit(
-            self._set_last_words(topic, will), memory=len(topic) if will is None else will.memory
-        )
+        memory = len(topic) if will is None else will.memory
+        self.outbox.submit(self._set_last_words(topic, will), memory=memory)
 
     async def _set_last_words(self, topic: str, will: Batch | None) -> None:
         try:

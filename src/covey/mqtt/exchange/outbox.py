@@ -81,7 +81,8 @@ class Outbox:
         self._waiting.append(_Operation(work, fallback, memory, messages))
         self._memory += memory
         self._wake.set()
-        self.is_congested |= len(self._waiting) > _MAX_WAITING or self._memory > _MAX_WAITING_BYTES
+        if len(self._waiting) > _MAX_WAITING or self._memory > _MAX_WAITING_BYTES:
+            self.is_congested = True
         return None
 
     async def run(self) -> None:

@@ -100,11 +100,12 @@ class RetainedMessages:
         self._forget_cleared(topic)
         self.cleared[topic] = at
         self._cleared_memory += _CLEARED_OVERHEAD + text_size(topic)
-        while (
-            self._cleared_memory > _MAX_CLEARED_BYTES
-            or next(iter(self.cleared.values())) < at - TOMBSTONE_LIFETIME
-        ):
-            self._forget_cleared(next(iter(self.cleared)))
+        while True:
+            oldest, cleared_at = next(iter(self.cleared.items()))
+            has_expired = cleared_at < at - TOMBSTONE_LIFETIME
+            if self._cleared_memory <= _MAX_CLEARED_BYTES and not has_expired:
+                break
+            self._forget_cleared(oldest)
         self._note_change(topic)
         self.remove(topic)
 
@@ -117,7 +118,10 @@ class RetainedMessages:
         former = self._by_topic.get(batch.topic)
         if former is None and len(self._by_topic) >= MAX_RETAINED:
             return False
-        growth = _memory(batch) + (self._tree.growth(batch.topic) if former is None else -former.memory)
+        if former is None:
+            growth = _memory(batch) + self._tree.growth(batch.topic)
+        else:
+            growth = _memory(batch) - former.memory
         return growth <= 0 or self._memory + growth <= MAX_RETAINED_BYTES
 
     def put(
@@ -152,7 +156,10 @@ class RetainedMessages:
             displaced = former.displaced if former.presumed_dead else former
         message = RetainedMessage(stored, at, keeper, ends, presumed_dead, displaced)
         self._by_topic[topic] = message
-        self._memory += message.memory + (self._tree.growth(topic) if former is None else -former.memory)
+        if former is None:
+            self._memory += message.memory + self._tree.growth(topic)
+        else:
+            self._memory += message.memory - former.memory
         self._tree.add(topic, message)
         self._forget_cleared(topic)
         self._earliest_expiry = min(self._earliest_expiry, ends)

@@ -60,9 +60,8 @@ class RetainedFile:
         found = []
         for topic, payload, qos, properties, at, ends in rows:
             expires = 0.0 if ends is None else ends - time.time() + time.monotonic()
-            found.append(
-                (Batch(topic, [payload], qos, retain=True, properties=properties, expires=expires), at)
-            )
+            batch = Batch(topic, [payload], qos, retain=True, properties=properties, expires=expires)
+            found.append((batch, at))
         return found
 
     def _open(self, cleanup: ExitStack) -> list[_Row]:
@@ -92,9 +91,8 @@ class RetainedFile:
             execute(f"PRAGMA application_id = {_APPLICATION}")
         elif application != _APPLICATION:
             raise ResourceError(self._path, "is not a file of `covey mqtt --store`")
-        rows: list[_Row] = execute(
-            "SELECT topic, payload, qos, properties, at, ends FROM retained"
-        ).fetchall()
+        cursor = execute("SELECT topic, payload, qos, properties, at, ends FROM retained")
+        rows: list[_Row] = cursor.fetchall()
         execute("COMMIT")
         return rows
 

@@ -262,9 +262,8 @@ class Services:
                 if not self._providers(service):
                     await next_change()
                     continue
-                async with self._node.serve(
-                    service, partial(self._handle_call, service), drain=self._drain_time
-                ):
+                handler = partial(self._handle_call, service)
+                async with self._node.serve(service, handler, drain=self._drain_time):
                     while self._providers(service) and not self._is_draining:
                         await next_change()
         except CoveyError as error:
@@ -351,7 +350,8 @@ class Services:
 
     async def close(self) -> None:
         """Withdraw all services, and cancel all calls."""
-        await drain("the broker", [*self._calls, *(task for task, _ in self._offers.values())], 0)
+        offers = [task for task, _ in self._offers.values()]
+        await drain("the broker", [*self._calls, *offers], 0)
 
 
 async def _wait_received(session: ClientSession) -> None:

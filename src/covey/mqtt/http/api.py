@@ -67,6 +67,7 @@ _IO_TIMEOUT = 30.0
 _HEARTBEAT = 15.0
 """Seconds between comments in an idle event stream, which reveal dead clients and keep proxies from closing it."""
 _WRITE_SIZE = 64 << 10
+_DETECT_GZIP_OR_ZLIB = 32
 _NONCE_SIZE = 24
 _PROPERTY_HEADER = "covey-property-"
 _CODE_HEADER = "Covey-Error-Code"
@@ -336,9 +337,8 @@ class WebApi:
             raise _busy("Too many large requests are in progress.")
         with self._holding(size):
             if exact:
-                return await self._respond(
-                    request, kind_of(found[0]), to_payload(found[0].encoding, found[0].data)
-                )
+                newest = found[0]
+                return await self._respond(request, kind_of(newest), to_payload(newest.encoding, newest.data))
             async with _Output(request, _CONTENT_TYPES["json"]) as output:
                 await output.add(b"[")
                 for index, message in enumerate(found):
@@ -496,9 +496,8 @@ async def _next_item(items: AsyncIterator[object], output: _Output) -> object:
 
 
 async def _answer_preflight(request: web.Request) -> web.StreamResponse:
-    asked = re.findall(
-        rf"{_PROPERTY_HEADER}[a-z0-9_.-]+", request.headers.get("Access-Control-Request-Headers", "").lower()
-    )
+    requested = request.headers.get("Access-Control-Request-Headers", "").lower()
+    asked = re.findall(rf"{_PROPERTY_HEADER}[a-z0-9_.-]+", requested)
     headers = {
         "Access-Control-Allow-Methods": "GET, PUT, POST, DELETE",
         "Access-Control-Allow-Headers": ", ".join(("Authorization", "Content-Type", *asked)),
@@ -578,7 +577,7 @@ def _inflater_for(request: web.Request) -> zlib._Decompress | None:
     coding = request.headers.get("Content-Encoding", "identity").lower()
     if coding not in ("identity", "gzip", "deflate"):
         raise web.HTTPUnsupportedMediaType(text="The Content-Encoding must be gzip or deflate.\n")
-    return None if coding == "identity" else zlib.decompressobj(zlib.MAX_WBITS | 32)
+    return None if coding == "identity" else zlib.decompressobj(zlib.MAX_WBITS | _DETECT_GZIP_OR_ZLIB)
 
 
 def _decode_body(request: web.Request, body: bytes) -> tuple[EncodingName, bytes]:

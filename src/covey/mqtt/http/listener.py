@@ -137,7 +137,8 @@ class HttpConnection(asyncio.Protocol):
         is_new = self._transport is None
         self._transport = transport
         if is_new:
-            self._address = (transport.get_extra_info("peername") or ("",))[0]
+            peer = transport.get_extra_info("peername")
+            self._address = peer[0] if peer else ""
             self._deadline = asyncio.get_running_loop().call_later(HEADER_TIMEOUT, self._expire)
             if (evicted := self._listener.half_open.eviction_candidate()) is not None:
                 evicted._refuse("too many connections have not sent a request yet")

@@ -48,6 +48,9 @@ def detect_encoding(data: bytes) -> EncodingName:
 
 def _charset_in(parameters: list[str]) -> str:
     """Return the charset's codec, by default UTF-8. Python's other codecs are excluded: some take quadratic time."""
-    values = {key.strip(): value for key, _, value in (parameter.partition("=") for parameter in parameters)}
+    values = {}
+    for parameter in parameters:
+        key, _, value = parameter.partition("=")
+        values[key.strip()] = value
     name = normalize_encoding(values.get("charset", ""))
     return name if name in aliases or name in aliases.values() else "utf-8"

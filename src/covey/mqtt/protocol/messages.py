@@ -11,6 +11,7 @@ from .packets import EXPIRY, SUBSCRIPTION_ID, U16, encode_property, varint
 IDENTIFIERS: Final = [U16.pack(number) for number in range(65536)]
 """Encoded packet identifiers."""
 RETAIN: Final = 1
+_QOS_BITS: Final = 6
 DUPLICATE: Final = 8
 """PUBLISH flags (3.3.1)."""
 SERVICE: Final = "\0"
@@ -140,13 +141,12 @@ class Batch:
         topic = self.topic.encode()
         middle = b""
         if version == 5:
-            middle = self.properties + b"".join(
-                [encode_property(SUBSCRIPTION_ID, identifier) for identifier in ids]
-            )
+            encoded_ids = [encode_property(SUBSCRIPTION_ID, identifier) for identifier in ids]
+            middle = self.properties + b"".join(encoded_ids)
             if self.expires:
                 middle += encode_property(EXPIRY, min(round(self.expires_in), 0xFFFFFFFF))
             middle = varint(len(middle)) + middle
-        identifier_size = 2 if first & 6 else 0
+        identifier_size = 2 if first & _QOS_BITS else 0
         length = 2 + len(topic) + identifier_size + len(middle) + size
         start = bytes((first, length)) if length < 128 else bytes((first,)) + varint(length)
         found = start + U16.pack(len(topic)) + topic, middle

@@ -117,11 +117,12 @@ def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
     if not texts:
         return Batch(message.topic, payloads, 1, retain=message.keep, origin=origin)
     properties, expires = from_mesh(texts, message.sent)
+    qos = {"0": 0, "2": 2}.get(texts.get(_QOS, ""), 1)
     uid = texts.get(_UID, "")[:19]
     batch = Batch(
         message.topic,
         payloads,
-        {"0": 0, "2": 2}.get(texts.get(_QOS, ""), 1),
+        qos,
         retain=message.keep or _RETAIN in texts,
         properties=properties,
         expires=expires,

@@ -176,10 +176,10 @@ class PacketReader:
             lengths = data[identifier_end:until:size]
             until = at + size * (len(lengths) - len(lengths.lstrip(b"\0")))
         starts = range(at, until, size)
-        skip = body - at
-        named = topic_end - at
-        payloads = [data[start + skip : start + size] for start in starts]
-        identifiers = [data[start + named : start + named + 2] for start in starts] if qos else []
+        body_offset = body - at
+        id_offset = topic_end - at
+        payloads = [data[start + body_offset : start + size] for start in starts]
+        identifiers = [data[start + id_offset : start + id_offset + 2] for start in starts] if qos else []
         until = self._extend_run(data, until, end, first, data[begin:topic_end], payloads, identifiers)
         if b"\0\0" in identifiers:
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has the identifier 0")
@@ -227,7 +227,7 @@ class PacketReader:
         qos = first >> 1 & 3
         topic_end = 2 + int.from_bytes(packet[:2])
         body = topic_end + (2 if qos else 0)
-        found, forwarded, payload = read_properties(packet, body, OF_PUBLISH)
+        found, forwarded, payload_start = read_properties(packet, body, OF_PUBLISH)
         if RESPONSE_TOPIC in found:
             check_topic(found[RESPONSE_TOPIC])
         topic = packet[2:topic_end]
@@ -243,7 +243,7 @@ class PacketReader:
             raise PacketRefused(PROTOCOL_ERROR, "a PUBLISH has neither a topic nor a known alias")
         batch = Batch(
             name,
-            [packet[payload:]],
+            [packet[payload_start:]],
             qos,
             retain=bool(first & RETAIN),
             properties=forwarded,
