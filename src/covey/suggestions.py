@@ -11,4 +11,5 @@ def closest(name: str, names: Sequence[str], cutoff: float = 0.5) -> str:
         import difflib
     except (ImportError, OSError):  # It is too large to preload, and an error message can do without a hint.
         return ""
-    return next(iter(difflib.get_close_matches(name, names, 1, cutoff)), "")
+    matches = difflib.get_close_matches(name, names, 1, cutoff)
+    return matches[0] if matches else ""

@@ -277,7 +277,9 @@ async def request(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) ->
             await sock.send(payload)
             await sock.recv()
             samples.append(clock() - started)
-    median, slow = (percentile(samples[-meter.measured :], percent) * 1e6 for percent in (50, 99))
+    measured = samples[-meter.measured :]
+    median = percentile(measured, 50) * 1e6
+    slow = percentile(measured, 99) * 1e6
     reporter.result(median, p99_microseconds=slow, per_second=meter.rate)
 
 

@@ -76,18 +76,16 @@ def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, s
     Raises:
         KeyFileError: the files cannot be written, or the certificate cannot be read.
     """
-    certificate, key = (os.path.join(folder, name) for name in (CERTIFICATE_FILE, "mqtt-key.pem"))
+    certificate = os.path.join(folder, CERTIFICATE_FILE)
+    key = os.path.join(folder, "mqtt-key.pem")
     if not os.path.exists(certificate):
         try:
             make_folders(folder)
         except OSError as error:
             raise KeyFileError(folder, (error.strerror or str(error)).lower()) from error
-        public, private = _generate(
-            [
-                *host_names,
-                *(interface.address for interface in interface_addresses() if not interface.is_link_local),
-            ]
-        )
+        hosts = list(host_names)
+        hosts += [interface.address for interface in interface_addresses() if not interface.is_link_local]
+        public, private = _generate(hosts)
         write_key_file(key, private, secret=True, overwrite=True)
         write_key_file(certificate, public, secret=False, overwrite=True)
     # IPv6 addresses change daily, and clients hardly ever use them to connect.

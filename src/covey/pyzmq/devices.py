@@ -45,21 +45,24 @@ def _forward(
     is_paused = False
     while True:
         sources = [] if is_paused else [*routes]
-        for source, _ in zmq_poll(
-            [(sock, zmq.POLLIN) for sock in [*sources, *([control] if control else [])]]
-        ):
+        if control:
+            sources.append(control)
+        for source, _ in zmq_poll([(sock, zmq.POLLIN) for sock in sources]):
             if source is control:
                 command = control.recv()
                 if control.type == zmq.REP:
                     control.send(b"")
                 if command == b"TERMINATE":
                     return 0
-                is_paused = command == b"PAUSE" or (is_paused and command != b"RESUME")
+                if command == b"PAUSE":
+                    is_paused = True
+                elif command == b"RESUME":
+                    is_paused = False
                 continue
             target, prefix = routes[source]
             frames = source.recv_multipart()
             if swaps_ids:  # The target ROUTER expects its own peer's address first.
-                frames[:2] = frames[1::-1]
+                frames[:2] = reversed(frames[:2])
             if capture is not None:
                 capture.send_multipart([*prefix, *frames])
             target.send_multipart(frames)

@@ -84,4 +84,7 @@ def _number(error: CoveyError) -> int:
         NoRoute: errno.EHOSTUNREACH,
         OptionError: errno.EINVAL,
     }
-    return next((number for kind, number in numbers.items() if isinstance(error, kind)), errno.ENOTSUP)
+    for kind, number in numbers.items():
+        if isinstance(error, kind):
+            return number
+    return errno.ENOTSUP

@@ -81,7 +81,6 @@ class Monitor:
             async with self._timeout:
                 while number != Event.MONITOR_STOPPED:
                     number, value, endpoint = await self._queue.get()
-                    await self._pair.socket.send_multipart(
-                        [_EVENT_HEADER.pack(number, value), endpoint.encode()]
-                    )
+                    frames = [_EVENT_HEADER.pack(number, value), endpoint.encode()]
+                    await self._pair.socket.send_multipart(frames)
         asyncio.get_running_loop().call_soon(self._pair.close_core, 1000)

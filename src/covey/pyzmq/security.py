@@ -113,7 +113,8 @@ def _key_text(key: bytes) -> bytes:
 
     if len(key) == _KEY_SIZE:
         return encode_z85(key).encode()
-    if len(key.rstrip(b"\0")) != _TEXT_SIZE:
+    text = key.rstrip(b"\0")
+    if len(text) != _TEXT_SIZE:
         raise ValueError("a key has 32 bytes or 40 characters")
-    decode_z85(key.rstrip(b"\0"))
-    return key.rstrip(b"\0")
+    decode_z85(text)  # This checks the characters.
+    return text

@@ -33,6 +33,7 @@ _UNKNOWN_TIME = 0
 _MAX_TIME = (1 << 64) - 1
 """Times in MCAP are unsigned nanoseconds."""
 _ANY = int(Encoding.ANY)
+_MESSAGE_OPCODE = int(Opcode.MESSAGE)
 _MESSAGE_HEADER_SIZE = MESSAGE.size - RECORD.size
 _CHUNK = Struct("<BQQQQIIQ")
 _INDEX = Struct("<BQHI")
@@ -50,10 +51,9 @@ class Chunk(NamedTuple):
     def header(self) -> bytes:
         """Return the header, which precedes the records."""
         size = len(self.records)
-        length = _CHUNK.size - 9 + size
-        return _CHUNK.pack(
-            Opcode.CHUNK, length, self.start, self.end, size, zlib.crc32(self.records), 0, size
-        )
+        length = _CHUNK.size - RECORD.size + size
+        checksum = zlib.crc32(self.records)
+        return _CHUNK.pack(Opcode.CHUNK, length, self.start, self.end, size, checksum, 0, size)
 
     def encoded_indexes(self) -> tuple[bytes, dict[int, int]]:
         """Return the indexes, which follow the records, and the position of each channel's index in them."""
@@ -65,7 +65,8 @@ class Chunk(NamedTuple):
                 index = index[:]
                 index.byteswap()
             entries = index.tobytes()
-            parts += [_INDEX.pack(Opcode.MESSAGE_INDEX, 6 + len(entries), channel, len(entries)), entries]
+            length = _INDEX.size - RECORD.size + len(entries)
+            parts += [_INDEX.pack(Opcode.MESSAGE_INDEX, length, channel, len(entries)), entries]
             offsets[channel] = position
             position += _INDEX.size + len(entries)
         return b"".join(parts), offsets
@@ -74,15 +75,14 @@ class Chunk(NamedTuple):
 def make_chunk(records: bytes, indexes: dict[int, array[int]]) -> Chunk:
     """Return a chunk for these records, which must be in time order."""
     start = min([index[0] for index in indexes.values()], default=0)
-    return Chunk(records, indexes, start, max([index[-2] for index in indexes.values()], default=0))
+    end = max([index[-2] for index in indexes.values()], default=0)
+    return Chunk(records, indexes, start, end)
 
 
 def message_record(channel: int, received: int, published: int, content: bytes) -> bytes:
     """Encode a message record."""
-    return (
-        MESSAGE.pack(Opcode.MESSAGE, len(content) + _MESSAGE_HEADER_SIZE, channel, 0, received, published)
-        + content
-    )
+    length = len(content) + _MESSAGE_HEADER_SIZE
+    return MESSAGE.pack(Opcode.MESSAGE, length, channel, 0, received, published) + content
 
 
 def merge(chunks: Sequence[Chunk]) -> Chunk:
@@ -218,7 +218,7 @@ class ChunkBuilder:
             if not 0 <= published <= _MAX_TIME:
                 # This happens to kept values while this machine's clock is still in 1970.
                 published = _UNKNOWN_TIME
-            parts.append(MESSAGE.pack(5, length, channel_id, 0, received, published))
+            parts.append(MESSAGE.pack(_MESSAGE_OPCODE, length, channel_id, 0, received, published))
             parts.append(data)
             index = indexes.get(channel_id)
             if index is None:

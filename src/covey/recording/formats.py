@@ -135,10 +135,10 @@ def _infer_schema(value: object, depth: int) -> dict[str, object] | None:
             "properties": {name: schema for name, schema in described.items() if schema},
         }
     if isinstance(value, (list, tuple)):
-        kinds = [_infer_schema(item, depth + 1) for item in value[:1]]
-        if not kinds or kinds[0] is None or kinds[0]["type"] == "array":
+        items = _infer_schema(value[0], depth + 1) if value else None
+        if items is None or items["type"] == "array":
             return None
-        return {"type": "array", "items": kinds[0]}
+        return {"type": "array", "items": items}
     if hasattr(value, "dtype"):
         return {"type": "array", "items": {"type": "number"}, "description": f"array of {value.dtype}"}
     if isinstance(value, bytes):

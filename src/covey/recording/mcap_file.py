@@ -42,6 +42,8 @@ _GAP = Struct("<BQII")
 """The header of a gap: a metadata record with no name and no entries, whose remaining bytes readers ignore."""
 _FOOTER = Struct("<BQQQ")
 """The part of the footer that its checksum covers."""
+_FOOTER_LENGTH = 20
+"""The length of the footer's content: two offsets and the checksum."""
 _GAP_MARGIN = 64 << 10
 """When the summary moves, the new gap has room for two chunks plus this many bytes."""
 _SMALL_CHUNK_SIZE = 4 << 20
@@ -107,7 +109,10 @@ class _Totals(NamedTuple):
                 missing.append(channels[channel])
             counts[channel] = counts.get(channel, 0) + len(index) // 2
         totals = _Totals(schemas, channels, counts, self.start or chunk.start, max(self.end, chunk.end))
-        return totals, merge([Chunk(b"".join(missing), {}, 0, 0), chunk]) if missing else chunk
+        if missing:
+            definitions = Chunk(b"".join(missing), {}, 0, 0)
+            chunk = merge([definitions, chunk])
+        return totals, chunk
 
 
 class McapFile:
@@ -163,11 +168,14 @@ class McapFile:
     def total_with(self, chunk: Chunk) -> int:
         """Estimate the size of the file after adding a chunk."""
         missing = chunk.indexes.keys() - self._totals.channels.keys()
-        definitions = sum(
-            len(part) for channel_id in missing for part in self.channels.define(channel_id)[1:]
-        )
-        indexes = sum(8 * len(index) for index in chunk.indexes.values())
-        return self.total + len(chunk.records) + 2 * definitions + indexes + 50 * len(chunk.indexes) + 200
+        definitions = 0
+        for channel_id in missing:
+            _, schema, channel = self.channels.define(channel_id)
+            definitions += len(schema) + len(channel)
+        indexes = sum(index.itemsize * len(index) for index in chunk.indexes.values())
+        overhead = 50 * len(chunk.indexes) + 200
+        # Definitions are written twice: in the chunk, and in the summary.
+        return self.total + len(chunk.records) + 2 * definitions + indexes + overhead
 
     def append(self, chunk: Chunk) -> None:
         """Add a chunk. Once this returns, the chunk survives even if the process is killed.
@@ -200,9 +208,8 @@ class McapFile:
         records: list[bytes] = []
         indexes: dict[int, array[int]] = {}
         size = 0
-        for position, channel_id in sorted(
-            newest[key] for key in newest.keys() & (was_kept if kept is None else kept)
-        ):
+        wanted = was_kept if kept is None else kept
+        for position, channel_id in sorted(newest[key] for key in newest.keys() & wanted):
             published, content = self._read(position)
             channel = channels.add_kept(self.channels, channel_id)
             records.append(message_record(channel, start, published, content))
@@ -309,7 +316,8 @@ class McapFile:
             totals: the statistics and definitions for those chunks.
             padding: bytes to insert; 0, or enough for a gap.
         """
-        data_end = (_gap(0, padding).ljust(padding, b"\0") if padding else b"") + encode(DataEnd(0))
+        gap = _gap(0, padding).ljust(padding, b"\0") if padding else b""
+        data_end = gap + encode(DataEnd(0))
         statistics = Statistics(
             attachment_count=0,
             channel_count=len(totals.channels),
@@ -335,7 +343,7 @@ class McapFile:
                 offsets.append(SummaryOffset(opcode, position, len(group)))
                 position += len(group)
         summary = b"".join([group for _, group in groups]) + encode(*offsets)
-        crc = zlib.crc32(_FOOTER.pack(Opcode.FOOTER, 20, begin, position), zlib.crc32(summary))
+        crc = zlib.crc32(_FOOTER.pack(Opcode.FOOTER, _FOOTER_LENGTH, begin, position), zlib.crc32(summary))
         return data_end + summary + encode(Footer(begin, position, crc)) + MAGIC
 
     def _write(self, at: int, *parts: bytes) -> None:

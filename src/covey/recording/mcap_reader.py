@@ -88,8 +88,10 @@ class McapReader(Generic[T]):
             raise CorruptFile(f"expected a header at byte {self._record}")
         self._skip(length)
         if stream.seekable():
-            # Retry once: a running recorder may have been rewriting the summary.
-            self._summary_error = self._read_summary() and self._read_summary()
+            self._summary_error = self._read_summary()
+            if self._summary_error is not None:
+                # Retry once: a running recorder may have been rewriting the summary.
+                self._summary_error = self._read_summary()
             stream.seek(self._at)
 
     def messages(self, begin: int = 0, end: float = inf) -> Iterator[tuple[int, int, T, bytes]]:
@@ -116,9 +118,11 @@ class McapReader(Generic[T]):
         self, pending: list[tuple[int, int, T, bytes]], begin: int, end: float
     ) -> Iterator[tuple[int, int, T, bytes]]:
         """Yield messages, and leave the last ones in `pending`. Chunks may overlap in time."""
-        chosen = [chunk for chunk in self._chunks if chunk[1] >= begin and chunk[0] < end]
+        chosen = [
+            (first, position) for first, last, position in self._chunks if last >= begin and first < end
+        ]
         self._checksum = None
-        for number, (_, _, position) in enumerate(chosen, 1):
+        for number, (_, position) in enumerate(chosen, 1):
             self._at = self._stream.seek(position)
             opcode, length = self._next_record()
             if opcode != Opcode.CHUNK:
@@ -127,7 +131,8 @@ class McapReader(Generic[T]):
                 self._collect(records, pending, begin, end)
             pending.sort(key=_received)
             if number < len(chosen):
-                yield from _pop_first(pending, bisect_left(pending, chosen[number][0], key=_received))
+                next_start, _ = chosen[number]
+                yield from _pop_first(pending, bisect_left(pending, next_start, key=_received))
 
     def _read_unindexed(
         self, pending: list[tuple[int, int, T, bytes]], begin: int, end: float

@@ -143,9 +143,8 @@ class Player:
 
     def _read(self) -> AsyncIterator[Recorded]:
         end = None if self._end is None else self._start + int(self._end * 1e9)
-        return self._recording.read_ahead(
-            self._patterns, self._start + int(self._begin * 1e9), end, exact=self._exact
-        )
+        begin = self._start + int(self._begin * 1e9)
+        return self._recording.read_ahead(self._patterns, begin, end, exact=self._exact)
 
     async def play(self, node: Node) -> None:
         """Publish all messages once. A read error ends the playback, and is logged only the first time."""

@@ -113,7 +113,8 @@ class Recording:
                 problems.append(problem)
         if problems and not begins:
             raise problems[0]
-        return min(begins, default=0), max(ends, default=0) if all(ends) else 0
+        end = max(ends, default=0) if all(ends) else 0
+        return min(begins, default=0), end
 
     def read(
         self,
@@ -150,6 +151,8 @@ class Recording:
         self, is_wanted: Callable[[str], bool], begin: int | None = None, end: int | None = None
     ) -> Iterator[Recorded]:
         self.missed = 0
+        first = begin or 0
+        limit = inf if end is None else end
         newest: dict[tuple[str, UUID], list[int]] = {}
         problems: list[str] = []
         for file in self._files():
@@ -161,9 +164,7 @@ class Recording:
             missed = 0
             try:
                 with _open_reader(file, open_channel) as reader:
-                    for received, published, decoder, data in reader.messages(
-                        begin or 0, inf if end is None else end
-                    ):
+                    for received, published, decoder, data in reader.messages(first, limit):
                         if decoder.reports_losses:
                             count = _parse_loss_report(data, is_wanted)
                             missed += count
@@ -279,10 +280,9 @@ class _ChannelDecoder:
         self._encoding = _ENCODINGS.get(channel.message_encoding, Encoding.BYTES)
         name = metadata.get("covey-encoding", "").upper()
         form = metadata.get("covey-form", RAW)
+        is_known = name in Encoding.__members__
         # Another program may have re-encoded the messages but kept our metadata.
-        if name in Encoding.__members__ and channel.message_encoding == message_encoding_of(
-            form, Encoding[name]
-        ):
+        if is_known and channel.message_encoding == message_encoding_of(form, Encoding[name]):
             self._form = form
             self._encoding = Encoding[name]
         self._are_compressed = are_compressed
@@ -323,12 +323,10 @@ class _ChannelDecoder:
                 content = unpack(self._form, encoding, content)
             except InvalidValue:  # Another program rewrote the message, so treat it as plain JSON.
                 encoding = Encoding.JSON
-        return Recorded(
-            time,
-            TopicMessage(
-                topic, content, sender, 0, published, encoding, kept, stored, missed, **self._extra_fields
-            ),
+        message: TopicMessage[Any] = TopicMessage(
+            topic, content, sender, 0, published, encoding, kept, stored, missed, **self._extra_fields
         )
+        return Recorded(time, message)
 
 
 def _attributes(metadata: dict[str, str]) -> Attributes:

@@ -50,7 +50,9 @@ def _flatten(name: str, value: object, row: dict[str, object]) -> None:
             _flatten(f"{name}.{key}" if name else str(key), field, row)
     else:
         name = name or "value"
-        row[f"value.{name}" if name in ("time", "sender", "topic") else name] = value
+        if name in ("time", "sender", "topic"):  # These columns describe the message itself.
+            name = f"value.{name}"
+        row[name] = value
 
 
 def _column(values: list[Any]) -> numpy.ndarray[Any, Any]:

@@ -164,10 +164,9 @@ class RecordingWriter:
         now = time.monotonic()
         remaining = iter(messages)
         budget = min(self._conversion_budget + (now - self._put_at) * _CONVERSION_SHARE, _MAX_CONVERSION)
+        until = inf if block else now + budget
         while True:
-            self._last_time = self._builder.add(
-                remaining, self._last_time, self._chunk_size, inf if block else now + budget
-            )
+            self._last_time = self._builder.add(remaining, self._last_time, self._chunk_size, until)
             if self._builder.size <= self._chunk_size:
                 break
             self._flush_chunk()

@@ -61,12 +61,10 @@ def is_foreign(path: str) -> bool:
         path = os.path.dirname(path)
     try:
         os.lstat(os.path.join(path, os.curdir))
-    except OSError as error:
-        return (
-            isinstance(error, PermissionError)
-            and os.path.lexists(path)
-            and os.lstat(path).st_uid != own_uid()
-        )
+    except PermissionError:
+        return os.path.lexists(path) and os.lstat(path).st_uid != own_uid()
+    except OSError:
+        return False
     return False
 
 

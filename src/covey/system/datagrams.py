@@ -220,9 +220,8 @@ def leave_group(sock: socket.socket, group: str, interface: str, index: int) -> 
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_LEAVE_GROUP, _ipv6_request(group, index))
         else:
-            sock.setsockopt(
-                socket.IPPROTO_IP, socket.IP_DROP_MEMBERSHIP, _ipv4_request(group, interface, index)
-            )
+            request = _ipv4_request(group, interface, index)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_DROP_MEMBERSHIP, request)
 
 
 def receive_only_from(sock: socket.socket, interface: str) -> None:

@@ -133,7 +133,9 @@ def _is_accessible_to(user: int, entry: Entry, *, for_reading: bool) -> bool:
 
 def _grants(status: os.stat_result, user: int, permission: int) -> bool:
     """Whether a user who is not the owner has a permission, which is given as its bit for others."""
-    return bool(status.st_mode & (permission << 3 if is_in_group(user, status.st_gid) else permission))
+    if is_in_group(user, status.st_gid):
+        permission <<= 3  # This is the same permission for the group.
+    return bool(status.st_mode & permission)
 
 
 def open_for_reading(path: str, flags: int) -> int:

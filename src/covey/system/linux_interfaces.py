@@ -184,9 +184,8 @@ def uses_wifi(interface: Interface) -> bool | None:
     except (OSError, ProtocolError):
         devices = []
     unlisted = Device(interface.name, interface.index)
-    return _uses_wifi(
-        next((device for device in devices if device.index == interface.index), unlisted), devices
-    )
+    device = next((listed for listed in devices if listed.index == interface.index), unlisted)
+    return _uses_wifi(device, devices)
 
 
 def _uses_wifi(device: Device, devices: list[Device]) -> bool | None:
@@ -204,7 +203,9 @@ def _uses_wifi(device: Device, devices: list[Device]) -> bool | None:
         return None if None in answers else False
     if device.kind:
         return False if device.kind in _VIRTUAL_LINKS else None
-    return True if in_sysfs is None and device.name.startswith("wl") else in_sysfs
+    if in_sysfs is None and device.name.startswith("wl"):
+        return True
+    return in_sysfs
 
 
 def _is_wifi_in_sysfs(device: Device) -> bool | None:

@@ -32,9 +32,9 @@ def listening_addresses() -> dict[int, set[str]]:
             packed = packed[:size].removeprefix(_IPV4_MAPPED)
             address = socket.inet_ntop(socket.AF_INET if len(packed) == 4 else socket.AF_INET6, packed)
             ports.setdefault(port, set()).add(address)
-            if (
-                address == "::"
-                and netlink.attributes(body[_RESPONSE_SIZE:]).get(_INET_DIAG_SKV6ONLY) != b"\1"
-            ):
-                ports[port].add("0.0.0.0")
+            if address == "::":
+                fields = netlink.attributes(body[_RESPONSE_SIZE:])
+                is_dual_stack = fields.get(_INET_DIAG_SKV6ONLY) != b"\1"
+                if is_dual_stack:
+                    ports[port].add("0.0.0.0")
     return ports

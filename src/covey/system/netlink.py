@@ -72,7 +72,7 @@ def attributes(data: bytes) -> dict[int, bytes]:
                 f"invalid netlink attribute length {length} at offset {offset} of {len(data)}"
             )
         found[kind & _TYPE_MASK] = data[offset + ATTRIBUTE.size : offset + length]
-        offset += length + 3 & ~3
+        offset += _padded(length)
     return found
 
 
@@ -84,7 +84,12 @@ def messages(data: bytes) -> Iterator[tuple[int, bytes]]:
         if length < HEADER.size or offset + length > len(data):
             raise ProtocolError(f"invalid netlink message length {length} at offset {offset} of {len(data)}")
         yield kind, data[offset + HEADER.size : offset + length]
-        offset += length + 3 & ~3
+        offset += _padded(length)
+
+
+def _padded(length: int) -> int:
+    """Round a length up to a multiple of 4 bytes."""
+    return (length + 3) & ~3
 
 
 def is_change_notification(data: bytes) -> bool:

@@ -141,9 +141,8 @@ def _writable_parents(name: str) -> list[tuple[str, str]]:
             if not is_trusted(status.st_uid):
                 found[path] = f"belongs to {_user(status.st_uid)}"
             elif _is_writable_by_others(status) and not status.st_mode & stat.S_ISVTX:
-                found[path] = (
-                    f"can be written by other users; fix it with: {shell_command('chmod', 'go-w', path)}"
-                )
+                command = shell_command("chmod", "go-w", path)
+                found[path] = f"can be written by other users; fix it with: {command}"
     return list(found.items())
 
 

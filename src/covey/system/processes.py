@@ -158,7 +158,8 @@ async def kill_group(process: Process) -> None:
     if sys.platform == "win32":
         command = ("taskkill", "/F", "/T", "/PID", str(process.pid))
         with suppress(OSError):
-            await (await asyncio.create_subprocess_exec(*command, stdout=DEVNULL, stderr=DEVNULL)).wait()
+            taskkill = await asyncio.create_subprocess_exec(*command, stdout=DEVNULL, stderr=DEVNULL)
+            await taskkill.wait()
     else:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, _KILL)
@@ -174,8 +175,9 @@ async def kill_group(process: Process) -> None:
 async def _close_pipes(process: Process) -> None:
     transport = process._transport  # type: ignore[attr-defined]  # asyncio has no public way to close them.
     # Closing the whole transport could reap the child before the loop's watcher does.
-    for pipe in filter(None, map(transport.get_pipe_transport, range(3))):
-        pipe.close()
+    for descriptor in range(3):
+        if pipe := transport.get_pipe_transport(descriptor):
+            pipe.close()
     await asyncio.sleep(0)  # The pipes close in the next iteration.
 
 

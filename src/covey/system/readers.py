@@ -87,14 +87,20 @@ async def wait_ready(sock: socket.socket, timeout: float | None = None, *, to_wr
         if not ready.done():
             ready.set_result(is_ready)
 
-    (watcher.add_writer if to_write else watcher.add_reader)(fd, wake)
+    if to_write:
+        watcher.add_writer(fd, wake)
+    else:
+        watcher.add_reader(fd, wake)
     timer = None if timeout is None else loop.call_later(timeout, wake, False)
     try:
         if await ready:
             return True
         return isinstance(watcher, _ThreadWatcher) and _is_ready(fd, to_write=to_write)
     finally:
-        (watcher.remove_writer if to_write else watcher.remove_reader)(fd)
+        if to_write:
+            watcher.remove_writer(fd)
+        else:
+            watcher.remove_reader(fd)
         if timer is not None:
             timer.cancel()
 
@@ -175,7 +181,8 @@ class _ThreadWatcher:
     @staticmethod
     def _call(calls: _Calls, number: int, call: _Call) -> None:
         if calls.get(number) is call:  # It may have been removed meanwhile.
-            call[0](*call[1])
+            callback, args, _ = call
+            callback(*args)
 
     def _resume(self, thread: _Thread) -> None:
         if thread is self._thread:
@@ -242,14 +249,13 @@ def _wait(
 ) -> tuple[list[Any], list[int], set[int]]:
     """Return the readable, the writable and the closed sockets."""
     parts = 1 + max(len(readers), len(writers)) // _MAX_SOCKETS
+    timeout = None if parts == 1 else _SELECT_TIMEOUT
     while True:
         for part in range(parts):
             reading: list[Any] = [wakeup, *readers[part::parts]]
             writing = writers[part::parts]
             try:
-                readable, writable, failed = select.select(
-                    reading, writing, writing, None if parts == 1 else _SELECT_TIMEOUT
-                )
+                readable, writable, failed = select.select(reading, writing, writing, timeout)
             except (OSError, ValueError):
                 closed = {descriptor for descriptor in (*readers, *writers) if _is_closed(descriptor)}
                 return (

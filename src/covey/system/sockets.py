@@ -156,7 +156,8 @@ def set_user_timeout(sock: socket.socket, milliseconds: int) -> None:
     if sys.platform in _USER_TIMEOUT_OPTIONS:
         option, unit = _USER_TIMEOUT_OPTIONS[sys.platform]
         try:
-            sock.setsockopt(socket.IPPROTO_TCP, option, -(-milliseconds // unit))
+            rounded_up = (milliseconds + unit - 1) // unit
+            sock.setsockopt(socket.IPPROTO_TCP, option, rounded_up)
         except OSError as error:
             if error.errno != _WSAENOPROTOOPT:
                 raise

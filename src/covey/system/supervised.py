@@ -108,7 +108,8 @@ def _has_members(group: int) -> bool:
         return True
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError, ValueError):
-            state, _, number = Path("/proc", name, "stat").read_bytes().rpartition(b")")[2].split()[:3]
-            if int(number) == group and state != b"Z":
+            _, _, after_name = Path("/proc", name, "stat").read_bytes().rpartition(b")")
+            state, _parent, process_group = after_name.split()[:3]
+            if int(process_group) == group and state != b"Z":
                 return True
     return False

@@ -140,10 +140,9 @@ def _rows(adapter: Any) -> list[Interface]:
         flags |= Flag.UP | Flag.RUNNING
     index = adapter.index or adapter.index6
     found = sorted(_addresses(adapter.addresses)) or [(4, "", 0)]
+    has_gateway = bool(adapter.gateways)
     return [
-        Interface(
-            adapter.name, index, flags, hardware, *address, label=label, has_gateway=bool(adapter.gateways)
-        )
+        Interface(adapter.name, index, flags, hardware, *address, label=label, has_gateway=has_gateway)
         for address in found
     ]
 

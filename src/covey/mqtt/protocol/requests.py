@@ -59,6 +59,9 @@ _WILL_QOS = 0x18
 _WILL_RETAIN = 0x20
 _HAS_PASSWORD = 0x40
 _HAS_NAME = 0x80
+# Subscription options (3.8.3.1).
+_NO_LOCAL = 0x04
+_RETAIN_AS_PUBLISHED = 0x08
 
 
 class Will(Value):
@@ -189,7 +192,7 @@ def _read_will(content: bytes, at: int, flags: int, version: int) -> tuple[Will,
     message = Batch(
         topic,
         [payload],
-        flags >> 3 & 3,
+        (flags & _WILL_QOS) >> 3,
         retain=bool(flags & _WILL_RETAIN),
         properties=forwarded,
         expires=float(found.get(EXPIRY, 0)),
@@ -255,7 +258,7 @@ def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequ
         if qos == 3 or retain_handling == 3 or options & reserved_bits:
             raise PacketRefused(MALFORMED, "SUBSCRIBE has invalid options")
         group, inner = split_share(name)
-        no_local = bool(options & 4)
+        no_local = bool(options & _NO_LOCAL)
         if group and no_local:
             raise PacketRefused(
                 PROTOCOL_ERROR, "a shared subscription cannot exclude the client's own messages"
@@ -267,7 +270,7 @@ def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequ
                 raise
             wanted.append(error.reason)
             continue
-        as_published = bool(options & 8)
+        as_published = bool(options & _RETAIN_AS_PUBLISHED)
         parsed = Options(qos, group, identifier, no_local, as_published)
         wanted.append(FilterRequest(name, inner, parsed, retain_handling))
     return content[:2], wanted

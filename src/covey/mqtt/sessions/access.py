@@ -140,7 +140,8 @@ class SecretPasswords:
         in_use = self._secret.in_use
         successor = self._secret.successor
         has_grace = successor is not None and time.time() < successor.ends + self._grace
-        if self._state != (state := (in_use, successor, has_grace)):
+        state = (in_use, successor, has_grace)
+        if self._state != state:
             self._state = state
             secrets = (*in_use, self._secret) if has_grace else in_use
             self._accepted = {secret.derive(f"{_PURPOSE} id", self._mesh): secret for secret in secrets}
@@ -169,11 +170,9 @@ class CertifiedGuests:
         del name
         key = public_key_of(key_of(password))
         permissions = self._permissions_of(key)
-        return (
-            "no guest has its password"
-            if permissions is None
-            else Guest(self._name_of(key), permissions, key)
-        )
+        if permissions is None:
+            return "no guest has its password"
+        return Guest(self._name_of(key), permissions, key)
 
     def still_admits(self, guest: Guest) -> bool:
         """Whether the guest's certificate is still valid, with the same permissions."""

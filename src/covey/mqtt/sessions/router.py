@@ -119,7 +119,9 @@ class Router:
         subscribers = self._tree.get(subscription.filter)
         assert subscribers is not None
         del session.subscriptions[name], subscribers[session, group]
-        freed = subscription.memory + (0 if subscribers else self._tree.remove(subscription.filter))
+        freed = subscription.memory
+        if not subscribers:
+            freed += self._tree.remove(subscription.filter)
         self._accounts.state_bytes -= freed
         session.memory = max(0, session.memory - freed)
         if group:
