@@ -230,12 +230,10 @@ def permissions_of(given: dict[str, Sequence[str]]) -> Permissions:
 
 def certificate_fields(certificate: Certificate) -> dict[str, Any]:
     """Return a certificate as a JSON-serializable dict."""
-    permissions = {
-        action.value: "everything"
-        if (given := certificate.permissions.of(action).given) is None
-        else list(given)
-        for action in Action
-    }
+    permissions = {}
+    for action in Action:
+        given = certificate.permissions.of(action).given
+        permissions[action.value] = "everything" if given is None else list(given)
     return {
         "name": certificate.name,
         "mesh": certificate.mesh,

@@ -24,12 +24,10 @@ LINE_LIMIT = 1 << 20
 
 async def start(module: str) -> Process:
     """Start `python -m module` with pipes, using the same copy of covey as this process."""
-    safe_path = () if IS_FROZEN else ("-P",)
+    options = ["-m", module] if IS_FROZEN else ["-P", "-m", module]
     return await asyncio.create_subprocess_exec(
         sys.executable,
-        *safe_path,
-        "-m",
-        module,
+        *options,
         stdin=PIPE,
         stdout=PIPE,
         stderr=PIPE,

@@ -73,12 +73,10 @@ class Summary:
 
     def ratios(self) -> dict[str, dict[str, float]]:
         """Return the ratio of each of our medians to each competitor's: `{"covey": {"pyzmq": 2.0}}`."""
-        ours = [
-            row
-            for row in self.rows
-            if row.implementation == self.subject
-            or (not self.subject and row.implementation.startswith("covey"))
-        ]
+        if self.subject:
+            ours = [row for row in self.rows if row.implementation == self.subject]
+        else:
+            ours = [row for row in self.rows if row.implementation.startswith("covey")]
         others = [row for row in self.rows if row not in ours and row.median]
         return {
             our.implementation: {other.implementation: our.median / other.median for other in others}
@@ -87,17 +85,17 @@ class Summary:
 
     def to_dict(self) -> dict[str, object]:
         """Return the summary as a JSON-serializable dict."""
-        results = {
-            row.implementation: {
+        results: dict[str, dict[str, object]] = {}
+        for row in self.rows:
+            results[row.implementation] = {
                 "median": row.median,
                 "minimum": min(row.figures),
                 "maximum": max(row.figures),
                 "spread": row.spread,
                 "rounds": list(row.figures),
-                **({"details": row.details} if row.details else {}),
             }
-            for row in self.rows
-        }
+            if row.details:
+                results[row.implementation]["details"] = row.details
         return {
             "case": self.name,
             "title": self.title,
@@ -169,10 +167,13 @@ def print_table(summary: Summary) -> None:
 def summary_table(summary: Summary) -> Table:
     """Return a table with one row for each implementation, and covey's ratios to it."""
     ratios = summary.ratios()
-    bytes_heading = ["bytes"] if summary.shows_bytes else []
-    details = [f"{detail}\n{unit}" for detail, unit in summary.extra_columns]
+    headings = ["median", "spread"]
+    if summary.shows_bytes:
+        headings.append("bytes")
+    headings += [f"{detail}\n{unit}" for detail, unit in summary.extra_columns]
+    headings += [f"{implementation} is" for implementation in ratios]
     table = Table("implementation", box=box.SIMPLE_HEAD)
-    for heading in ("median", "spread", *bytes_heading, *details, *(f"{us} is" for us in ratios)):
+    for heading in headings:
         table.add_column(heading, justify="right")
     for row in summary.rows:
         cells = [figure_text(row.median, summary.unit), f"{row.spread:.0%}"]
@@ -214,7 +215,8 @@ def _bar(summary: Summary, row: Row, top: int, scale: float) -> list[str]:
     """Return the label, bar, range line and value for one implementation; `scale` is pixels per unit."""
     middle = top + BAR_HEIGHT / 2
     length = row.median * scale
-    low, high = (BAR_LEFT + edge(row.figures) * scale for edge in (min, max))
+    low = BAR_LEFT + min(row.figures) * scale
+    high = BAR_LEFT + max(row.figures) * scale
     size = f'width="{length:.1f}" height="{BAR_HEIGHT}" fill="{COLOURS.get(row.implementation, "#999999")}"'
     return [
         _text(BAR_LEFT - 8, top + 13, row.implementation, anchor="end"),

@@ -60,9 +60,8 @@ async def run_case(plan: Plan, report: Callable[[str], None]) -> Summary:
         offset = number % len(plan.implementations)
         for implementation in plan.implementations[offset:] + plan.implementations[:offset]:
             report(f"{plan.name}: round {number + 1} of {plan.rounds}, {implementation}")
-            outcome = await measure(
-                replace(plan.spec, implementation=implementation), has_client=plan.case.client is not None
-            )
+            spec = replace(plan.spec, implementation=implementation)
+            outcome = await measure(spec, has_client=plan.case.client is not None)
             figures[implementation].append(outcome["result"])
             details[implementation] = outcome["details"]
     return summarise(plan, figures, details)

@@ -131,7 +131,9 @@ class ZmqSockets:
     def open_secure(self, kind: str, _mechanism: str, keys: tuple[str, str], server_key: str = "") -> Any:
         """Open a CURVE socket; it is the server unless `server_key` is given."""
         sock = self.open(kind)
-        sock.curve_publickey, sock.curve_secretkey = (key.encode() for key in keys)
+        public, secret = keys
+        sock.curve_publickey = public.encode()
+        sock.curve_secretkey = secret.encode()
         if server_key:
             sock.curve_serverkey = server_key.encode()
         else:

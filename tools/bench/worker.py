@@ -45,7 +45,8 @@ def _profile_role(spec: WorkerSpec) -> None:
 
 def _run_role(spec: WorkerSpec) -> None:
     blocks = spec.implementation in BLOCKING
-    case = (without_await(cases) if blocks else cases).CASES[spec.case]
+    module = without_await(cases) if blocks else cases
+    case = module.CASES[spec.case]
     role = case.server if spec.role == "server" else case.client
     if blocks:
         role(sockets_for(spec), spec, ProgressReporter())

@@ -86,7 +86,8 @@ def parse_config(file: str, data: bytes, permissions: Permissions = UNRESTRICTED
         raise ConfigError(file, data.count(b"\n", 0, error.start) + 1, "save the file as UTF-8") from None
     except tomllib.TOMLDecodeError as error:
         position = _POSITION.search(str(error))
-        line = int(position[1]) if position and position[1] else text.rstrip().count("\n") + 1
+        last_line = text.rstrip().count("\n") + 1
+        line = int(position[1]) if position and position[1] else last_line
         reason = _POSITION.sub("", str(error))
         if _LOOKALIKES.search("".join(text.split("\n")[line - 1 : line])):
             reason += "; replace its typographic quotes or no-break spaces with plain ones"

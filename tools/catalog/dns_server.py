@@ -129,7 +129,8 @@ class DnsServer:
             self.counters["dns_refused"] += 1
             self._connections.pop(evicted)
             evicted.transport.abort()
-        source = (writer.get_extra_info("peername") or ("::",))[0]
+        peer = writer.get_extra_info("peername")
+        source = peer[0] if peer else "::"
         self._connections.add(writer, writer, source)
         task = asyncio.create_task(self._serve(reader, writer, source), name="a DNS connection")
         self._tasks.add(task)

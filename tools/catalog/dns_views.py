@@ -28,7 +28,9 @@ class View:
 
     def _rank(self, address: str) -> tuple[int, bool]:
         if (rank := self._ranks.get(address)) is None:
-            rank = self._distance(address), (":" in address) != (":" in self.own.host)
+            distance = self._distance(address)
+            is_other_family = (":" in address) != (":" in self.own.host)
+            rank = distance, is_other_family
             self._ranks[address] = rank
         return rank
 
@@ -59,4 +61,6 @@ class Views:
 
     def _find(self, source: str) -> View | None:
         own = self.networks.containing(source.partition("%")[0])
-        return self._by_host.get(own.host if own is not None else route_source(source) or "")
+        if own is not None:
+            return self._by_host.get(own.host)
+        return self._by_host.get(route_source(source) or "")

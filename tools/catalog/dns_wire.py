@@ -29,6 +29,7 @@ _POINTER = 0xC000
 _MAX_OFFSET = 0x3FFF
 _QUESTION_NAME = (_POINTER | HEADER_SIZE).to_bytes(2)
 _OPCODE = 0x7800
+_RCODE = 0x000F
 
 
 class Result(Value):
@@ -102,7 +103,8 @@ def render(
         question = (asked.name.to_wire() or b"") + asked.rdtype.to_bytes(2) + asked.rdclass.to_bytes(2)
     if query.edns >= 0:
         # The upper bits of the code are followed by the flags, of which DO is copied (RFC 3225).
-        extension = result.code >> 4 << 24 | query.ednsflags & dns.flags.DO.value
+        upper_code = result.code >> 4
+        extension = (upper_code << 24) | (query.ednsflags & dns.flags.DO.value)
         options = b"\0" + _RECORD.pack(rdatatype.OPT, MAX_DATAGRAM, extension, 0)
     limit = min(max(query.payload, _MIN_DATAGRAM), MAX_DATAGRAM) if is_datagram else _MAX_MESSAGE
     limit -= len(options)
@@ -113,12 +115,17 @@ def render(
     message += authority
     is_whole = len(offsets) == len(result.records)
     additional = _append_targets(message, result, offsets, limit) if is_whole and result.targets else 0
-    flags = dns.flags.QR.value | int(query.flags) & (_OPCODE | dns.flags.RD.value) | result.code & 0xF
+    if options:
+        additional += 1
+    copied_flags = int(query.flags) & (_OPCODE | dns.flags.RD.value)
+    flags = dns.flags.QR.value | copied_flags | (result.code & _RCODE)
     if result.code in (rcode.NOERROR, rcode.NXDOMAIN):
-        flags |= dns.flags.AA.value if is_whole else dns.flags.AA.value | dns.flags.TC.value
-    _HEADER.pack_into(
-        message, 0, query.id, flags, bool(question), len(offsets), bool(authority), additional + bool(options)
-    )
+        flags |= dns.flags.AA.value
+        if not is_whole:
+            flags |= dns.flags.TC.value
+    questions = 1 if question else 0
+    authorities = 1 if authority else 0
+    _HEADER.pack_into(message, 0, query.id, flags, questions, len(offsets), authorities, additional)
     return bytes(message + options)
 
 

@@ -90,7 +90,7 @@ class Zone:
         self._catalog = catalog
         self._origin = dns.name.from_text(domain)
         self._soa = name_data(f"{SELF}.{domain}") + name_data(f"hostmaster.{domain}")
-        self._soa += pack("!5I", 1, 60, 60, 60, TTL)
+        self._soa += pack("!5I", 1, 60, 60, 60, TTL)  # serial, refresh, retry, expire, minimum
         self._denial = dns_wire.record(name_data(domain), rdatatype.SOA, self._soa)
         self._views = Views(catalog.networks)
         self._renamed: BoundedTable[str, None] = BoundedTable(_MAX_RENAMED)
@@ -109,12 +109,14 @@ class Zone:
         """
         view = None if source == "127.0.0.1" else self._view_of(source)
         # dig and BIND send a random cookie, which has no effect on the response.
-        key = wire[2:-8] + bytes(8) if wire[-14:-8] == _COOKIE else wire[2:], is_datagram, view
+        has_cookie = wire[-14:-8] == _COOKIE
+        without_id = wire[2:-8] + bytes(8) if has_cookie else wire[2:]
+        key = (without_id, is_datagram, view)
         name = b""
         if (entry := self._cache.get(key)) is None:
             # Some resolvers randomize the letter case of the name. The cache has it in lower case.
             name = wire[HEADER_SIZE : wire.find(0, HEADER_SIZE)]
-            key = (_with_name(key[0], name.lower()), is_datagram, view)
+            key = (_with_name(without_id, name.lower()), is_datagram, view)
             entry = self._cache.get(key)
         if entry is not None and entry.version != self._catalog.version:
             entry.version = self._catalog.version
@@ -235,9 +237,8 @@ class Zone:
         if label != plain and len(written) == 1:
             return written[0]
         stem = label.rpartition("-")[0]
-        names = distinct_names(
-            rivals or [tag for tag in tags if stem and dns_label(tag).startswith(stem)], dns_label, "-"
-        )
+        candidates = rivals or [tag for tag in tags if stem and dns_label(tag).startswith(stem)]
+        names = distinct_names(candidates, dns_label, "-")
         for tag in rivals:
             if names[tag] != plain and tag not in self._renamed:
                 self._renamed[tag] = None
@@ -249,7 +250,8 @@ class Zone:
         view = question.view
         choices = [view.usable(entry.addresses) if view else entry.addresses for entry in instances]
         if kind != rdatatype.SRV:
-            return _addresses([] if question.labels and question.labels[-1] in _PROTOCOLS else choices, kind)
+            is_service_name = question.labels and question.labels[-1] in _PROTOCOLS
+            return _addresses([] if is_service_name else choices, kind)
         pairs = zip(instances, choices, strict=True)
         ports = dict.fromkeys([(found[0], entry.port) for entry, found in pairs if found and entry.port])
         suffix = name_data(f"addr.{self.domain}")
@@ -276,9 +278,9 @@ class Zone:
             return Result(rcode.SERVFAIL)
         if not names:
             return Result(rcode.REFUSED)
-        records = tuple(
-            name_data(f"{name}.{self.domain}") for name in names if question.kind == rdatatype.PTR
-        )
+        if question.kind != rdatatype.PTR:
+            return Result(rcode.NOERROR, rdatatype.PTR)
+        records = tuple(name_data(f"{name}.{self.domain}") for name in names)
         return Result(rcode.NOERROR, rdatatype.PTR, records)
 
 

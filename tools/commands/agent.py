@@ -375,14 +375,16 @@ def tipc_status() -> tuple[dict[str, object], str]:
 
     found = probe()
     links = [{"name": link.name, "up": link.is_up, "tolerance_ms": link.tolerance_ms} for link in found.links]
-    return {
+    fields: dict[str, object] = {
         "available": found.available,
         "module_installed": found.module_installed,
         "identity": found.identity,
         "node": format_node(found.node),
         "bearers": list(found.bearers),
         "links": links,
-    }, found.describe() if found.bearers else ""
+    }
+    text = found.describe() if found.bearers else ""
+    return fields, text
 
 
 def _dns_server(mesh: str, servers: _ServerOptions) -> DnsServer:
@@ -414,9 +416,8 @@ def _status_page(
         raise OptionError("http", f"needs {error.name}: pip install 'covey[agent]'") from None
     from covey.tools.web.status import Status
 
-    status = Status(
-        node, options.trust.chosen_mode(), options.interfaces, None if dns is None else dns.counters
-    )
+    counters = None if dns is None else dns.counters
+    status = Status(node, options.trust.chosen_mode(), options.interfaces, counters)
     return StatusPage(
         node,
         status,

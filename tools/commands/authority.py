@@ -102,9 +102,8 @@ def list_(authority: str | None, soon: int | None, passphrases: Passphrases, *, 
             write_json({**certificate_fields(member), "state": state, "ends_soon": ends_soon})
         else:
             fingerprint = certificate_fields(member)["fingerprint"]
-            write_line(
-                "\t".join((member.name, state, date(member.not_after), fingerprint, ",".join(member.roles)))
-            )
+            cells = (member.name, state, date(member.not_after), fingerprint, ",".join(member.roles))
+            write_line("\t".join(cells))
     if expiring:
         write_notice(f"expiring soon: {', '.join(expiring)}; renew them: covey authority renew NAME")
 

@@ -131,7 +131,8 @@ def _plans(names: list[str], settings: dict[str, Any]) -> list[Plan]:
     plans: list[Plan] = []
     for name in _with_parts(names, settings):
         case = CASES[name]
-        sizes = case.sizes or (case.size,) if settings["size"] is None else (settings["size"],)
+        default_sizes = case.sizes or (case.size,)
+        sizes = default_sizes if settings["size"] is None else (settings["size"],)
         chosen = _chosen(name, case, settings)
         plans += [_plan(name, case, chosen, size, settings) for size in sizes]
     return plans
@@ -167,16 +168,15 @@ def _chosen(name: str, case: Case, settings: dict[str, Any]) -> tuple[str, ...]:
         UsageError: there are none.
     """
     known = case.variants or IMPLEMENTATIONS
-    wanted = settings["only"] or tuple(
-        implementation for implementation in known if implementation != "covey-batch"
-    )
+    wanted = settings["only"]
+    if not wanted:
+        wanted = tuple(implementation for implementation in known if implementation != "covey-batch")
     if settings["batch"]:
         wanted = (*wanted, "covey-batch")
-    wanted = tuple(
-        implementation
-        for implementation in wanted
-        if implementation in known and (case.is_stream or implementation != "covey-batch")
-    )
+    supported = set(known)
+    if not case.is_stream:
+        supported.discard("covey-batch")
+    wanted = tuple(implementation for implementation in wanted if implementation in supported)
     if not wanted:
         raise click.UsageError(f"{name} measures {', '.join(known)}")
     chosen = available(wanted, known)

@@ -107,7 +107,8 @@ def command(
                     has_succeeded = await call_once(
                         node, service, message, target, timeout, encoding, properties, as_json=as_json
                     )
-                status |= not has_succeeded
+                if not has_succeeded:
+                    status = 1
         return status
 
     return run_interruptible(call)
@@ -187,8 +188,10 @@ def report_answer(service: str, answer: object, provider: str | None = None, *, 
     """Print an answer, prefixed with the provider's name if one is given."""
     if as_json:
         write_json({**_origin(service, provider), **answer_fields(answer)})
+    elif provider is None:
+        write_line(answer_text(answer))
     else:
-        write_line(("" if provider is None else f"{printable(provider)}\t") + answer_text(answer))
+        write_line(f"{printable(provider)}\t{answer_text(answer)}")
 
 
 async def report_items(service: str, first: object, rest: AsyncIterator[object], *, as_json: bool) -> None:

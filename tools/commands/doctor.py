@@ -105,17 +105,16 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     from covey.tools.doctor.network import examine_network
     from covey.tools.doctor.probe_host import inspect_host, look_up
 
-    hub_port = (
-        options.gossip_bind.rpartition(":")[2]
-        if options.gossip_bind
-        else str(SEED_PORT * bool(options.seeds))
-    )
-    needs = PortNeeds(
-        options.ports, options.multicast is not False, int(hub_port) if hub_port.isdecimal() else 0
-    )
+    hub_port = 0
+    if options.gossip_bind:
+        port_text = options.gossip_bind.rpartition(":")[2]
+        if port_text.isdecimal():
+            hub_port = int(port_text)
+    elif options.seeds:
+        hub_port = SEED_PORT
+    needs = PortNeeds(options.ports, uses_multicast=options.multicast is not False, seed_port=hub_port)
     host = await asyncio.to_thread(inspect_host, options.interfaces, needs)
-    names = (host.host_name, "localhost")
-    own, localhost = await asyncio.gather(*map(look_up, names))
+    own, localhost = await asyncio.gather(look_up(host.host_name), look_up("localhost"))
     host = replace(host, host_addresses=own, localhost_addresses=localhost)
     findings = diagnose_host(host)
     if not host.port_error and not host.selection_error and host.used:
@@ -171,9 +170,8 @@ async def _check_as_member(
             findings.append(ok("seed", f"the seed sees this host as {host}"))
         else:
             text = f"the seed sees this host as {host}, which is not a local address: this host is behind NAT"
-            findings.append(
-                note("seed", text, "nodes that cannot connect to this host reach it through the seed")
-            )
+            remedy = "nodes that cannot connect to this host reach it through the seed"
+            findings.append(note("seed", text, remedy))
     return findings
 
 

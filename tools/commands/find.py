@@ -147,12 +147,18 @@ def command(
             catalog.warn_of_shared_names()
             is_enough = len(usable) >= count
             incomplete = incomplete_text(node)
-            has_no_reasons = form in ("address", "ansible") if unhealthy else not is_enough
-            shortage = (
-                "" if is_enough else no_peers_text(node) or _shortage(node, wanted, tags, len(usable), count)
-            )
-            for notice in filter(None, (*_reasons(found if has_no_reasons else ()), incomplete, shortage)):
-                write_notice(notice)
+            omits_reasons = form in ("address", "ansible")
+            needs_reasons = omits_reasons if unhealthy else not is_enough
+            shortage = ""
+            if not is_enough:
+                shortage = no_peers_text(node) or _shortage(node, wanted, tags, len(usable), count)
+            if needs_reasons:
+                for reason in _reasons(found):
+                    write_notice(reason)
+            if incomplete:
+                write_notice(incomplete)
+            if shortage:
+                write_notice(shortage)
             # Ansible would discard an inventory after an exit status of 1, but an empty one is not an error.
             may_be_empty = form == "ansible" and not given & {"wait", "count"} and not incomplete
             return 0 if is_enough or may_be_empty else 1
@@ -165,10 +171,9 @@ def show(instances: Sequence[Instance], form: str, *, with_names: bool = False) 
     if form == "ansible":
         write_json(ansible_inventory(instances))
         for tag, group in ansible_groups(instances).items():
-            if group != f"tag_{group_name(tag)}":
-                write_notice(
-                    f"several tags would be tag_{group_name(tag)}, so the group of {tag!r} is {group}"
-                )
+            usual = f"tag_{group_name(tag)}"
+            if group != usual:
+                write_notice(f"several tags would be {usual}, so the group of {tag!r} is {group}")
     elif form == "json":
         for instance in instances:
             write_json(instance_fields(instance))
@@ -181,7 +186,8 @@ def _line(instance: Instance, form: str, *, with_name: bool) -> str:
     columns = [instance.name, str(instance)] if with_name else [str(instance)]
     if form == "table":
         columns += [instance.machine, instance.state, " ".join(instance.tags)]
-        columns += [instance.reason] if instance.reason else []
+        if instance.reason:
+            columns.append(instance.reason)
     return "\t".join(columns)
 
 

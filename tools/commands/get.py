@@ -75,9 +75,10 @@ def command(
             why = no_peers_text(node)
             incomplete = incomplete_text(node) or "; ".join(unreached_lines(node)[:_MAX_NOTICES])
         for message in messages:
-            write_line(
-                json_line(message_fields(message)) if as_json else message_line(message, with_time=timestamps)
-            )
+            if as_json:
+                write_line(json_line(message_fields(message)))
+            else:
+                write_line(message_line(message, with_time=timestamps))
         if since is None and not as_json:
             _report_stored([message for message in messages if message.stored])
         if not messages:

@@ -151,11 +151,9 @@ def command(
 
 
 def _stored_seeds(mesh: str, store: Store) -> tuple[str, ...]:
-    return (
-        seeds_in(store.folder(mesh))
-        if store.scope == "machine"
-        else TrustOptions("secret").stored_seeds(mesh)
-    )
+    if store.scope == "machine":
+        return seeds_in(store.folder(mesh))
+    return TrustOptions("secret").stored_seeds(mesh)
 
 
 def _new_secret(path: str | None, mesh: str, store: Store) -> Secret:
@@ -197,8 +195,9 @@ def _load_secret(path: str | None, mesh: str, store: Store) -> Secret:
                 f"the mesh {mesh!r} has an authority; invite on the machine that has its folder, with --authority DIR"
             )
         others = membership_advice(mesh, for_python=False)
+        advice = f"; {others}" if others else ""
         raise click.UsageError(
-            f"this account has no secret for the mesh {mesh!r}{others and '; '}{others}. For a new mesh: "
+            f"this account has no secret for the mesh {mesh!r}{advice}. For a new mesh: "
             f"covey invite --new{mesh_argument(mesh)}; for an existing one: --secret-file FILE, or --authority DIR"
         )
     return Secret.load(path or secret_path(mesh))
@@ -237,9 +236,8 @@ def _rendezvous_points(offer: SecretOffer) -> list[SeedRendezvous]:
     if offer.secret:
         _, trust = chosen_mode(offer.mesh, Secret.read(offer.secret, "the secret"), None)
     elif "authority" in stored_modes(offer.mesh):
-        _, trust = chosen_mode(
-            offer.mesh, None, read_trust(offer.mesh, {"mode": "authority"}).choice(offer.mesh)
-        )
+        choice = read_trust(offer.mesh, {"mode": "authority"}).choice(offer.mesh)
+        _, trust = chosen_mode(offer.mesh, None, choice)
     else:
         write_notice(
             f"the code works only on this LAN: seeds serve members, and this account has not joined {offer.mesh}"

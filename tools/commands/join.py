@@ -55,7 +55,9 @@ class _JoinGroup(click.Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Select the CODE subcommand if no other is named and a word begins with a digit."""
         has_code = any(normalized(word)[:1].isdecimal() for word in args)
-        return super().parse_args(ctx, ["CODE", *args] if has_code and args[0] not in self.commands else args)
+        if has_code and args[0] not in self.commands:
+            args = ["CODE", *args]
+        return super().parse_args(ctx, args)
 
 
 @click.group(cls=_JoinGroup, short_help="Make this account or machine a member of a mesh.")
@@ -110,9 +112,8 @@ def by_code(
     async def join() -> int:
         async with connected(code, interfaces, seed) as channel:
             own_name = name or socket.gethostname()
-            joined.append(
-                await receive_membership(channel, own_name, seed=seed, replace=replace, store=store)
-            )
+            member = await receive_membership(channel, own_name, seed=seed, replace=replace, store=store)
+            joined.append(member)
         return 0
 
     status = run_interruptible(join)

@@ -35,9 +35,8 @@ class _KeyCommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Prefix such keys with a space, which `_unescape` removes."""
-        return super().parse_args(
-            ctx, [f" {arg}" if arg.startswith("-") and len(arg) == _Z85_KEY_LENGTH else arg for arg in args]
-        )
+        escaped = [f" {arg}" if arg.startswith("-") and len(arg) == _Z85_KEY_LENGTH else arg for arg in args]
+        return super().parse_args(ctx, escaped)
 
 
 def _unescape(key: str) -> str:
@@ -149,9 +148,9 @@ def revoke(key: str, directory: str) -> None:
         raise click.UsageError(
             f"no certificate in {directory} matches {key}; see `covey keys list {directory}`"
         )
-    names = {info.public_key for info in found}
-    if len(names) > 1:
-        raise click.UsageError(f"{key} matches {len(names)} different keys; give the file or the key itself")
+    keys = {info.public_key for info in found}
+    if len(keys) > 1:
+        raise click.UsageError(f"{key} matches {len(keys)} different keys; give the file or the key itself")
     for info in found:
         os.unlink(info.path)
         click.echo(f"{info.path}: removed")

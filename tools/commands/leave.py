@@ -74,13 +74,10 @@ def command(name: str | None, mesh: str | None, *, system: bool, yes: bool, as_j
         write_line(printable(f"{store.holder} has left the mesh {mesh!r}"))
     with suppress(KeyFileError):
         if (other := find_store(mesh)) is not None:
-            write_notice(
-                printable(f"new nodes use the membership of {other.holder}, in {other.folder(mesh)}")
-            )
+            notice = f"new nodes use the membership of {other.holder}, in {other.folder(mesh)}"
         else:
-            write_notice(
-                printable(f"from now on, new nodes of a mesh named {mesh!r} are open and unencrypted")
-            )
+            notice = f"from now on, new nodes of a mesh named {mesh!r} are open and unencrypted"
+        write_notice(printable(notice))
 
 
 def _store_to_leave(mesh: str, *, system: bool) -> Store:
@@ -110,7 +107,8 @@ def _delete(folder: str) -> None:
     if "authority" in modes_in(folder):
         names += [*_KEY_FILES, *(name for name in present if name.endswith(GUEST_SUFFIX))]
         with suppress(CoveyError):
-            if (key := describe(os.path.join(folder, KEY_FILE))).protection is Protection.KEY_STORE:
+            key = describe(os.path.join(folder, KEY_FILE))
+            if key.protection is Protection.KEY_STORE:
                 delete_secret(encode_z85(key.public_key))
     Secret.discard_state(os.path.join(folder, SECRET_FILE))
     for name in present:

@@ -132,7 +132,7 @@ async def run(
         async for result in results:
             async with progress.counting(has_failed=result.error is not None):
                 show(result, as_json=as_json)
-    return min(progress.failed, 1)
+    return 1 if progress.failed else 0
 
 
 def show(result: JobResult[bytes], *, as_json: bool) -> None:
@@ -238,7 +238,8 @@ class _Progress:
         async with self._terminal:
             yield
             self.done += 1
-            self.failed += has_failed
+            if has_failed:
+                self.failed += 1
             if not self._is_piped:
                 write_progress(self._text())
 

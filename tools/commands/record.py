@@ -185,17 +185,20 @@ def _report_unwritten(writer: RecordingWriter) -> int:
 
 
 async def _report_periodically(writer: RecordingWriter, *, as_json: bool) -> NoReturn:
-    previous = (0, 0)
+    previous_messages = 0
+    previous_size = 0
     while True:
         await asyncio.sleep(_REPORT_INTERVAL)
         writer.check()
-        now = (writer.messages, writer.size)
+        messages = writer.messages
+        size = writer.size
         if as_json:
             _report(writer, as_json=True)
         else:
-            rates = f"{rate_text(now[0] - previous[0])}/s, {size_text(now[1] - previous[1])}/s"
+            rates = f"{rate_text(messages - previous_messages)}/s, {size_text(size - previous_size)}/s"
             write_progress(f"{_line(writer)} ({rates})")
-        previous = now
+        previous_messages = messages
+        previous_size = size
 
 
 async def _record_last(
@@ -224,9 +227,8 @@ async def _record_last(
                 asyncio.TaskGroup() as tasks,
             ):
                 if trigger is not None:
-                    tasks.create_task(
-                        _watch(node.subscribe(trigger, exact=patterns.exact), triggered), name="trigger"
-                    )
+                    triggers = node.subscribe(trigger, exact=patterns.exact)
+                    tasks.create_task(_watch(triggers, triggered), name="trigger")
                 write_notice(
                     f"keeping the last {seconds} s in memory; {' or '.join(triggers_text)} writes them"
                 )
@@ -256,7 +258,8 @@ async def _save(buffer: RingBuffer, output: Path, kept: list[TopicMessage[Any]])
     try:
         writer = await buffer.save(output, kept, write_notice)
     except (OSError, MemoryError) as error:
-        return not _report_error(error, problem)
+        _report_error(error, problem)
+        return False
     write_line(_line(writer))
     if writer.failure is not None:
         _report_error(writer.failure, problem)

@@ -74,7 +74,8 @@ def rotate(file: str, overlap: int, *, replace: bool) -> None:
             begins = min(begins, pending.begins)
             rank = max(pending.rank, min(pending.rank + 1, now + MAX_OVERLAP))
         current = secret.in_use[0]
-        if not current.succeed(Successor(os.urandom(32), begins, begins + _CLOCK_SKEW, rank - begins), now):
+        successor = Successor(os.urandom(32), begins, begins + _CLOCK_SKEW, rank - begins)
+        if not current.succeed(successor, now):
             raise click.UsageError(f"the new secret in {file} was announced just now; try again in a second")
         current.save(file, overwrite=True)
     click.echo(

@@ -247,4 +247,7 @@ def _print_call(call: Call, fields: Mapping[str, object], text: str, *, as_json:
 
 
 def _shown(data: bytes) -> str:
-    return data_text(data[:_MAX_SHOWN]) + (f"... ({len(data)} bytes)" if len(data) > _MAX_SHOWN else "")
+    text = data_text(data[:_MAX_SHOWN])
+    if len(data) > _MAX_SHOWN:
+        text += f"... ({len(data)} bytes)"
+    return text

@@ -33,7 +33,10 @@ def command(*, as_json: bool) -> None:
     for store in stores():
         for mesh in store.meshes():
             first = next((other["folder"] for other in memberships if other["mesh"] == mesh), "")
-            memberships.append(_membership(store, mesh) | ({"hidden_by": first} if first else {}))
+            fields = _membership(store, mesh)
+            if first:
+                fields["hidden_by"] = first
+            memberships.append(fields)
     searched = [store.path for store in stores()]
     default = _default()
     if as_json:
@@ -63,7 +66,10 @@ def _default() -> dict[str, Any]:
         return {"problem": one_line(error)}
     trust = options.trust
     given = trust.secret_file or trust.authority or trust.pinned
-    return {"mesh": options.mesh, "trust": trust.mode} | ({"path": given} if given else {})
+    fields = {"mesh": options.mesh, "trust": trust.mode}
+    if given:
+        fields["path"] = given
+    return fields
 
 
 def _default_text(default: dict[str, Any]) -> str:

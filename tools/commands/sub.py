@@ -70,11 +70,10 @@ async def print_messages(
     async with node.subscribe(topic, exact=exact, max_age=max_age) as messages, LineWriter() as output:
         with _LossNotices(messages):
             async for message in messages:
-                line = (
-                    json_line(message_fields(message))
-                    if as_json
-                    else message_line(message, with_time=timestamps)
-                )
+                if as_json:
+                    line = json_line(message_fields(message))
+                else:
+                    line = message_line(message, with_time=timestamps)
                 await output.write(line)
                 printed += 1
                 if printed == count:

@@ -158,7 +158,8 @@ class LineView:
         members = progress.members
         links = sum(member.heard for member in members)
         all_links = len(members) * progress.others
-        sent, received = (sum(getattr(member, key) for member in members) for key in ("sent", "received"))
+        sent = sum(member.sent for member in members)
+        received = sum(member.received for member in members)
         write_line(f"{progress.phase}: {links} of {all_links} links, {sent} sent, {received} received")
 
 

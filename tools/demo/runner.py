@@ -104,12 +104,15 @@ class DemoRunner:
 
     def _slow_nodes(self) -> str:
         """Return the progress of the nodes that are not ready."""
-        return ", ".join(
-            f"{member.name} found {member.peers} and receives from {member.heard} of {self.progress.others}"
-            if member.uuid
-            else f"{member.name} has not started"
-            for member in self.progress.members
-        )
+        others = self.progress.others
+        texts = []
+        for member in self.progress.members:
+            if member.uuid:
+                state = f"found {member.peers} and receives from {member.heard} of {others}"
+            else:
+                state = "has not started"
+            texts.append(f"{member.name} {state}")
+        return ", ".join(texts)
 
     @asynccontextmanager
     async def _members(self) -> AsyncIterator[None]:
@@ -121,9 +124,8 @@ class DemoRunner:
                 process = await children.start(MEMBER)
                 self._processes.append(process)
                 children.send_line(process, json.dumps({**asdict(self._plan), "name": member.name}))
-                readers.append(
-                    asyncio.create_task(self._read_reports(process, member), name=f"reports of {member.name}")
-                )
+                reading = self._read_reports(process, member)
+                readers.append(asyncio.create_task(reading, name=f"reports of {member.name}"))
             yield
         finally:
             for task in readers:

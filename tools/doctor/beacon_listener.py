@@ -92,13 +92,17 @@ class BeaconListener:
         deadline = asyncio.get_running_loop().time() + seconds
         for _ in range(series):
             for route, uuid in uuids.items():
-                accepted[route] += self._sockets.send(encode(Beacon(uuid, 0)), route)
+                if self._sockets.send(encode(Beacon(uuid, 0)), route):
+                    accepted[route] += 1
             await asyncio.sleep(_BEACON_INTERVAL)
         while (left := deadline - asyncio.get_running_loop().time()) > 0:
             await asyncio.sleep(min(left, _RETRY_DELAY))
-            refused = [route for route in uuids if not accepted[route]] if left > _RETRY_DELAY else ()
+            if left <= _RETRY_DELAY:
+                continue
+            refused = [route for route in uuids if not accepted[route]]
             for route in refused:  # A new IPv6 address is not usable for a second or two.
-                accepted[route] += self._sockets.send(encode(Beacon(uuids[route], 0)), route)
+                if self._sockets.send(encode(Beacon(uuids[route], 0)), route):
+                    accepted[route] += 1
         names = {route: (route.interface.name, route.mode.value) for route in self.routes}
         refusals = self._sockets.refusals
         return LanFacts(

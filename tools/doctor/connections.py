@@ -24,6 +24,9 @@ TIMEOUT = 3.0
 _TCP_HEADER_SIZE = 40
 _TIMESTAMP_SIZE = 12
 """Bytes of IPv4 and TCP headers, and of the TCP timestamp option."""
+_OPTIONS_AT = 5
+_TCPI_OPT_TIMESTAMPS = 1
+"""The offset of `tcpi_options` in `tcp_info`, and its bit for timestamps."""
 _MAX_RESULT = 32
 """Maximum length of a reported connection result."""
 _ClientHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -72,10 +75,13 @@ def _negotiated_size(connection: socket.socket) -> int:
         return 0
     try:
         segment = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
-        has_timestamps = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[5] & 1
+        options = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[_OPTIONS_AT]
     except OSError:
         return 0
-    return segment + _TCP_HEADER_SIZE + _TIMESTAMP_SIZE * has_timestamps
+    size = segment + _TCP_HEADER_SIZE
+    if options & _TCPI_OPT_TIMESTAMPS:
+        size += _TIMESTAMP_SIZE
+    return size
 
 
 @asynccontextmanager
@@ -127,8 +133,10 @@ async def _connect_back(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
             port = int.from_bytes(await reader.readexactly(2), "big")
         host, _, *rest = writer.get_extra_info("peername")
         host = host.removeprefix("::ffff:")  # Windows does not connect to a mapped IPv4 address.
-        zone = f"%{rest[1]}" if rest and rest[1] else ""
-        writer.write((await try_tcp(host.partition("%")[0] + zone, port)).encode())
+        scope_id = rest[1] if rest else 0
+        zone = f"%{scope_id}" if scope_id else ""
+        outcome = await try_tcp(host.partition("%")[0] + zone, port)
+        writer.write(outcome.encode())
         await writer.drain()
     except (OSError, EOFError, TimeoutError):
         return

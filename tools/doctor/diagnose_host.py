@@ -61,17 +61,15 @@ def diagnose_host(facts: HostFacts) -> list[Finding]:
 
 def _interfaces(facts: HostFacts) -> Iterator[Finding]:
     if facts.selection_error:
-        yield fault(
-            "interfaces", facts.selection_error, "choose another one with --interface, or bring it up"
-        )
+        remedy = "choose another one with --interface, or bring it up"
+        yield fault("interfaces", facts.selection_error, remedy)
         return
     for candidate in facts.candidates:
         row = candidate.interface
         if not candidate.is_used:
             continue
-        yield ok(
-            "interface", f"{row.name} ({row.address}/{row.prefix_length}) is used: it {candidate.reason}"
-        )
+        text = f"{row.name} ({row.address}/{row.prefix_length}) is used: it {candidate.reason}"
+        yield ok("interface", text)
         if row.address.startswith("169.254."):
             text = f"{row.name} assigned itself the address {row.address}, because no DHCP server answered"
             remedy = (
@@ -128,9 +126,8 @@ def _multicast(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
             continue
         if row.has(Flag.POINT_TO_POINT):
             text = f"{row.name} has neither broadcast nor multicast, so beacons do not work there"
-            yield warning(
-                "multicast", text, "configure a seed, a hub or etcd: --seed, --gossip-connect, --etcd"
-            )
+            remedy = "configure a seed, a hub or etcd: --seed, --gossip-connect, --etcd"
+            yield warning("multicast", text, remedy)
         else:
             remedy = f"ip link set {row.name} multicast on"
             yield fault("multicast", f"multicast is disabled on {row.name}", remedy)
@@ -267,18 +264,16 @@ def _broadcast(row: Interface, facts: HostFacts) -> Iterator[Finding]:
     if row.broadcast and configured not in ("", *_UNSET, row.address, row.broadcast):
         where = f"{row.address}/{row.prefix_length}"
         text = f"{row.name} ({where}) has the broadcast address {configured} instead of {row.broadcast}"
+        effect = "others do not receive the beacons of Zyre nodes on this host"
         remedy = f"ip addr change {where} broadcast {row.broadcast} dev {row.name}"
-        yield warning(
-            "netmask", f"{text}: others do not receive the beacons of Zyre nodes on this host", remedy
-        )
+        yield warning("netmask", f"{text}: {effect}", remedy)
 
 
 def _bridge_ports(facts: HostFacts) -> Iterator[Finding]:
     """Report addresses on a port of a bridge, where they do not work."""
-    masters = {
-        port: candidate.interface.name for candidate in facts.candidates for port in candidate.interface.ports
-    }
-    for row in (candidate.interface for candidate in facts.candidates):
+    rows = [candidate.interface for candidate in facts.candidates]
+    masters = {port: row.name for row in rows for port in row.ports}
+    for row in rows:
         master = masters.get(row.name)
         if master is not None and row.family == 4 and row.address:
             where = f"{row.address}/{row.prefix_length}"

@@ -126,11 +126,7 @@ def _missing_mode(facts: LanFacts) -> Iterator[Finding]:
 
 
 def _netmask(facts: LanFacts, host: HostFacts) -> Iterator[Finding]:
-    used = [
-        candidate.interface
-        for candidate in host.candidates
-        if candidate.is_used and candidate.interface.family == 4
-    ]
+    used = [interface for interface in host.used if interface.family == 4]
     for address, name in sorted(facts.senders):
         rows = [row for row in used if row.name == name]
         if ":" not in address and rows and not any(row.reaches(address) for row in rows):

@@ -28,9 +28,8 @@ def diagnose_multicast(facts: MulticastFacts, peer: str) -> Iterator[Finding]:
     yield _arrival(facts.inbound, f"from {peer}", "this host")
     if facts.is_wireless:
         text = f"{peer} or this host uses Wi-Fi, so topics on this link use TCP by default"
-        yield note(
-            "topic multicast", text, "connect all members by cable, or set COVEY_MULTICAST=1 to override"
-        )
+        remedy = "connect all members by cable, or set COVEY_MULTICAST=1 to override"
+        yield note("topic multicast", text, remedy)
     if 0 < facts.max_receive_buffer < _WANTED_BUFFER:
         text = (
             f"an unprivileged subscriber on this host buffers only {facts.max_receive_buffer} bytes, "
@@ -58,9 +57,8 @@ def _arrival(series: ProbeResults, direction: str, receiver: str) -> Finding:
             f"accept UDP port {PORT} in the firewall of {receiver}; "
             "if the switch uses IGMP snooping, enable an IGMP querier; check that the MTUs are equal"
         )
-        return warning(
-            "topic multicast", f"{subject} does not arrive, so each subscriber costs a TCP copy", remedy
-        )
+        text = f"{subject} does not arrive, so each subscriber costs a TCP copy"
+        return warning("topic multicast", text, remedy)
     if series.arrived < series.sent * (1 - _MAX_LOSS):
         remedy = "check the cables, and the switch's storm control or multicast rate limit"
         return warning("topic multicast", f"{subject} is lossy {counts}", remedy)

@@ -50,7 +50,8 @@ def diagnose_neighbour_paths(paths: Sequence[PathFacts], findings: Sequence[Find
     peers: dict[tuple[str, Verdict, str, str], list[str]] = {}
     for facts in paths:
         for finding in _neighbour_path(facts):
-            text, remedy = (words.replace(facts.peer, "{}") for words in (finding.text, finding.remedy))
+            text = finding.text.replace(facts.peer, "{}")
+            remedy = finding.remedy.replace(facts.peer, "{}")
             peers.setdefault((finding.check, finding.verdict, text, remedy), []).append(facts.peer)
     found = [
         Finding(check, verdict, text.replace("{}", ", ".join(hosts)), remedy.replace("{}", hosts[0]))
@@ -167,11 +168,11 @@ def _explain_silence(facts: PathFacts) -> tuple[str, str]:
             "the two: a bad cable or switch port, or client isolation",
         )
     if known == "":
-        is_named = facts.peer != target
-        name = f" ({facts.peer})" if is_named else ""
-        hint = (
-            f"; is {target} the address of {facts.peer}? /etc/hosts or DNS may be wrong" if is_named else ""
-        )
+        name = ""
+        hint = ""
+        if facts.peer != target:
+            name = f" ({facts.peer})"
+            hint = f"; is {target} the address of {facts.peer}? /etc/hosts or DNS may be wrong"
         remedy = (
             "check that host's power, cable or Wi-Fi, its address, and client isolation on the access point"
         )
@@ -256,9 +257,8 @@ def _secret(facts: PathFacts) -> Iterator[Finding]:
         what = "another mesh or secret" if facts.peer_has_secret else "no secret"
         yield fault("secret", f"{facts.peer} has {what}", "compare --mesh and the secret files of both")
     elif facts.peer_has_secret:
-        yield fault(
-            "secret", f"{facts.peer} has a secret, but this end has none", "give both the same --secret-file"
-        )
+        text = f"{facts.peer} has a secret, but this end has none"
+        yield fault("secret", text, "give both the same --secret-file")
 
 
 def _clock(facts: PathFacts) -> Finding:
@@ -326,17 +326,17 @@ def _mtu(facts: PathFacts) -> Iterator[Finding]:
     elif facts.udp.sent and _loss(facts).verdict is Verdict.FAULT:
         return  # The general packet loss already explains it.
     elif 0 < facts.path_mtu < size:
-        yield ok(
-            "mtu",
-            f"path MTU discovery works: the MTU to {peer} is {facts.path_mtu} bytes",
-        )
+        yield ok("mtu", f"path MTU discovery works: the MTU to {peer} is {facts.path_mtu} bytes")
     elif 0 < facts.own_mtu < size:
         text = f"packets of {size} bytes from {peer} are lost: the MTUs differ, {name} has {facts.own_mtu}"
         yield fault("mtu", text, f"ip link set {name} mtu {size}")
     else:
-        direction = {None: "", 0: f" on the way to {peer}"}.get(
-            facts.large_at_peer, f" on the way from {peer}"
-        )
+        if facts.large_at_peer is None:
+            direction = ""
+        elif facts.large_at_peer == 0:
+            direction = f" on the way to {peer}"
+        else:
+            direction = f" on the way from {peer}"
         why = "the MTUs differ"
         first = ""
         working = facts.max_working_size
@@ -344,11 +344,10 @@ def _mtu(facts: PathFacts) -> Iterator[Finding]:
             why = "a link on the path has a smaller MTU, and its ICMP errors are dropped"
             first = "allow ICMP destination unreachable, or "
         text = f"packets of {size} bytes are lost{direction}, but small ones pass: {why}"
-        yield fault(
-            "mtu",
-            text + (f"; up to {working} bytes pass" if working else ""),
-            f"{first}set the same MTU on both ends and in between: ip link set {name or 'DEV'} mtu {working or 1280}",
-        )
+        if working:
+            text += f"; up to {working} bytes pass"
+        command = f"ip link set {name or 'DEV'} mtu {working or 1280}"
+        yield fault("mtu", text, f"{first}set the same MTU on both ends and in between: {command}")
 
 
 # -- beacons between the two ends
@@ -371,28 +370,24 @@ def _beacons(facts: PathFacts) -> Iterator[Finding]:
         remedy = "accept UDP port 5670 in the firewalls between them; on Wi-Fi, disable client isolation"
         yield fault("beacon", text, remedy)
     else:
-        yield from _beacons_one_way(
-            f"to {peer}", peer, "this host", {kind: pair[0] for kind, pair in beacons.items()}
-        )
-        yield from _beacons_one_way(
-            f"from {peer}", "this host", peer, {kind: pair[1] for kind, pair in beacons.items()}
-        )
+        outbound = {kind: series for kind, (series, _) in beacons.items()}
+        inbound = {kind: series for kind, (_, series) in beacons.items()}
+        yield from _beacons_one_way(f"to {peer}", peer, "this host", outbound)
+        yield from _beacons_one_way(f"from {peer}", "this host", peer, inbound)
 
 
 def _beacons_one_way(
     direction: str, receiver: str, sender: str, kinds: dict[str, ProbeResults]
 ) -> Iterator[Finding]:
     if not any(kind.sent for kind in kinds.values()):
+        text = f"no beacon {direction} can be sent: the kernel of {sender} refuses them"
         remedy = f"check the firewall's output rules (`nft list ruleset`) and the routes of {sender}"
-        yield fault(
-            "beacon", f"no beacon {direction} can be sent: the kernel of {sender} refuses them", remedy
-        )
+        yield fault("beacon", text, remedy)
         return
     if not any(kind.arrived for kind in kinds.values()):
         text = f"no beacon {direction} arrives, neither broadcast nor multicast"
-        yield fault(
-            "beacon", text, f"accept UDP port 5670 in the firewall of {receiver}, and in any between the two"
-        )
+        remedy = f"accept UDP port 5670 in the firewall of {receiver}, and in any between the two"
+        yield fault("beacon", text, remedy)
         return
     for kind, series in kinds.items():
         name = _MODES[kind]

@@ -65,7 +65,8 @@ async def _receive_many(sub: Any, _spec: PeerSpec) -> Sequence[bytes]:
 
 async def _receive_individually(sub: Any, spec: PeerSpec) -> Sequence[bytes]:
     receive = sub.recv
-    return [await receive() for _ in range(1 if spec.rate else max(1, min(MAX_BATCH, BURST // spec.size)))]
+    count = 1 if spec.rate else max(1, min(MAX_BATCH, BURST // spec.size))
+    return [await receive() for _ in range(count)]
 
 
 async def _send(spec: PeerSpec) -> None:

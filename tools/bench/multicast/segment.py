@@ -139,7 +139,8 @@ class Segment:
 
     def address(self, number: int) -> str:
         """Return the address of a host, counted from 1."""
-        return f"10.79.{number // 250}.{number % 250}" if number >= 250 else f"10.79.0.{number}"
+        block, host = divmod(number, 250)
+        return f"10.79.{block}.{host}"
 
     def command(self, number: int, argv: list[str]) -> list[str]:
         """Return the command line that runs a program on a host, without an extra process."""
