@@ -101,11 +101,11 @@ class Asking:
     """Delegates the decision to a function, which receives the request and may be a coroutine function.
 
     Args:
-        function: returns False to refuse the peer, and True or its user id to accept it.
+        function: returns False or None to refuse the peer, and True or its user id to accept it.
     """
 
     def __init__(
-        self, function: Callable[[AuthenticationRequest], bool | str | Awaitable[bool | str]]
+        self, function: Callable[[AuthenticationRequest], bool | str | Awaitable[bool | str | None] | None]
     ) -> None:
         self.function = function
 
@@ -113,6 +113,8 @@ class Asking:
         """Call the function, and turn its result into a verdict."""
         answer = self.function(request)
         verdict = await answer if isawaitable(answer) else answer
-        if verdict is False:
+        if isinstance(verdict, str):
+            return AuthenticationReply(200, "OK", user_id=verdict)
+        if not verdict:  # A failed lookup or a missing `return` gives None, which must not admit anybody.
             return _refused("refused")
-        return AuthenticationReply(200, "OK", user_id=verdict if isinstance(verdict, str) else "")
+        return AuthenticationReply(200, "OK")

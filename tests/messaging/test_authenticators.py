@@ -72,6 +72,8 @@ async def _later(request: AuthenticationRequest) -> str:
     [
         (lambda _: True, ""),
         (lambda _: False, "refused: NULL: refused, 400 refused"),
+        (lambda _: None, "refused: NULL: refused, 400 refused"),
+        (lambda _: 0, "refused: NULL: refused, 400 refused"),
         (_later, "from 127.0.0.1 in lab"),
         (lambda _: 1 / 0, "refused: NULL: refused, 500 the authenticator failed"),
     ],
