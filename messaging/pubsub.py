@@ -81,7 +81,8 @@ class Publisher(AddressedSender):
         """Send a multipart message; the first frame is the topic."""
         message = as_message(frames)
         run = self._run
-        if len(run.messages) < run.open_until and len(message[-1]) < LARGE:  # type: ignore[arg-type]
+        last_frame = message if isinstance(message, bytes) else message[-1]
+        if len(run.messages) < run.open_until and len(last_frame) < LARGE:
             run.messages.append(message)
         else:
             await self._send_individually(message)

@@ -118,3 +118,14 @@ async def test_many_subscriptions_are_cheap() -> None:
         for number in range(100_000):
             sub.subscribe(b"%06d" % number)
         assert len(sub._topics) == 100_000
+
+
+@pytest.mark.parametrize("frames", [[b""], [b"x"], [b"x", b"y"]])
+async def test_a_burst_of_multipart_messages_may_have_any_number_of_frames(frames):
+    async with connected(Pub(), Sub()) as (pub, sub):
+        sub.subscribe()
+        await soon(pub.wait_subscribed())
+        for _ in range(10):
+            await pub.send_multipart(frames)
+        for _ in range(10):
+            assert await soon(sub.recv_multipart()) == frames
