@@ -130,6 +130,11 @@ class Req(Probing, BalancedSender, _Lockstep):
         if type(data) is not bytes or not self.exchange_send(data):
             await super().send(data)
 
+    def send_many_nowait(self, messages: Sequence[Message]) -> int:
+        """Queue requests one by one, because each needs an envelope. More than one requires `req_relaxed`."""
+        self._check_open()
+        return self._push_each(messages)
+
     def exchange_link(self) -> StreamLink | None:
         """Return the connection on which `exchange_receive` may be called once it is readable."""
         found = _fast_path_peer(self) if self._waiting and not self._ready else None

@@ -182,7 +182,7 @@ class BalancedSender(Socket):
             ):
                 pipe.outbox.append(data)
                 continue
-            message = data if type(data) is bytes else _any_message(data)
+            message = self._outgoing(data if type(data) is bytes else _any_message(data))
             if self._must_yield:
                 self._must_yield = False
                 await asyncio.sleep(0)
@@ -220,6 +220,9 @@ class BalancedSender(Socket):
             if pipe.full and pipes:
                 pipes.clear()
             return len(sent)
+        return self._push_each(messages)
+
+    def _push_each(self, messages: Sequence[Message]) -> int:
         for count, message in enumerate(messages):
             if not self._push(self._outgoing(message)):
                 return count

@@ -157,3 +157,14 @@ async def test_a_request_is_resent_only_if_none_of_it_was_sent(written: int) -> 
         assert question == (b"second" if written else b"first")
         await rep.send(question)
         assert await soon(req.recv()) == question
+
+
+@pytest.mark.parametrize(("message", "frames"), [(b"a", [b"a"]), ([b"a", b"b"], [b"a", b"b"])])
+@pytest.mark.parametrize("count", [1, 5])
+async def test_send_many_gives_each_request_its_envelope(message, frames, count):
+    async with connected(Rep(), Req(req_relaxed=count > 1)) as (rep, req):
+        assert await req.send_many([message] * count) == count
+        for _ in range(count):
+            assert await soon(rep.recv_multipart()) == frames
+            await rep.send(b"!")
+        assert await soon(req.recv()) == b"!"
