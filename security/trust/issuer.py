@@ -103,7 +103,8 @@ class Issuer:
         if passphrase is not None and _is_easy_to_guess(passphrase):
             raise OptionError(
                 "passphrase",
-                f"is too easy to guess for an authority; use {_MIN_PASSPHRASE_LENGTH} characters or more",
+                f"is too easy to guess for an authority; use {_MIN_PASSPHRASE_LENGTH} characters or more, "
+                f"of which at least {_MIN_DISTINCT_CHARACTERS} differ",
             )
         issuer = cls(name, mesh, Signer(os.urandom(SEED_SIZE)), os.urandom(SECRET_SIZE))
         issuer._files.create()

@@ -30,6 +30,7 @@ from ..sodium import signing_pair_of
 SIGNATURE_SIZE = 64
 """Size of a signature, in bytes."""
 SEED_SIZE = 32
+_PUBLIC_KEY_SIZE = 32
 ID_SIZE = 16
 """Size of a key id or certificate id, in bytes."""
 _SALT = b"covey signing 1"
@@ -82,11 +83,14 @@ def is_signed(public_key: bytes, signature: bytes, purpose: str, message: bytes)
     from nacl.bindings import crypto_sign_open
     from nacl.exceptions import CryptoError
 
+    # PyNaCl passes a key of any size to libsodium, which would read past the end of a short one.
+    if len(public_key) != _PUBLIC_KEY_SIZE or len(signature) != SIGNATURE_SIZE:
+        return False
     try:
         crypto_sign_open(signature + _signed_bytes(purpose, message), public_key)
-    except (CryptoError, ValueError):  # PyNaCl raises ValueError for keys of the wrong size
+    except CryptoError:
         return False
-    return len(signature) == SIGNATURE_SIZE
+    return True
 
 
 def _signed_bytes(purpose: str, message: bytes) -> bytes:

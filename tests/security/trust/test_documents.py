@@ -110,6 +110,7 @@ def test_signatures_are_for_one_purpose() -> None:
     assert not is_signed(AUTHORITY.public_bytes, signature, "two", b"message")
     assert not is_signed(AUTHORITY.public_bytes, signature + b"x", "one", b"message")
     assert not is_signed(AUTHORITY.public_bytes, signature[:-1], "one", b"message")
+    assert not is_signed(AUTHORITY.public_bytes + b"x", signature, "one", b"message")
 
 
 def test_oversized_fields_are_refused_before_signing() -> None:
