@@ -127,12 +127,15 @@ class TcpTransport:
 
 def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
     """Adopt a listening socket created by another program, such as a service manager."""
+    sock = None
     try:
         sock = socket.socket(fileno=options.use_fd)
         sock.setblocking(False)
         sock.listen(options.backlog)  # It may be listening already, but macOS does not reveal that.
         host, port = sock.getsockname()[:2]
     except (OSError, ValueError) as error:
+        if sock is not None:
+            sock.detach()  # A refused descriptor still belongs to the caller.
         raise ResourceError(endpoint, f"descriptor {options.use_fd} is not a tcp socket: {error}") from error
     return ListeningSocket(sock, f"tcp://{TcpAddress(host, port)}")
 

@@ -87,6 +87,14 @@ async def test_a_descriptor_that_is_not_a_socket_is_refused() -> None:
             await pull.bind("tcp://127.0.0.1:*")
 
 
+async def test_a_refused_descriptor_stays_open():
+    with socket.socket(type=socket.SOCK_DGRAM) as made:
+        async with Pull(use_fd=made.fileno()) as pull:
+            with pytest.raises(ResourceError, match="descriptor"):
+                await pull.bind("tcp://127.0.0.1:*")
+        assert made.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE) == socket.SOCK_DGRAM
+
+
 async def test_the_first_address_to_respond_wins(monkeypatch: pytest.MonkeyPatch) -> None:
     server = socket.create_server(("127.0.0.1", 0))
     good = server.getsockname()
