@@ -46,7 +46,6 @@ class BeaconListener:
         self.heard: Counter[UUID] = Counter()
         """Number of received beacons with each tracked uuid."""
         self._nearby = NearbyNodes(codec)
-        self._tracked: set[UUID] = set()
         self._sockets = BeaconSockets(PORT, self._handle_datagram, lambda: None)
 
     async def __aenter__(self) -> Self:
@@ -57,9 +56,10 @@ class BeaconListener:
         self._sockets.close()
 
     def track_uuid(self, uuid: UUID) -> None:
-        """Start counting beacons with this UUID. At most 1024 UUIDs are tracked."""
-        if len(self._tracked) < _MAX_TRACKED:
-            self._tracked.add(uuid)
+        """Start counting beacons with this UUID. Beyond 1024 UUIDs, the oldest is evicted."""
+        self.heard.setdefault(uuid, 0)
+        if len(self.heard) > _MAX_TRACKED:
+            del self.heard[next(iter(self.heard))]
 
     async def is_still_sending(self, address: str) -> bool:
         """Return whether a node at this address is still sending; this takes at most two intervals."""
@@ -121,7 +121,7 @@ class BeaconListener:
 
     def _handle_datagram(self, datagram: Datagram, place: Place) -> None:
         found = decode(datagram.data)
-        if found is not None and found.uuid in self._tracked:
+        if found is not None and found.uuid in self.heard:
             self.heard[found.uuid] += 1
         else:
             self._nearby.record(datagram, place)
