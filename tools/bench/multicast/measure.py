@@ -365,6 +365,9 @@ def run_multicast(
     async def measure(segment: Segment, scenarios: Iterable[Scenario]) -> int:
         status = 0
         for scenario in scenarios:
+            if not any(_supports(implementation, scenario) for implementation in pythons):
+                write_notice(f"skipping {scenario.name}: none of the chosen implementations supports it")
+                continue
             try:
                 show(await measure_scenario(segment, scenario, pythons, rounds, seconds, report))
             except PeerFailed as failure:  # Continue with the other cases.
