@@ -186,7 +186,7 @@ class RelayClient:
                 async with timers.growing_timeout(timeouts.RELAY_ANSWER.following(round_trip)):
                     await self._present_ticket(await connect(hub.address), notification)
         except (OSError, EOFError) as error:
-            _log.debug("a call of %s by %s: %s", notification.caller, hub.host, error or type(error).__name__)
+            _log.debug("a call of %s by %s: %r", notification.caller, hub.host, error)
 
     async def _dial_back(self, hub: Hub, notification: Notification, round_trip: _RoundTrip) -> bool:
         if self.is_out_of_reach(notification.caller):

@@ -67,7 +67,7 @@ class Reception:
             sock.close()
             if not isinstance(error, OSError | EOFError | CoveyError):
                 raise error
-            _log.debug("a relay connection: %s", error or type(error).__name__)
+            _log.debug("a relay connection: %r", error)
 
     def close(self) -> None:
         """Close the connections that were not passed on yet."""
