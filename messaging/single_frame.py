@@ -16,7 +16,7 @@ from covey.transports.link import Message
 from .pair import Pair
 from .pipe import Pipe
 from .receiving import Receiver
-from .sending import AddressedSender, BalancedSender, Payload, as_payload
+from .sending import AddressedSender, BalancedSender, Payload, as_messages, as_payload
 from .shared_options import Hiccup, SendsHello
 from .socket import Socket
 
@@ -54,6 +54,17 @@ class SingleFrameSender(BalancedSender):
         """
         self._check_single(frames)
         self.send_nowait(frames[0])
+
+    def send_many_nowait(self, messages: Sequence[Message]) -> int:
+        """Queue messages as long as there is room, and return how many were queued.
+
+        Raises:
+            NotSupportedByType: a message has several frames; nothing was queued.
+        """
+        batch = as_messages([*messages])
+        if list in map(type, batch):
+            raise NotSupportedByType(self.socket_type, "send several frames")
+        return super().send_many_nowait(batch)
 
     def _outgoing(self, message: Message) -> Message:
         self._check_single([message] if isinstance(message, bytes) else message)

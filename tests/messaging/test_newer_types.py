@@ -119,3 +119,13 @@ async def test_a_server_that_sends_continuously_yields_to_other_tasks() -> None:
         for _ in range(256):
             await server.send(b"x", routing_id=number)
         assert has_yielded.is_set()
+
+
+async def test_a_batch_may_not_contain_a_message_with_several_frames():
+    async with connected(Gather(), Scatter()) as (gather, scatter):
+        with pytest.raises(NotSupportedByType):
+            await scatter.send_many([[b"a", b"b"]])
+        with pytest.raises(NotSupportedByType):
+            scatter.send_many_nowait([b"a", [b"a", b"b"]])
+        assert scatter.send_many_nowait([[b"c"]]) == 1
+        assert await soon(gather.recv()) == b"c"
