@@ -17,6 +17,7 @@ from covey.security.z85 import encode_z85
 
 _log = logging.getLogger(__name__)
 _MAX_CERTIFICATES = 100_000
+_Verdict = bool | str | AuthenticationReply | None
 
 
 def _refused(text: str) -> AuthenticationReply:
@@ -101,18 +102,19 @@ class Asking:
     """Delegates the decision to a function, which receives the request and may be a coroutine function.
 
     Args:
-        function: returns False or None to refuse the peer, and True or its user id to accept it.
+        function: returns False or None to refuse the peer, and True or its user id to accept it. An
+            `AuthenticationReply` is passed on unchanged.
     """
 
-    def __init__(
-        self, function: Callable[[AuthenticationRequest], bool | str | Awaitable[bool | str | None] | None]
-    ) -> None:
+    def __init__(self, function: Callable[[AuthenticationRequest], _Verdict | Awaitable[_Verdict]]) -> None:
         self.function = function
 
     async def __call__(self, request: AuthenticationRequest) -> AuthenticationReply:
         """Call the function, and turn its result into a verdict."""
         answer = self.function(request)
         verdict = await answer if isawaitable(answer) else answer
+        if isinstance(verdict, AuthenticationReply):  # Even a refusal is truthy.
+            return verdict
         if isinstance(verdict, str):
             return AuthenticationReply(200, "OK", user_id=verdict)
         if not verdict:  # A failed lookup or a missing `return` gives None, which must not admit anybody.

@@ -17,7 +17,7 @@ from covey.messaging.authenticators import Asking, CertificateDirectory, Passwor
 from covey.messaging.events import HandshakeFailure, HandshakeSucceeded
 from covey.security.curve.keys import CurveKeys
 from covey.security.curve.security import CurveClient, CurveServer
-from covey.security.mechanism import AuthenticationRequest
+from covey.security.mechanism import AuthenticationReply, AuthenticationRequest
 from covey.security.null import Null
 from covey.security.plain import PlainClient, PlainServer
 from tests.messaging.helpers import soon
@@ -74,6 +74,7 @@ async def _later(request: AuthenticationRequest) -> str:
         (lambda _: False, "refused: NULL: refused, 400 refused"),
         (lambda _: None, "refused: NULL: refused, 400 refused"),
         (lambda _: 0, "refused: NULL: refused, 400 refused"),
+        (lambda _: AuthenticationReply(400, "no"), "refused: NULL: refused, 400 no"),
         (_later, "from 127.0.0.1 in lab"),
         (lambda _: 1 / 0, "refused: NULL: refused, 500 the authenticator failed"),
     ],
