@@ -130,6 +130,8 @@ def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
     sock = None
     try:
         sock = socket.socket(fileno=options.use_fd)
+        if sock.family not in (socket.AF_INET, socket.AF_INET6):
+            raise ValueError("it has another address family")
         sock.setblocking(False)
         sock.listen(options.backlog)  # It may be listening already, but macOS does not reveal that.
         host, port = sock.getsockname()[:2]

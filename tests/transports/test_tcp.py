@@ -87,6 +87,16 @@ async def test_a_descriptor_that_is_not_a_socket_is_refused() -> None:
             await pull.bind("tcp://127.0.0.1:*")
 
 
+@pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="needs Unix sockets")
+async def test_the_descriptor_of_a_unix_socket_is_refused(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)  # An absolute path may be too long for a socket.
+    with socket.socket(socket.AF_UNIX) as made:
+        made.bind("socket")
+        async with Pull(use_fd=made.fileno()) as pull:
+            with pytest.raises(ResourceError, match="address family"):
+                await pull.bind("tcp://127.0.0.1:*")
+
+
 async def test_a_refused_descriptor_stays_open():
     with socket.socket(type=socket.SOCK_DGRAM) as made:
         async with Pull(use_fd=made.fileno()) as pull:
