@@ -62,7 +62,8 @@ class SingleFrameSender(BalancedSender):
             NotSupportedByType: a message has several frames; nothing was queued.
         """
         batch = as_messages([*messages])
-        if list in map(type, batch):
+        has_multipart = list in map(type, batch)
+        if has_multipart:
             raise NotSupportedByType(self.socket_type, "send several frames")
         return super().send_many_nowait(batch)
 

@@ -143,13 +143,13 @@ def _ipv4_or_name(host: str) -> str | None:
 
 def _ipv4(parts: list[str]) -> str | None:
     """Convert numbers to an IPv4 address like `inet_aton`: the last one fills the remaining bytes. None if invalid."""
-    octets = [_aton_number(part) for part in parts]
-    last = octets.pop()
-    last_size = 4 - len(octets)
-    if last_size < 1 or max(octets, default=0) > 255 or last >= 256**last_size:
+    numbers = [_aton_number(part) for part in parts]
+    last = numbers.pop()
+    last_size = 4 - len(numbers)
+    if last_size < 1 or max(numbers, default=0) > 255 or last >= 256**last_size:
         return None
-    octets.extend(last.to_bytes(last_size))
-    return ".".join(map(str, octets))
+    numbers.extend(last.to_bytes(last_size))
+    return ".".join(map(str, numbers))
 
 
 def _aton_number(text: str) -> int:
