@@ -39,7 +39,7 @@ _MAX_REPAIR_BURST = 65_536
 _CONFIRMATION_COST = 1024
 """Cost in bytes charged per NCF against that limit, because each needs its own system call."""
 _HEARTBEAT_MIN = 0.005
-"""Seconds from the last data packet to the first heartbeat SPM; the interval doubles from there."""
+"""Seconds from the last data or repair packet to the first heartbeat SPM; the interval doubles from there."""
 _HEARTBEAT_MAX = 8.0
 _AMBIENT = 0.5
 """Maximum time in seconds between SPMs while data is sent."""
@@ -216,6 +216,8 @@ class Sender:
         repairs = self._repairer.next_datagrams(now)
         if repairs is not None:
             self._repair_burst += len(repairs[0])
+            # libzmq stops its NAK timer when a repair completes a read, and only another packet restarts it.
+            self._heartbeat.data_sent(now)
             return Datagrams(*repairs)
         self._repair_burst = 0
         return self._next_data(now)

@@ -65,7 +65,7 @@ class Timers(Generic[_Key]):
 class SpmSchedule:
     """When a source sends its next SPM (RFC 3208 section 5.1.4).
 
-    Heartbeat SPMs follow data at doubling intervals; ambient SPMs are sent while data is flowing.
+    Heartbeat SPMs follow data and repairs at doubling intervals; ambient SPMs are sent while data is flowing.
     """
 
     def __init__(self, minimum: float, maximum: float, ambient: float, now: float) -> None:

@@ -123,6 +123,18 @@ def test_naks_that_are_not_for_us_are_ignored(wrong: dict[str, bytes]) -> None:
     assert bench.output() == []
 
 
+def test_heartbeats_restart_after_a_repair() -> None:
+    bench = Bench()
+    bench.sleep(0.002)
+    bench.sender.put([b"message"])
+    after_data = kinds(bench.sleep(1.0))
+    bench.sleep(2.0)
+    bench.nak(0)
+    after_repair = kinds(bench.sleep(1.0))
+    assert after_repair[:2] == [c.NCF, c.RDATA]
+    assert after_repair.count(c.SPM) == after_data.count(c.SPM) > 1
+
+
 def test_spm_requests_are_answered_immediately_but_rate_limited() -> None:
     bench = Bench()
     bench.sleep(0.1)
