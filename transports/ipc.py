@@ -26,6 +26,7 @@ from covey.system.unix_sockets import (
     peer_process,
 )
 
+from .adoption import adopt
 from .transport import ListeningSocket, StreamOptions
 
 _BIND_ERRORS = {
@@ -34,6 +35,7 @@ _BIND_ERRORS = {
     errno.EACCES: ("no permission to create a socket there", ""),
 }
 """The reason and hint to report for each errno that bind can fail with."""
+_FAMILIES = (socket.AF_UNIX,) if hasattr(socket, "AF_UNIX") else ()
 _PROBE_DELAYS = (0.0,) if DETECTS_BUSY_LISTENERS else (0.0, *[0.05] * 10)
 """Delays in seconds before each probe for a listener, since a busy one may have refused the previous probe."""
 _SEND_BUFFER = 1 << 20
@@ -119,19 +121,9 @@ def _listen(endpoint: str, path: str, options: StreamOptions) -> ListeningSocket
 
 
 def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
-    """Adopt a listening socket created by another program, such as a service manager; its file is not removed."""
-    sock = None
-    try:
-        sock = socket.socket(fileno=options.use_fd)
-        sock.setblocking(False)
-        if sock.family != getattr(socket, "AF_UNIX", None):
-            raise OSError(errno.EAFNOSUPPORT, "it has another address family")
-        sock.listen(options.backlog)  # It may be listening already, but macOS does not reveal that.
-        name = os.fsdecode(sock.getsockname())
-    except (OSError, ValueError) as error:
-        if sock is not None:
-            sock.detach()
-        raise ResourceError(endpoint, f"descriptor {options.use_fd} is not a unix socket: {error}") from error
+    """Listen on the descriptor `options.use_fd`; its file is not removed."""
+    sock = adopt(endpoint, options, _FAMILIES, "unix")
+    name = os.fsdecode(sock.getsockname())
     return ListeningSocket(sock, f"ipc://@{name[1:]}" if name.startswith("\0") else f"ipc://{name}")
 
 

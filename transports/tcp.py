@@ -28,6 +28,7 @@ from covey.system.sockets import (
     use_interface,
 )
 
+from .adoption import adopt
 from .lookup import SocketAddress, lookup, numeric_family
 from .transport import ListeningSocket, StreamOptions
 
@@ -126,19 +127,9 @@ class TcpTransport:
 
 
 def _adopt(endpoint: str, options: StreamOptions) -> ListeningSocket:
-    """Adopt a listening socket created by another program, such as a service manager."""
-    sock = None
-    try:
-        sock = socket.socket(fileno=options.use_fd)
-        if sock.family not in (socket.AF_INET, socket.AF_INET6):
-            raise ValueError("it has another address family")
-        sock.setblocking(False)
-        sock.listen(options.backlog)  # It may be listening already, but macOS does not reveal that.
-        host, port = sock.getsockname()[:2]
-    except (OSError, ValueError) as error:
-        if sock is not None:
-            sock.detach()  # A refused descriptor still belongs to the caller.
-        raise ResourceError(endpoint, f"descriptor {options.use_fd} is not a tcp socket: {error}") from error
+    """Listen on the descriptor `options.use_fd`."""
+    sock = adopt(endpoint, options, (socket.AF_INET, socket.AF_INET6), "tcp")
+    host, port = sock.getsockname()[:2]
     return ListeningSocket(sock, f"tcp://{TcpAddress(host, port)}")
 
 

@@ -161,3 +161,19 @@ async def test_an_unsupported_feature_raises_an_error_that_names_an_alternative(
             await push.connect(endpoint)
         with pytest.raises(EndpointError, match=reason):
             await pull.bind(endpoint)
+
+
+async def test_a_refused_descriptor_stays_blocking():
+    with socket.create_server(("127.0.0.1", 0)) as made:
+        async with Pull(use_fd=made.fileno()) as pull:
+            with pytest.raises(ResourceError, match="another address family"):
+                await pull.bind("ipc://whatever")
+        assert os.get_blocking(made.fileno())
+
+
+async def test_a_descriptor_that_cannot_listen_stays_blocking():
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as made:
+        async with Pull(use_fd=made.fileno()) as pull:
+            with pytest.raises(ResourceError, match="not a unix socket"):
+                await pull.bind("ipc://whatever")
+        assert os.get_blocking(made.fileno())
