@@ -53,7 +53,7 @@ from .constants import CANCEL, COMMAND, ERROR, JOIN, LEAVE, LISTENER, MISSED, PI
 from .events import AuthenticationNeeded, ConnectionEvent, HandshakeDone, PeerProperties, WrongListener
 from .frames import FrameDecoder, Message, encode_command, encode_frame_header, encode_messages, split_frame
 from .greeting import Greeting
-from .heartbeat import Heartbeat
+from .heartbeat import Heartbeat, earlier
 from .legacy import V1Decoder, encode_v1, split_v1, v1_overhead
 from .sealed import (
     INNER_COMMAND,
@@ -490,7 +490,7 @@ class Connection:
         """Return the time at which to call `handle_timeout`, or None."""
         if self._timeout_at is not None:
             return self._timeout_at
-        return self._stream.next_timeout(self._heartbeat.next_timeout())
+        return earlier(self._stream.next_timeout(), self._heartbeat.next_timeout())
 
     def reset_idle_timer(self, now: float) -> None:
         """Restart the idle timer, because the owner was not reading."""

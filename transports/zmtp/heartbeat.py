@@ -5,7 +5,14 @@ Spec: RFC 37, section "Connection Heartbeating". Times are monotonic seconds.
 
 from __future__ import annotations
 
-import math
+
+def earlier(first: float | None, second: float | None) -> float | None:
+    """Return the earlier of two times, where None means never."""
+    if first is None:
+        return second
+    if second is None:
+        return first
+    return min(first, second)
 
 
 class Heartbeat:
@@ -43,11 +50,7 @@ class Heartbeat:
 
     def next_timeout(self) -> float | None:
         """Return the time of the next deadline, or None."""
-        if self._next_ping is None:
-            return self._deadline
-        if self._deadline is None:
-            return self._next_ping
-        return min(self._next_ping, self._deadline)
+        return earlier(self._next_ping, self._deadline)
 
     def silence(self, now: float) -> float | None:
         """Return the seconds of silence if the connection must be closed, else None."""
@@ -61,5 +64,5 @@ class Heartbeat:
             return False
         self._next_ping = now + self._interval
         if self._timeout:
-            self._deadline = min(self._deadline or math.inf, now + self._timeout)
+            self._deadline = earlier(self._deadline, now + self._timeout)
         return True

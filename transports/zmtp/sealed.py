@@ -70,14 +70,9 @@ class SealedStream:
         """Return a command's records, in a new buffer: the shared one may hold data that is being decoded."""
         return [b"".join(self._mechanism.seal_records([frame]))]
 
-    def next_timeout(self, other: float | None) -> float | None:
-        """Return the earlier of `other` and the time at which `handle_timeout` is due, or None."""
-        due = self._retire_at
-        if due is None:
-            return other
-        if other is None:
-            return due
-        return min(due, other)
+    def next_timeout(self) -> float | None:
+        """Return the time at which `handle_timeout` is due, or None."""
+        return self._retire_at
 
     def handle_timeout(self, now: float) -> None:
         """Replace the sending key if it has expired."""
