@@ -34,14 +34,14 @@ class RawConnection:
         return [bytes(data)] if len(data) else []
 
     def encode(self, messages: Sequence[Message]) -> list[bytes]:
-        """Return the frames unchanged."""
-        frames = []
+        """Return the frames that are not empty, unchanged."""
+        frames: list[bytes] = []
         for message in messages:
-            if isinstance(message, bytes):
+            if not isinstance(message, bytes):
+                frames += filter(None, message)
+            elif message:
                 frames.append(message)
-            else:
-                frames += message
-        return [frame for frame in frames if frame]
+        return frames
 
     def overhead(self, message: Message) -> int:
         """Return a negative overhead that cancels out the frame headers, since raw connections have none."""
