@@ -98,6 +98,7 @@ class Req(Probing, BalancedSender, _Lockstep):
     sends_at_once = True
     peer_types = frozenset(("REP", "ROUTER"))
     sends_identity = True
+    _may_bypass_push = False  # Each request needs an envelope, and changes the state.
 
     req_correlate = Option(False, "Number the requests, so that late replies are recognized.", number=52)
     req_relaxed = Option(False, "A new request may be sent before the previous reply has arrived.", number=53)
@@ -129,11 +130,6 @@ class Req(Probing, BalancedSender, _Lockstep):
         """Send a single-frame request; wait while there is no peer."""
         if type(data) is not bytes or not self.exchange_send(data):
             await super().send(data)
-
-    def send_many_nowait(self, messages: Sequence[Message]) -> int:
-        """Queue requests one by one, because each needs an envelope. More than one requires `req_relaxed`."""
-        self._check_open()
-        return self._push_each(messages)
 
     def exchange_link(self) -> StreamLink | None:
         """Return the connection on which `exchange_receive` may be called once it is readable."""
@@ -173,26 +169,22 @@ class Req(Probing, BalancedSender, _Lockstep):
         """Return whether a reply from that peer is outstanding."""
         return pipe is self._pending_peer
 
-    def _outgoing(self, message: Message) -> Message:
-        self._check_may_send()
-        envelope = [b""]
-        if self.req_correlate:
-            self._number = (self._number + 1) & 0xFFFFFFFF
-            envelope = [self._number.to_bytes(4), b""]
-        return [*envelope, message] if isinstance(message, bytes) else [*envelope, *message]
-
-    def _check_may_send(self) -> None:
+    def _push(self, message: Message) -> bool:
+        """Queue a request with its envelope. If that fails, the reply to the previous request is still accepted."""
         if self._waiting and not self.req_relaxed:
             raise StateError(
                 "a REQ socket must receive the reply before it sends again, unless req_relaxed is set"
             )
-
-    def _push(self, message: Message) -> bool:
-        self._check_may_send()
-        pipes = self._writable
-        pipe = pipes[0] if pipes else None
-        if not super()._push(message):
+        if not self._writable:
             return False
+        pipe = self._writable[0]
+        body = [message] if isinstance(message, bytes) else message
+        if self.req_correlate:
+            number = (self._number + 1) & 0xFFFFFFFF
+            super()._push([number.to_bytes(_NUMBER_SIZE), b"", *body])
+            self._number = number
+        else:
+            super()._push([b"", *body])
         self._pending_peer = pipe
         self._waiting = True
         self._ready.clear()  # Earlier messages are not replies to this request.

@@ -91,6 +91,8 @@ class BalancedSender(Socket):
     """A socket that sends to one peer at a time: `send`, `send_multipart`, `send_many`."""
 
     sends_in_turn = True
+    _may_bypass_push = True
+    """Whether fast paths may write to a pipe directly. A type that overrides `_push` must clear this."""
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
@@ -212,7 +214,8 @@ class BalancedSender(Socket):
         """
         self._check_open()
         pipes = self._writable
-        if len(pipes) == 1 and not any_large(messages):
+        writes_in_bulk = self._may_bypass_push and len(pipes) == 1
+        if writes_in_bulk and not any_large(messages):
             pipe = pipes[0]
             sent = list(messages[: max(1, pipe.room)])
             pipe.write_many(sent)
@@ -220,9 +223,6 @@ class BalancedSender(Socket):
             if pipe.full and pipes:
                 pipes.clear()
             return len(sent)
-        return self._push_each(messages)
-
-    def _push_each(self, messages: Sequence[Message]) -> int:
         for count, message in enumerate(messages):
             if not self._push(self._outgoing(message)):
                 return count
@@ -234,7 +234,7 @@ class BalancedSender(Socket):
         return bool(self._writable)
 
     def _outgoing(self, message: Message) -> Message:
-        """Return the message as it will be sent, with an envelope if the socket type adds one."""
+        """Return the message as it will be sent."""
         return message
 
     def _push(self, message: Message) -> bool:
@@ -245,7 +245,7 @@ class BalancedSender(Socket):
         pipe = pipes[0]
         if len(pipes) > 1:
             pipes.rotate(-1)
-        elif self._only is not pipe:
+        elif self._only is not pipe and self._may_bypass_push:
             self._only = pipe
         if pipe.write(message):
             self._must_yield = True

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from covey.errors import MultipartMessage, StateError
+from covey.errors import MessageTooLarge, MultipartMessage, StateError, WouldBlock
 from covey.messaging import Dealer, Rep, Req, Router
 from tests.messaging.helpers import connected, soon
 
@@ -168,3 +168,28 @@ async def test_send_many_gives_each_request_its_envelope(message, frames, count)
             assert await soon(rep.recv_multipart()) == frames
             await rep.send(b"!")
         assert await soon(req.recv()) == b"!"
+
+
+@pytest.mark.parametrize("correlates", [False, True])
+async def test_a_failed_send_leaves_the_earlier_request_outstanding(correlates):
+    options = {"req_relaxed": True, "req_correlate": correlates, "sndhwm": 1, "linger": 0}
+    async with Req(**options) as req, Rep() as rep:
+        await req.connect("inproc://relaxed")
+        await req.send(b"first")
+        with pytest.raises(WouldBlock):
+            req.send_nowait(b"refused")
+        assert req.send_many_nowait([b"refused"]) == 0
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(req.send(b"cancelled"), 0.01)
+        await rep.bind("inproc://relaxed")
+        await rep.send(await soon(rep.recv()))
+        assert await soon(req.recv()) == b"first"
+
+
+async def test_a_request_that_is_too_large_leaves_the_earlier_one_outstanding():
+    async with connected(Rep(maxmsgsize=1000), Req(req_relaxed=True, req_correlate=True)) as (rep, req):
+        await req.send(b"first")
+        with pytest.raises(MessageTooLarge):
+            await req.send(bytes(1001))
+        await rep.send(await soon(rep.recv()))
+        assert await soon(req.recv()) == b"first"
