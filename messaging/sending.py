@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, cast
 
-from covey.errors import SocketClosed, WouldBlock
+from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
 from covey.marks import fast_path, role
 from covey.transports.link import Message
 
@@ -93,6 +93,8 @@ class BalancedSender(Socket):
     sends_in_turn = True
     _may_bypass_push = True
     """Whether fast paths may write to a pipe directly. A type that overrides `_push` must clear this."""
+    _allows_multipart = True
+    """Whether a message may have several frames."""
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
@@ -121,7 +123,7 @@ class BalancedSender(Socket):
         ):
             pipe.outbox.append(data)
             return
-        message = self._outgoing(as_payload(data))
+        message = as_payload(data)
         if self._must_yield:
             self._must_yield = False
             await asyncio.sleep(0)
@@ -134,7 +136,7 @@ class BalancedSender(Socket):
 
         Cancel: the message was not queued.
         """
-        message = self._outgoing(as_message(frames))
+        message = self._as_message(frames)
         if _append_pair(self._only, message):
             return
         if self._must_yield:
@@ -149,7 +151,7 @@ class BalancedSender(Socket):
         Raises:
             WouldBlock: every peer's queue is full, or there is no peer.
         """
-        if not self._push(self._outgoing(as_payload(data))):
+        if not self._push(as_payload(data)):
             self._check_open()
             raise WouldBlock("every peer's queue is full, or there is no peer")
 
@@ -159,7 +161,7 @@ class BalancedSender(Socket):
         Raises:
             WouldBlock: every peer's queue is full, or there is no peer.
         """
-        if not self._push(self._outgoing(as_message(frames))):
+        if not self._push(self._as_message(frames)):
             self._check_open()
             raise WouldBlock("every peer's queue is full, or there is no peer")
 
@@ -170,7 +172,7 @@ class BalancedSender(Socket):
         Cancel: the last message taken from `messages` was not queued; all earlier ones were.
         """
         if type(messages) is list and messages and type(messages[0]) is list:
-            return await self._send_batch(as_messages(messages))
+            return await self._send_batch(self._as_batch(messages))
         count = 0
         for data in messages:
             count += 1
@@ -184,7 +186,7 @@ class BalancedSender(Socket):
             ):
                 pipe.outbox.append(data)
                 continue
-            message = self._outgoing(data if type(data) is bytes else _any_message(data))
+            message = data if type(data) is bytes else any_message(data, self._as_message)
             if self._must_yield:
                 self._must_yield = False
                 await asyncio.sleep(0)
@@ -199,32 +201,36 @@ class BalancedSender(Socket):
             if self._must_yield:
                 self._must_yield = False
                 await asyncio.sleep(0)
-            if sent := self.send_many_nowait(batch[done : done + _CHUNK]):
+            if sent := self._push_many(batch[done : done + _CHUNK]):
                 done += sent
                 self._must_yield = True
             else:
                 await self._wait_writable()
         return done
 
-    def send_many_nowait(self, messages: Sequence[Message]) -> int:
+    def send_many_nowait(self, messages: Sequence[Payload | Sequence[Payload]]) -> int:
         """Queue messages as long as there is room, and return how many were queued.
 
         Args:
-            messages: `bytes`, or lists of frames.
+            messages: each bytes-like or a sequence of frames. If one is invalid, none is queued.
         """
+        return self._push_many(self._as_batch(list(messages)))
+
+    def _push_many(self, messages: list[Message]) -> int:
+        """Write messages to the peers with room, and return how many were written."""
         self._check_open()
         pipes = self._writable
         writes_in_bulk = self._may_bypass_push and len(pipes) == 1
         if writes_in_bulk and not any_large(messages):
             pipe = pipes[0]
-            sent = list(messages[: max(1, pipe.room)])
+            sent = messages[: max(1, pipe.room)]
             pipe.write_many(sent)
             self._only = None
             if pipe.full and pipes:
                 pipes.clear()
             return len(sent)
         for count, message in enumerate(messages):
-            if not self._push(self._outgoing(message)):
+            if not self._push(message):
                 return count
         return len(messages)
 
@@ -233,9 +239,17 @@ class BalancedSender(Socket):
         """Whether a peer's queue has room."""
         return bool(self._writable)
 
-    def _outgoing(self, message: Message) -> Message:
-        """Return the message as it will be sent."""
-        return message
+    def _as_message(self, frames: Sequence[Payload]) -> Message:
+        """Return a copy of the caller's frames, if this socket type can send that many."""
+        if not self._allows_multipart and len(frames) != 1:
+            raise NotSupportedByType(self.socket_type, "send several frames")
+        return as_message(frames)
+
+    def _as_batch(self, items: list[Payload | Sequence[Payload]]) -> list[Message]:
+        """Return the caller's messages in a form that the caller cannot change, if this socket type can send them."""
+        if self._allows_multipart:
+            return as_messages(items)
+        return [item if type(item) is bytes else any_message(item, self._as_message) for item in items]
 
     def _push(self, message: Message) -> bool:
         """Write to the next peer with room; return False if there is none."""
@@ -291,7 +305,7 @@ def as_messages(batch: list[Payload | Sequence[Payload]]) -> list[Message]:
         lists = cast("list[list[bytes]]", batch)
         if min(map(len, lists)) > 1 and set(map(type, chain.from_iterable(lists))) == {bytes}:
             return [*map(list.copy, lists)]
-    return [_any_message(item) for item in batch]
+    return [any_message(item) for item in batch]
 
 
 def _append_pair(pipe: Pipe | None, message: Message) -> bool:
@@ -306,7 +320,10 @@ def _append_pair(pipe: Pipe | None, message: Message) -> bool:
     return True
 
 
-def _any_message(data: Payload | Sequence[Payload]) -> Message:
+def any_message(
+    data: Payload | Sequence[Payload], from_frames: Callable[[Sequence[Payload]], Message] = as_message
+) -> Message:
+    """Convert one frame with `as_payload`, or a sequence of frames with `from_frames`."""
     if isinstance(data, (bytes, bytearray, memoryview, str)):
         return as_payload(data)  # This raises a clear error for a str.
-    return as_message(data)
+    return from_frames(data)

@@ -16,7 +16,7 @@ from covey.transports.link import Message
 from .pair import Pair
 from .pipe import Pipe
 from .receiving import Receiver
-from .sending import AddressedSender, BalancedSender, Payload, as_messages, as_payload
+from .sending import AddressedSender, BalancedSender, Payload, as_payload
 from .shared_options import Hiccup, SendsHello
 from .socket import Socket
 
@@ -37,14 +37,18 @@ def single_frame_only(socket: Socket, pipe: Pipe, messages: list[Message]) -> li
 class SingleFrameSender(BalancedSender):
     """Sends single-frame messages to its peers round-robin."""
 
+    _allows_multipart = False
+
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Send a message, which must have exactly one frame.
 
         Raises:
             NotSupportedByType: there is not exactly one frame.
         """
-        self._check_single(frames)
-        await self.send(frames[0])
+        if len(frames) == 1:
+            await self.send(frames[0])  # Only `send` has a fast path for a single frame.
+        else:
+            await super().send_multipart(frames)
 
     def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
         """Send a message, which must have exactly one frame.
@@ -52,33 +56,7 @@ class SingleFrameSender(BalancedSender):
         Raises:
             NotSupportedByType: there is not exactly one frame.
         """
-        self._check_single(frames)
-        self.send_nowait(frames[0])
-
-    def send_many_nowait(self, messages: Sequence[Message]) -> int:
-        """Queue messages as long as there is room, and return how many were queued.
-
-        Raises:
-            NotSupportedByType: a message has several frames; nothing was queued.
-        """
-        batch = as_messages([*messages])
-        has_multipart = list in map(type, batch)
-        if has_multipart:
-            raise NotSupportedByType(self.socket_type, "send several frames")
-        return super().send_many_nowait(batch)
-
-    def _outgoing(self, message: Message) -> Message:
-        self._check_single([message] if isinstance(message, bytes) else message)
-        return message
-
-    def _push(self, message: Message) -> bool:
-        if not isinstance(message, bytes):
-            raise NotSupportedByType(self.socket_type, "send several frames")
-        return super()._push(message)
-
-    def _check_single(self, frames: Sequence[Any]) -> None:
-        if len(frames) != 1:
-            raise NotSupportedByType(self.socket_type, "send several frames")
+        super().send_multipart_nowait(frames)
 
 
 class SingleFrameReceiver(Receiver[bytes]):

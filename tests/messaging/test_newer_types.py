@@ -61,6 +61,12 @@ async def test_multipart_messages_are_refused(kind: type[Client | Scatter | Chan
             await socket.send_multipart([b"a", b"b"])
         with pytest.raises(NotSupportedByType):
             await socket.send_many([[b"a", b"b"]])
+        with pytest.raises(NotSupportedByType):
+            await socket.send_many(iter([(b"a", b"b")]))
+        with pytest.raises(NotSupportedByType):
+            socket.send_multipart_nowait([b"a", b"b"])
+        with pytest.raises(NotSupportedByType):
+            await socket.send_multipart([])
 
 
 async def test_multipart_messages_from_a_peer_are_dropped_and_counted() -> None:

@@ -1,0 +1,44 @@
+"""Sending messages in a batch has the same effect as sending them one by one."""
+
+from __future__ import annotations
+
+import pytest
+
+from covey.messaging import Dealer, Pair, Pull, Push, Rep, Req, Scatter
+from tests.messaging.helpers import soon
+
+
+@pytest.mark.parametrize("size", [1, 20_000])
+@pytest.mark.parametrize(
+    ("sender_type", "receiver_type"), [(Push, Pull), (Dealer, Dealer), (Pair, Pair), (Req, Rep)]
+)
+async def test_frames_may_be_changed_once_their_batch_is_queued(sender_type, receiver_type, size):
+    async with sender_type(linger=0) as sender, receiver_type(linger=0) as receiver:
+        await sender.connect("inproc://batch")
+        frames = [b"head", bytes(size)]
+        assert sender.send_many_nowait([frames]) == 1
+        frames[0] = b"changed"
+        await receiver.bind("inproc://batch")
+        assert await soon(receiver.recv_multipart()) == [b"head", bytes(size)]
+
+
+async def test_a_buffer_may_be_changed_once_its_batch_is_queued():
+    async with Push(linger=0) as push, Pull() as pull:
+        await push.connect("inproc://batch")
+        buffer = bytearray(b"body")
+        assert push.send_many_nowait([[b"head", buffer], buffer]) == 2
+        buffer[:] = b"changed"
+        await pull.bind("inproc://batch")
+        assert await soon(pull.recv_multipart()) == [b"head", b"body"]
+        assert await soon(pull.recv()) == b"body"
+
+
+@pytest.mark.parametrize("kind", [Push, Req, Scatter])
+@pytest.mark.parametrize("invalid", ["text", ["text"], None])
+async def test_nothing_is_queued_from_a_batch_with_an_invalid_message(kind, invalid):
+    async with kind(linger=0) as sender:
+        await sender.connect("inproc://batch")
+        with pytest.raises(TypeError):
+            sender.send_many_nowait([b"valid", invalid])
+        (pipe,) = sender._pipes
+        assert not pipe.outbox
