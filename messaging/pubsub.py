@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +15,7 @@ from covey.transports.zmtp.shared_encoder import SharedEncoder
 from .fan_out import FanOut
 from .pipe import LARGE, Pipe, any_large
 from .receiving import Receiver
-from .sending import AddressedSender, Payload, as_message, as_messages, as_payload
+from .sending import AddressedSender, Payload, any_message, as_message, as_messages, as_payload
 from .shared_options import Conflating
 from .subscriptions import SubscriptionTable, Topic, as_topic
 from .waiting import WaitQueue
@@ -26,6 +26,21 @@ if TYPE_CHECKING:
     from .option_types import Arguments
 
 _CHUNK = 1024  # messages that a batch call sends before yielding to other tasks
+
+
+def _in_chunks(messages: Iterable[Payload | Sequence[Payload]]) -> Iterator[list[Message]]:
+    """Yield the messages in lists of up to `_CHUNK`, in a form that the caller cannot change."""
+    upcoming = iter(messages)
+    while True:
+        items = islice(upcoming, _CHUNK)
+        if isinstance(messages, (list, tuple)):
+            chunk = as_messages(list(items))
+        else:
+            # A generator may reuse its buffer, so each item is copied before the next one is taken.
+            chunk = [item if type(item) is bytes else any_message(item) for item in items]
+        if not chunk:
+            return
+        yield chunk
 
 
 class Publisher(AddressedSender):
@@ -118,11 +133,10 @@ class Publisher(AddressedSender):
         Cancel: the messages up to some point were sent, in order.
         """
         count = 0
-        upcoming = iter(messages)
-        while chunk := list(islice(upcoming, _CHUNK)):
+        for chunk in _in_chunks(messages):
             await asyncio.sleep(0)
             self._check_open()
-            await self._send_chunk(as_messages(chunk))
+            await self._send_chunk(chunk)
             count += len(chunk)
         return count
 

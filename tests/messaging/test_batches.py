@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from covey.messaging import Dealer, Pair, Pull, Push, Rep, Req, Scatter
-from tests.messaging.helpers import soon
+from covey.messaging import Dealer, Pair, Pub, Pull, Push, Rep, Req, Scatter, Sub
+from tests.messaging.helpers import connected, soon
 
 
 @pytest.mark.parametrize("size", [1, 20_000])
@@ -42,3 +42,29 @@ async def test_nothing_is_queued_from_a_batch_with_an_invalid_message(kind, inva
             sender.send_many_nowait([b"valid", invalid])
         (pipe,) = sender._pipes
         assert not pipe.outbox
+
+
+def reusing_a_list():
+    frames = [b"topic", b""]
+    for body in (b"1", b"2", b"3"):
+        frames[1] = body
+        yield frames
+
+
+def reusing_a_buffer():
+    buffer = bytearray()
+    for body in (b"1", b"2", b"3"):
+        buffer[:] = body
+        yield buffer
+
+
+@pytest.mark.parametrize("generate", [reusing_a_list, reusing_a_buffer])
+@pytest.mark.parametrize(("sender_type", "receiver_type"), [(Push, Pull), (Pub, Sub)])
+async def test_a_generator_may_reuse_what_it_yields(sender_type, receiver_type, generate):
+    async with connected(sender_type(), receiver_type()) as (sender, receiver):
+        if sender_type is Pub:
+            receiver.subscribe(b"")
+            await soon(sender.wait_subscribed())
+        assert await sender.send_many(generate()) == 3
+        received = [await soon(receiver.recv_multipart()) for _ in range(3)]
+        assert [frames[-1] for frames in received] == [b"1", b"2", b"3"]
