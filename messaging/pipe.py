@@ -535,6 +535,18 @@ class ConflatingPipe(Pipe):
 
     __slots__ = ()
 
+    @property
+    def room(self) -> int:
+        """Unlimited, because each message replaces the previous one."""
+        return sys.maxsize
+
+    def write_many(self, messages: list[Message], *, has_large: bool = False) -> None:
+        """Replace the queued message with the newest one that the peer accepts."""
+        accepted = self.drop_oversized(messages)
+        if accepted:
+            self.outbox.clear()
+            super().write_many(accepted[-1:])
+
     def write(self, message: Message) -> bool:
         """Replace the queued message."""
         if not self._scheduled:

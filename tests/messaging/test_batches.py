@@ -68,3 +68,13 @@ async def test_a_generator_may_reuse_what_it_yields(sender_type, receiver_type, 
         assert await sender.send_many(generate()) == 3
         received = [await soon(receiver.recv_multipart()) for _ in range(3)]
         assert [frames[-1] for frames in received] == [b"1", b"2", b"3"]
+
+
+@pytest.mark.parametrize("sndhwm", [2, 1000])
+async def test_conflate_keeps_only_the_newest_message_of_a_batch(sndhwm):
+    async with Push(conflate=True, sndhwm=sndhwm, linger=0) as push, Pull() as pull:
+        await push.connect("inproc://batch")
+        assert push.send_many_nowait([b"1", b"2", b"3"]) == 3
+        assert push.send_many_nowait([]) == 0
+        await pull.bind("inproc://batch")
+        assert await soon(pull.recv()) == b"3"
