@@ -324,6 +324,8 @@ def any_message(
     data: Payload | Sequence[Payload], from_frames: Callable[[Sequence[Payload]], Message] = as_message
 ) -> Message:
     """Convert one frame with `as_payload`, or a sequence of frames with `from_frames`."""
+    if type(data) is list:  # This is the usual case, and a cheaper test than the next.
+        return from_frames(data)
     if isinstance(data, (bytes, bytearray, memoryview, str)):
         return as_payload(data)  # This raises a clear error for a str.
     return from_frames(data)
