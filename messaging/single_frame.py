@@ -50,14 +50,6 @@ class SingleFrameSender(BalancedSender):
         else:
             await super().send_multipart(frames)
 
-    def send_multipart_nowait(self, frames: Sequence[Payload]) -> None:
-        """Send a message, which must have exactly one frame.
-
-        Raises:
-            NotSupportedByType: there is not exactly one frame.
-        """
-        super().send_multipart_nowait(frames)
-
 
 class SingleFrameReceiver(Receiver[bytes]):
     """Receives single-frame messages; others are dropped and counted."""
