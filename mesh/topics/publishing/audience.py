@@ -19,9 +19,10 @@ class Audience:
 
     def peers(self) -> Collection[UUID]:
         """Return the peers that may subscribe, whether they are connected or not."""
-        return self._announced_or(self._publisher.invitations.pending)
+        return self._possible_subscribers(self._publisher.invitations.pending)
 
-    def _announced_or(self, invited: Iterable[UUID]) -> Collection[UUID]:
+    def _possible_subscribers(self, invited: Iterable[UUID]) -> Collection[UUID]:
+        """Return the peers that announce subscriptions, followed by the invited ones."""
         # An invited peer may be evasive, or its announcement may be late.
         return dict.fromkeys([*self._host.subscribing_peers(), *invited])
 
@@ -33,7 +34,7 @@ class Audience:
         """Return whether a peer, or a node that is about to enter, has yet to connect."""
         # A node that vanishes before it enters has no exit, and stays invited for half a minute.
         invited = filter(self._host.is_peer, self._publisher.invitations.pending)
-        return bool(self.unconnected(self._announced_or(invited), includes_away=True))
+        return bool(self.unconnected(self._possible_subscribers(invited), includes_away=True))
 
     def unheard(self, topics: Collection[str]) -> list[UUID]:
         """Return the likely subscribers of these topics that became evasive before they could send their patterns."""
