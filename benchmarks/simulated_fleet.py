@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from functools import partial
 
 import covey
-from tests.simulation import Host, World
+from tests.simulation import Host, Packet, World
 
 from .fleet import work
 
@@ -59,10 +59,16 @@ async def _measure(world: World, size: int, *, has_seed: bool) -> tuple[int, flo
 
     await asyncio.gather(*(start(number, host) for number, host in enumerate(hosts)))
     await asyncio.sleep(_SETTLE)
-    packets = world.capture()
+    packets = 0
+
+    def count(_packet: Packet) -> None:
+        nonlocal packets
+        packets += 1
+
+    world.network.taps.append(count)
     await asyncio.sleep(_REST)
     connections = sum(len(host.connections) for host in world.hosts.values()) // 2
-    return connections, len(packets) / members / _REST
+    return connections, packets / members / _REST
 
 
 def main(argv: Sequence[str] | None = None) -> int:
