@@ -17,7 +17,6 @@ from struct import Struct, iter_unpack
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey.discovery.announce.census import fingerprint
 from covey.discovery.announce.wire import (
     KIND_PREFIX_ANSWER,
     KIND_PREFIX_QUERY,
@@ -159,7 +158,7 @@ class PrefixQueries:
             raise ProtocolError(f"a prefix query has up to {MAX_QUERIED} fingerprints")
         wanted = {number for (number,) in iter_unpack(_FINGERPRINT.format, notice.content)}
         for uuid, record in self._table.peers.items():
-            if fingerprint(uuid) not in wanted:
+            if record.fingerprint not in wanted:
                 continue
             # Beyond the link, a connected peer no longer sends the changes of its advertisement.
             may_be_outdated = record.is_off_link and record.is_connected

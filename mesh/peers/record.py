@@ -11,6 +11,7 @@ from uuid import UUID
 
 from msgspec import Struct
 
+from covey.discovery.announce.census import fingerprint
 from covey.discovery.announce.wire import Advertisement, Suspicion
 from covey.rate_limits import TokenBucket
 
@@ -199,6 +200,8 @@ class PeerRecord:
         self, uuid: UUID, endpoint: str, now: float, via: str = "hello", key: bytes | None = None
     ) -> None:
         self.uuid = uuid
+        self.fingerprint = fingerprint(uuid)
+        """What stands for it in a census or a prefix query."""
         self.public_key = key
         self.via = via
         self.met_at = now
