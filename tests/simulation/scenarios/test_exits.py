@@ -120,6 +120,29 @@ async def test_distant_members_are_not_taken_for_an_overload(world, victim):
     await mesh.loses(mesh.members[victim], 4.3, mesh.seeds)
 
 
+@pytest.mark.parametrize("rtt", [0.15, 0.3, 0.38])
+@simulated
+async def test_a_distant_peer_that_is_killed_right_after_it_was_heard_exits_in_time(world, rtt):
+    mesh = Mesh(world, "routed")
+    seed_host = mesh.seed_hosts[0]
+    link = mesh.new_link()
+    near = world.host("near", link)
+    far = world.host("far", link)
+    world.delay(rtt / 2, lambda packet, host: far in (host, packet.sender))
+    # Without datagrams, the seed reports nothing that would shorten the observer's own checks.
+    world.drop(lambda packet, host: packet.protocol is UDP and seed_host in (host, packet.sender))
+    await mesh.start_seed(seed_host)
+    victim = await mesh.add(near)
+    observer = await mesh.add(far)
+    await mesh.heals()
+    await asyncio.sleep(10)
+    packets = world.capture()
+    await until(lambda: any(one.sender is near and one.protocol is UDP for _, one in packets), interval=0.01)
+    victim.kill()
+    # The first ping waits one round trip for its reply, and asking the seed about the closed port takes two.
+    await mesh.loses(victim, 2 + 3 * rtt, [observer])
+
+
 @simulated
 async def test_timeouts_shrink_again_once_a_path_is_no_longer_slow(world):
     mesh = await Mesh(world, "link").start(7)  # Not all of them are neighbours, which ping each other anyway.
