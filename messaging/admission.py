@@ -91,7 +91,8 @@ class Admission:
         if known is None:
             return True
         is_exempt = known.recent_failures < _RECENT_FAILURE_LIMIT or now - known.since >= _RECENT_WINDOW
-        has_token = self._refilled(known, now).tokens >= 1.0
+        self._refill(known, now)
+        has_token = known.tokens >= 1.0
         if has_token and (is_exempt or self._global_failures(now) <= GLOBAL_BURST):
             return True
         self.refused += 1
@@ -102,7 +103,8 @@ class Admission:
         """Charge a source one token for a failed handshake."""
         known = self._sources.pop(source, None) or _Source(float(self._burst), now)
         self._sources[source] = known
-        self._refilled(known, now).tokens = max(0.0, known.tokens - 1.0)
+        self._refill(known, now)
+        known.tokens = max(0.0, known.tokens - 1.0)
         if now - known.since >= _RECENT_WINDOW:
             known.since = now
             known.recent_failures = 0
@@ -135,10 +137,9 @@ class Admission:
         self._at = now
         return self._failures
 
-    def _refilled(self, known: _Source, now: float) -> _Source:
+    def _refill(self, known: _Source, now: float) -> None:
         known.tokens = min(float(self._burst), known.tokens + (now - known.at) * self._rate)
         known.at = now
-        return known
 
 
 MAX_HALF_OPEN = 512

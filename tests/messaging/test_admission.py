@@ -49,6 +49,18 @@ def test_only_failures_cost_tokens_and_tokens_refill_over_time() -> None:
     assert admission.refused == 3
 
 
+def test_tokens_refill_during_a_handshake_that_fails() -> None:
+    admission = Admission(burst=3, rate=1.0)
+    for _ in range(3):
+        admission.failed("a", 0.0)
+    assert admission.admits("a", 1.0)
+    admission.failed("a", 3.0)
+    admission.failed("a", 3.0)
+    assert admission.admits("a", 3.0)
+    admission.failed("a", 3.0)
+    assert not admission.admits("a", 3.0)
+
+
 def test_the_global_limit_applies_across_sources() -> None:
     admission = Admission()
     crowd = [f"10.0.0.{number}" for number in range(200)]
