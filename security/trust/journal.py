@@ -114,11 +114,13 @@ class Journal:
             except (ValueError, ProtocolError):
                 self.faults.append(f"line {number} cannot be read")
                 continue
-            while len(keys) > 1 and not is_signed(keys[0], signature, _PURPOSE, before + text):
-                del keys[0]  # Later lines signed with an old key are not accepted.
-            if not is_signed(keys[0], signature, _PURPOSE, before + text):
+            signed_by = next(
+                (key for key in keys if is_signed(key, signature, _PURPOSE, before + text)), None
+            )
+            if signed_by is None:
                 self.faults.append(f"line {number} was changed, or a line before it was removed")
             else:
+                del keys[: keys.index(signed_by)]  # Only a valid line shows that the older keys are retired.
                 self.entries.append(entry)
             self.signatures.append(signature)
             before = signature

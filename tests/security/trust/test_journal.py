@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from covey.errors import KeyFileError, OptionError
 from covey.security.key_file import write_key_file
 from covey.security.trust.issuer import Issuer
+from covey.security.trust.journal import Entry, Journal
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from tests.security.trust.helpers import NOW, certificate_for, keys_of
@@ -208,3 +209,29 @@ def test_journal_tampering_is_detected(issuer: Issuer, tamper: Callable[[list[by
     reopen(issuer).revoke([keys_of(2).public_bytes], NOW)  # which must stay possible
     assert issuer.history()[1]
     assert len(issuer.revocations().revoked) == 2
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("altered", ["m1", "m3", "m5"])
+def test_an_altered_line_is_the_only_one_rejected_among_rotations(issuer: Issuer, altered: str) -> None:
+    for number in range(1, 7):
+        issuer.issue(certificate_for(keys_of(number), name=f"m{number}"))
+        if number in (2, 4):
+            issuer.rotate(None, NOW)
+    intact = [entry for entry in issuer.history()[0] if entry.names != (altered,)]
+    path = Path(issuer.folder, "journal")
+    path.write_bytes(path.read_bytes().replace(f'"{altered}"'.encode(), b'"m9"'))
+    journal = Journal(issuer.folder, issuer._files.public_keys)
+    assert journal.entries == intact
+    assert len(journal.faults) == 1
+
+
+def test_a_retired_key_cannot_add_to_the_journal(issuer: Issuer) -> None:
+    retired = issuer._signer
+    issuer.rotate(None, NOW)
+    journal = Journal(issuer.folder, issuer._files.public_keys)
+    for _ in range(2):
+        journal.add(Entry("confirmed", NOW), retired)
+    entries, faults = issuer.history()
+    assert entries[-1].action == "rotated"
+    assert len(faults) == 2
