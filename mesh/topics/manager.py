@@ -347,6 +347,7 @@ class Topics:
                 await keeper.deliver_to(snapshot)
             await self._host.wait_for_publishers(snapshot)
             await self._reader.wait_complete(snapshot)
+            self._reader.warn_if_truncated(snapshot)
 
         return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout, **options)
 

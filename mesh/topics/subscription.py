@@ -173,6 +173,8 @@ class Subscription(Generic[T]):
         """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
         self.is_snapshot = False
         """Whether it only collects the values for a `get`, and takes no live messages."""
+        self.answered_by: dict[UUID, str] = {}
+        """For a snapshot, the names of the peers that have begun to answer."""
         self.is_barrier = False
         """Whether it is complete only when the node's other subscriptions have all earlier messages."""
         self._callback: CallbackRunner | None = None

@@ -103,7 +103,12 @@ class FrameHandler:
         elif (addressed := self._SUBSCRIPTION_HANDLERS.get(head[0])) is not None:
             subscription = self._reader.by_number.get(int.from_bytes(head[1:AT_CONTENT]))
             if subscription is not None:
+                self._note_answer(subscription)
                 addressed(self, subscription, head, body)
+
+    def _note_answer(self, subscription: Subscription[Any]) -> None:
+        if subscription.is_snapshot:
+            subscription.answered_by[self._peer.uuid] = self._peer.name
 
     def _handle_clock(self, head: bytes, _body: bytes | None) -> None:
         self._session.clock.compare(*CLOCK.unpack(head[1:]))
@@ -250,6 +255,7 @@ class FrameHandler:
         if head[0] == Kind.EXPIRED:
             self._handle_expired(head, body, number)
         elif subscription is not None:
+            self._note_answer(subscription)
             self._handle_replayed(subscription, head, body, number)
 
     def _handle_replayed(

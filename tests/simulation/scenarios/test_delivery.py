@@ -621,8 +621,9 @@ async def test_a_publisher_that_dies_after_a_catch_up_causes_a_warning_for_subsc
     assert ("an unknown number" in caplog.text) == warns
 
 
+@pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "leaves"])
 @simulated
-async def test_a_publisher_that_dies_during_a_get_causes_a_warning(world, caplog):
+async def test_a_publisher_that_exits_during_a_get_causes_a_warning(world, caplog, is_killed):
     lan = world.link()
     reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
     for number in range(300):
@@ -631,10 +632,50 @@ async def test_a_publisher_that_dies_during_a_get_causes_a_warning(world, caplog
     world.drop(lambda packet, _: b"state/200" in packet.data)
     values = reader.run(reader.node.get("state/", timeout=60))
     await asyncio.sleep(1)
-    publisher.kill()
+    if is_killed:
+        publisher.kill()
+    else:
+        await publisher.exit()
     assert 0 < len(await values) < 300
-    await asyncio.sleep(30)
-    assert "an unknown number" in caplog.text
+    assert (
+        "get('state/'): values may be missing, because these peers exited while answering: 'p'" in caplog.text
+    )
+
+
+@pytest.mark.parametrize("since", [None, 1.0], ids=["values", "history"])
+@simulated
+async def test_a_keeper_that_dies_during_a_get_causes_a_warning(world, caplog, tmp_path, since):
+    lan = world.link()
+    reader, publisher, keeper = [await world.host(name, lan).start_node() for name in "rpk"]
+    await keeper.enter(keeper.call(keeper.node.keeper, "state/", tmp_path / "keeper.db"))
+    await asyncio.sleep(2)
+    for number in range(300):
+        await publisher.run(publisher.node.publish(f"state/{number}", bytes(10_000), keep=True, wait=True))
+    await publisher.exit()
+    await asyncio.sleep(5)
+    reader.host.interface.bandwidth = 1e6
+    values = reader.run(reader.node.get("state/", since=since, timeout=60))
+    await asyncio.sleep(1.5)
+    keeper.host.unplug()
+    assert len(await values) < 300
+    assert "exited while answering: 'k'" in caplog.text
+
+
+@simulated
+async def test_a_get_does_not_warn_of_a_publisher_that_dies_after_its_answer(world, caplog):
+    lan = world.link()
+    reader, quick, slow = [await world.host(name, lan).start_node() for name in "rqs"]
+    for publisher in (quick, slow):
+        await publisher.run(publisher.node.publish("state/a", publisher.name, keep=True))
+    await asyncio.sleep(5)
+    slow.stop()
+    values = reader.run(reader.node.get("state/", timeout=60))
+    await asyncio.sleep(1)
+    quick.kill()
+    await asyncio.sleep(5)
+    slow.resume()
+    assert len(await values) == 2
+    assert "may be" not in caplog.text
 
 
 @simulated
