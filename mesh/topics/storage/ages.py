@@ -30,5 +30,7 @@ class Moment(NamedTuple):
 
         After a reboot, that is at most the uptime.
         """
-        by_uptime = now.uptime - self.uptime if now.uptime >= self.uptime else now.uptime
-        return now._replace(run=self.run + max(0, min(now.time - self.time, by_uptime)))
+        has_rebooted = now.uptime < self.uptime
+        by_uptime = now.uptime if has_rebooted else now.uptime - self.uptime
+        by_clock = max(0, now.time - self.time)  # The clock may have been set back.
+        return now._replace(run=self.run + min(by_clock, by_uptime))

@@ -31,12 +31,14 @@ _SCHEMA = (
     "CREATE TABLE clock (run INTEGER NOT NULL, time INTEGER NOT NULL, uptime INTEGER NOT NULL)",
 )
 """The schema. These and all other statements work with SQLite 3.7.15, the oldest that Python 3.11 accepts."""
+VERSION_1_TABLE = "former"
+"""The table that holds the messages of a version 1 file until all of them are migrated."""
 _FROM_VERSION_1 = (
     "DROP TRIGGER added",
     "DROP TRIGGER deleted",
     "DROP TABLE newest",
     "DROP INDEX by_time",
-    "ALTER TABLE messages RENAME TO former",
+    f"ALTER TABLE messages RENAME TO {VERSION_1_TABLE}",
 )
 """Makes room for the current tables. `MessageStore` then migrates the messages."""
 
@@ -119,8 +121,9 @@ def keep_private(path: str) -> None:
 
 
 def _prepare(database: sqlite3.Connection, path: str) -> None:
+    """Lock and configure a database, and create or upgrade its tables."""
     execute = database.execute
-    execute("PRAGMA locking_mode = EXCLUSIVE")
+    execute("PRAGMA locking_mode = EXCLUSIVE")  # This keeps other keepers out between transactions, too.
     execute("PRAGMA journal_mode = WAL")
     execute("PRAGMA synchronous = FULL")  # Stored messages must survive a power failure.
     execute("PRAGMA fullfsync = 1")  # macOS needs this for the same guarantee.
