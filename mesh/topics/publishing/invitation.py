@@ -7,7 +7,7 @@ from collections.abc import Callable
 from time import monotonic
 
 from ..wire import published_in
-from .replay_buffer import ReplayEntry
+from .replay_buffer import ReplayEntry, topic_of
 from .subscriber import FROZEN_AFTER, MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES, MAX_RELIABLE_BYTES
 from .topic import Topic
 
@@ -56,12 +56,15 @@ class Invitation:
         for topic in self.topics.keys() - topics:
             del self.topics[topic]
             topic.invited -= 1
-        self.frames = deque(entry for entry in self.frames if entry[1] in topics)
+        self.frames = deque(entry for entry in self.frames if topic_of(entry) in topics)
         self._bytes = sum(size for _, _, _, size, _ in self.frames)
 
     def note_retry(self, *, is_responsive: bool) -> None:
         """Count a repetition of the invitation. Like a connected subscriber, a suspended one keeps its queue."""
-        self._retries = self._retries + 1 if is_responsive else 0
+        if not is_responsive:
+            self._retries = 0
+            return
+        self._retries += 1
         if self._retries > _MAX_RETRIES:
             self.expire()
 

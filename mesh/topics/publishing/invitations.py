@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 from uuid import UUID
 
@@ -27,7 +26,7 @@ from ..pattern import PatternIndex, TopicPattern
 from ..tombstones import TombstoneLog
 from .catch_up import evicted_since
 from .invitation import Invitation
-from .replay_buffer import ReplayEntry
+from .replay_buffer import ReplayEntry, topic_of
 from .subscriber import TopicSubscriber
 from .table import TopicTable
 from .topic import Topic
@@ -36,10 +35,12 @@ if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns
 
 _FIRST_RETRY = 0.1
+"""Seconds until an invitation is first repeated."""
 _RETRIES_WITHOUT_MAILBOX = 4
 """After this many retries, datagrams probably do not arrive, and an invitation is worth a connection to the mailbox."""
 _MAX_VERSIONS = 20_000
 _MIN_PRUNED = 1000
+"""Up to this many prospects, those of unknown nodes are not searched for and removed."""
 
 
 class _Prospect(NamedTuple):
@@ -117,26 +118,37 @@ class Invitations:
         if not self._host.knows(uuid):
             return None  # An invitation could not reach it later.
         self._versions[uuid] = interest.version
-        # Its former connection may not have ended yet. The next one replaces that.
         if interest.patterns and self._is_connected(uuid):
+            # Its messages still go to a connection that it may have given up. The invitation makes it open another,
+            # which replaces that one.
             return Answer(interest.version, self._table.now(), is_invitation=True)
+
         prospect = self._prospect_for(uuid, interest)
         topics = set(self._matching(prospect.patterns, prospect))
-        is_needed = bool(topics) or self._has_other_reason(interest, prospect)
+        has_match = bool(topics) or self._has_other_reason(interest, prospect)
         self._wait(uuid, prospect)
         invitation = self.pending.get(uuid)
-        if invitation is None or not prospect.patterns:
+        # A node that was invited to hold tombstones stays invited for as long as it subscribes to anything.
+        has_tombstones = invitation is not None and bool(invitation.tombstones)
+        is_replica = has_tombstones and bool(prospect.patterns)
+
+        if not (has_match or is_replica):
+            # The node lacks nothing, so it must count neither as invited nor as an absent subscriber.
             self._withdraw(uuid)
-        elif is_needed or invitation.tombstones:
-            invitation.keep_only(topics)
-            is_needed = True
-        else:
-            self._withdraw(uuid)
-        if not is_needed:
             self._table.forget_sessions(uuid)
-        elif prospect.patterns:
-            self._invitation_for(uuid, topics)
-        return Answer(interest.version, self._table.now(), is_needed)
+            return Answer(interest.version, self._table.now(), is_invitation=False)
+
+        if not prospect.patterns:
+            # Only snapshots match. They need no later messages, so nothing is held while the node connects.
+            self._withdraw(uuid)
+            return Answer(interest.version, self._table.now(), is_invitation=True)
+
+        if invitation is None:
+            self._retries.stop(uuid)  # This node may have been asking for the patterns that have now arrived.
+        else:
+            invitation.keep_only(topics)  # It may have closed subscriptions since it was invited.
+        self._invitation_for(uuid, topics)
+        return Answer(interest.version, self._table.now(), is_invitation=True)
 
     def dismiss(self, subscriber: TopicSubscriber, interest: Interest) -> Answer | None:
         """Return the answer that ends a connection; None if its subscriber needs it.
@@ -151,7 +163,8 @@ class Invitations:
         self.discard_early_interest(subscriber)
         if interest.version < self._versions.get(uuid, 0):
             return None
-        if self._table.has_evicted and subscriber.had_topics:  # Its queue may hold the messages of any.
+        if self._table.has_evicted and subscriber.had_topics:
+            # Its queue may still hold messages of evicted topics, which the checks below can miss.
             return None
         prospect = self._prospect_for(uuid, interest)
         if any(self._matching(prospect.patterns, prospect)) or self._has_other_reason(interest, prospect):
@@ -188,22 +201,23 @@ class Invitations:
             return True
         if self._table.has_evicted and self._wants_evicted(prospect):
             return True
+        # A keeper may have stored what was forgotten while it was away.
         stored = [_pattern(text, use) for text, use in interest.patterns if use & Use.KEEPER]
-        return any(
-            pattern.matches(tombstone.topic) and prospect.may_receive(tombstone.topic)
-            for pattern in stored
-            for tombstone in self._tombstones.entries()
-        )
+        for pattern in stored:
+            for tombstone in self._tombstones.entries():
+                if pattern.matches(tombstone.topic) and prospect.may_receive(tombstone.topic):
+                    return True
+        return False
 
     def _wants_evicted(self, prospect: _Prospect) -> bool:
         """Return whether recent messages or last words match, which can outlive the entries of their topics."""
         topics = [topic.encoded for topic in evicted_since(self._table, 0)]
         topics += map(str.encode, self._wills())
-        return any(
-            pattern.matches(topic) and prospect.may_receive(topic)
-            for pattern in prospect.patterns
-            for topic in topics
-        )
+        for pattern in prospect.patterns:
+            for topic in topics:
+                if pattern.matches(topic) and prospect.may_receive(topic):
+                    return True
+        return False
 
     def _matching(self, patterns: Iterable[TopicPattern], prospect: _Prospect) -> Iterator[Topic]:
         for pattern in patterns:
@@ -212,16 +226,18 @@ class Invitations:
                     yield topic
 
     def _is_connected(self, uuid: UUID) -> bool:
+        """Return whether a node has a connection with subscriptions."""
         node = uuid.bytes
         return any(one.node == node and one.patterns for one in self._table.subscribers.values())
 
     def _wait(self, uuid: UUID, prospect: _Prospect) -> None:
+        """Replace a node's patterns, so that it is invited when something comes to match them."""
         self._remove_patterns(uuid)
         self._prospects[uuid] = prospect
         for position, pattern in enumerate(prospect.patterns):
             self._index.add((uuid, position), pattern)
         if len(self._prospects) > self._prune_at:
-            # A node that was never reached has no exit.
+            # A node that was never reached has no exit, so nothing else would remove its patterns.
             for other in [other for other in self._prospects if not self._host.knows(other)]:
                 self._forget(other)
             self._prune_at = max(_MIN_PRUNED, 2 * len(self._prospects))
@@ -248,13 +264,18 @@ class Invitations:
 
     def replicate(self, tombstone: bytes, topic: bytes, count: int) -> None:
         """Invite up to `count` subscribers to hold a tombstone, preferring those that are about to connect anyway."""
-        candidates = (
-            uuid
-            for uuid in dict.fromkeys([*self.pending, *self._prospects])
-            if self._prospects[uuid].patterns and self._prospects[uuid].may_receive(topic)
-            if self._host.is_responsive(uuid)
-        )
-        for uuid in list(islice(candidates, count)):
+        replicas: list[UUID] = []
+        for uuid in dict.fromkeys([*self.pending, *self._prospects]):
+            if len(replicas) >= count:
+                break
+            prospect = self._prospects[uuid]
+            if not prospect.patterns:
+                continue  # It has no lasting subscription to connect for.
+            if not prospect.may_receive(topic):
+                continue  # The tombstone would reveal the topic.
+            if self._host.is_responsive(uuid):
+                replicas.append(uuid)
+        for uuid in replicas:
             self._invite(uuid, []).tombstones.append(tombstone)
 
     def apply_permissions(self) -> None:
@@ -270,11 +291,13 @@ class Invitations:
                 self.pending[uuid].keep_only(topics)
             if added := [topic for topic in topics if not former.may_receive(topic.encoded)]:
                 invitation = self._invite(uuid, added)
+                # The subscriber must not count the messages that it had no permission for as lost.
                 invitation.forbidden_until |= {topic: topic.messages for topic in added}
 
     # -- invitations
 
     def _invite(self, uuid: UUID, topics: Iterable[Topic]) -> Invitation:
+        """Invite a node unasked, or add topics to the invitation that it has."""
         is_new = uuid not in self.pending
         invitation = self._invitation_for(uuid, topics)
         if is_new:
@@ -283,6 +306,7 @@ class Invitations:
         return invitation
 
     def _invitation_for(self, uuid: UUID, topics: Iterable[Topic]) -> Invitation:
+        """Add topics to a node's invitation. A new one is repeated, but the caller must send it the first time."""
         if (invitation := self.pending.get(uuid)) is None:
             invitation = Invitation(self._count_dropped)
             self.pending[uuid] = invitation
@@ -293,7 +317,10 @@ class Invitations:
         return invitation
 
     def _frame_for(self, uuid: UUID) -> bytes:
-        version = self._versions.get(uuid, 0) if uuid in self._prospects else 0
+        if uuid in self._prospects:
+            version = self._versions.get(uuid, 0)
+        else:
+            version = 0  # This asks the node to send its interest again, because its patterns were forgotten.
         return Answer(version, self._table.now(), is_invitation=True).encode()
 
     def _retry(self, uuid: UUID, number: int) -> None:
@@ -311,7 +338,8 @@ class Invitations:
         self._host.whisper(uuid, frame, may_connect=is_responsive and number > _RETRIES_WITHOUT_MAILBOX)
 
     def _hold(self, entry: ReplayEntry) -> None:
-        topic = entry[1]
+        """Pass a frame that leaves the replay buffer to the invitations that need it."""
+        topic = topic_of(entry)
         if not topic.invited:
             return
         for invitation in self.pending.values():
@@ -355,8 +383,10 @@ class Invitations:
     def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
         """Release what is held for a node. One that returns gets what the replay buffer still has."""
         if uuid in self.pending:
+            # Without its invitation, only the replay buffer holds its messages until it returns.
             self._table.recent.expand()
         self._forget(uuid)
+        # A node that was wrongly declared dead still waits for an invitation. Its version lets `handle_entered` ask it.
         if not has_died:
             self._versions.pop(uuid, None)
 

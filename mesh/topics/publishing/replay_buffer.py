@@ -47,6 +47,12 @@ class _Bundle(NamedTuple):
     messages: int
 
 
+def topic_of(entry: ReplayEntry) -> Topic:
+    """Return the topic of an entry."""
+    _, topic, _, _, _ = entry
+    return topic
+
+
 class ReplayBuffer:
     """A frame buffer that is bounded by count, size and age.
 
@@ -66,6 +72,7 @@ class ReplayBuffer:
         self.on_evict: Callable[[ReplayEntry], None] | None = None
         self.is_awaited: Callable[[], bool] = lambda: False
         self._held_at = inf
+        """When `hold` was called, in the event loop's time."""
         self._loop = asyncio.get_running_loop()
         self._release: asyncio.TimerHandle | None = None
         self._bytes = 0
@@ -114,14 +121,16 @@ class ReplayBuffer:
         """Return the entries of some topics, oldest first."""
         if not self.frames:
             return []
+        # The index is updated only here, so that publishing does not pay for it.
         new = [*takewhile(lambda entry: _time_of(entry) > self._indexed_until, reversed(self.frames))]
         for entry in reversed(new):
-            self._by_topic.setdefault(entry[1], []).append(entry)
-        oldest = _time_of(self.frames[0])
+            self._by_topic.setdefault(topic_of(entry), []).append(entry)
         self._indexed_until = _time_of(self.frames[-1])
         if self._index_expiry is None:
             self._index_expiry = self._loop.call_later(_INDEX_LIFETIME, self._drop_index)
         indexed = chain.from_iterable(self._by_topic.get(topic, ()) for topic in topics)
+        # The index still has the entries that were evicted since it was built.
+        oldest = _time_of(self.frames[0])
         return sorted((entry for entry in indexed if _time_of(entry) >= oldest), key=_time_of)
 
     def _drop_index(self) -> None:
@@ -155,14 +164,18 @@ class ReplayBuffer:
 
     def _release_old(self) -> None:
         """Evict expired frames, and return to the usual size limit."""
-        if self._held_at < inf:
+        is_held = self._held_at < inf
+        if is_held:
             return
         self._max_bytes = _MAX_BYTES
-        held = self.frames
-        old = 0 if self.is_awaited() else self._now() - int(_MAX_AGE * 1e9)
-        while held and (_time_of(held[0]) < old or self._bytes > self._max_bytes):
+        frames = self.frames
+        expired_before = 0 if self.is_awaited() else self._now() - int(_MAX_AGE * 1e9)
+        while frames:
+            has_expired = _time_of(frames[0]) < expired_before
+            if not has_expired and self._bytes <= self._max_bytes:
+                break
             self._evict_oldest()
-        self._release = self._loop.call_later(_MAX_AGE, self._release_old) if held else None
+        self._release = self._loop.call_later(_MAX_AGE, self._release_old) if frames else None
 
     def close(self) -> None:
         """Release all frames."""
@@ -175,7 +188,7 @@ class ReplayBuffer:
 
 
 def _topics_of(entry: ReplayEntry | _Bundle) -> list[Topic]:
-    return entry.topics if isinstance(entry, _Bundle) else [entry[1]]
+    return entry.topics if isinstance(entry, _Bundle) else [topic_of(entry)]
 
 
 def _unbundle(entry: ReplayEntry | _Bundle) -> list[ReplayEntry]:
