@@ -13,8 +13,9 @@ from .topic import Topic
 _MAX_LEVELS = 16
 """Topics with more levels are candidates for every pattern, which bounds the memory of the index."""
 _MAX_STALE_BYTES = 2 << 20
-_TOPIC_OVERHEAD = 200
 """The index is rebuilt when the evicted topics that it still refers to take this much memory."""
+_TOPIC_OVERHEAD = 200
+"""The bytes that each of them counts for in addition to its name."""
 _FEW = 8
 """Comparing this many topics with a pattern is faster than looking for fewer candidates."""
 _INTERSECTION_SPEEDUP = 8
@@ -45,18 +46,20 @@ class _Levels:
             self._by_key[key].append(topic)
 
     def starting_with(self, start: bytes, limit: int) -> list[list[Topic]] | None:
-        """Return the topics with a key that has this start; None if there are at least `limit`."""
+        """Return groups of the topics that may have a key with this start; None if there are at least `limit`."""
         keys = self._keys
         groups = [self._deep]
         count = len(self._deep)
         if not self._is_sorted:
             keys.sort()
             self._is_sorted = True
-        for at in range(bisect_left(keys, start), len(keys)):
-            if count >= limit or not keys[at].startswith(start):
+        for index in range(bisect_left(keys, start), len(keys)):
+            key = keys[index]
+            if count >= limit or not key.startswith(start):
                 break
-            groups.append(self._by_key[keys[at]])
-            count += len(groups[-1])
+            group = self._by_key[key]
+            groups.append(group)
+            count += len(group)
         return groups if count < limit else None
 
 
@@ -93,7 +96,7 @@ class TopicIndex:
     def with_prefix(self, prefix: bytes) -> list[Topic]:
         """Return the topics with a prefix, sorted by name."""
         order = self._sort()
-        return [topic for topic in order[_range(order, prefix)] if self._topics.get(topic.name) is topic]
+        return self._without_evicted(order[_range(order, prefix)])
 
     def matching(self, pattern: TopicPattern) -> list[Topic]:
         """Return the topics that match a pattern, sorted by name."""
@@ -102,31 +105,44 @@ class TopicIndex:
         if pattern.is_exact:
             exact = self._topics.get(pattern.text)
             return [] if exact is None else [exact]
-        found = {
-            topic
-            for topic in self._candidates(pattern)
-            if pattern.matches(topic.encoded) and self._topics.get(topic.name) is topic
-        }
-        return sorted(found, key=_by_name)
+        found = {topic for topic in self._candidates(pattern) if pattern.matches(topic.encoded)}
+        return sorted(self._without_evicted(found), key=_by_name)
+
+    def _without_evicted(self, topics: Iterable[Topic]) -> list[Topic]:
+        """Leave out evicted topics, which stay in the index until it is rebuilt."""
+        # A new topic may have taken the name of an evicted one.
+        return [topic for topic in topics if self._topics.get(topic.name) is topic]
 
     def _candidates(self, pattern: TopicPattern) -> Iterable[Topic]:
         """Return the topics that share the pattern's prefix or its rarest levels, whichever are fewer."""
         order = self._sort()
         span = _range(order, pattern.prefix)
-        fewest = span.stop - span.start
-        with_prefix = fewest
+        prefix_count = span.stop - span.start
+
+        # Every match has the prefix and all keys of the pattern, so each of those yields a complete set of candidates.
+        smallest_count = prefix_count
         choices: list[tuple[int, list[list[Topic]]]] = []
         for keys_of, keys in ((level_keys, pattern.keys), (end_keys, pattern.end_keys)):
             for key in reversed(keys):
-                limit = min(with_prefix, _INTERSECTION_SPEEDUP * fewest)
-                if fewest > _FEW and (groups := self._levels_by(keys_of).starting_with(key, limit)):
-                    count = sum(map(len, groups))
-                    choices.append((count, groups))
-                    fewest = min(fewest, count)
-        rarest = [chain(*groups) for count, groups in choices if count <= _INTERSECTION_SPEEDUP * fewest]
+                if smallest_count <= _FEW:
+                    break
+                # A set is worth having if it is smaller than that of the prefix, and if intersecting it costs less
+                # than comparing the smallest set with the pattern.
+                limit = min(prefix_count, _INTERSECTION_SPEEDUP * smallest_count)
+                groups = self._levels_by(keys_of).starting_with(key, limit)
+                if groups is None:
+                    continue
+                count = sum(map(len, groups))
+                choices.append((count, groups))
+                smallest_count = min(smallest_count, count)
+
+        # A later, smaller set may have made an earlier one too large to be worth intersecting.
+        max_count = _INTERSECTION_SPEEDUP * smallest_count
+        rarest = [chain(*groups) for count, groups in choices if count <= max_count]
         if not rarest:
             return order[span]
-        return set(rarest[0]).intersection(*rarest[1:])
+        first, *others = rarest
+        return set(first).intersection(*others)
 
     def _levels_by(self, keys_of: _KeysOf) -> _Levels:
         if keys_of not in self._levels:
@@ -147,5 +163,8 @@ class TopicIndex:
 
 
 def _range(order: list[Topic], prefix: bytes) -> slice:
-    # No UTF-8 text contains the byte 0xFF.
-    return slice(bisect_left(order, prefix, key=_by_name), bisect_left(order, prefix + b"\xff", key=_by_name))
+    """Return where the topics with a prefix are in a sorted list."""
+    begin = bisect_left(order, prefix, key=_by_name)
+    # No UTF-8 text contains the byte 0xFF, so this sorts after all of them.
+    end = bisect_left(order, prefix + b"\xff", key=_by_name)
+    return slice(begin, end)
