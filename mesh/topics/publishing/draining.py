@@ -56,9 +56,14 @@ class Barrier:
     def other_progress(self) -> int:
         """Return a number that changes while subscribers receive by multicast, or from lanes that are behind."""
         multicast = self._table.writer.multicast
-        lanes = (one.lanes for one, token in self._tokens.items() if one.acknowledged < token)
-        delivered = sum(one.window.delivered for one in lanes if one is not None and one.is_behind)
-        return delivered + (0 if multicast is None else multicast.progress())
+        progress = 0 if multicast is None else multicast.progress()
+        for subscriber, token in self._tokens.items():
+            if subscriber.acknowledged >= token:
+                continue  # It has passed the barrier.
+            lanes = subscriber.lanes
+            if lanes is not None and lanes.is_behind:
+                progress += lanes.window.delivered
+        return progress
 
     def warn_of_cut_off(self) -> None:
         """Log subscribers that were disconnected before they acknowledged. They can still reconnect for the rest."""
@@ -84,6 +89,7 @@ class Barrier:
         if not subscriber.has_acks:  # An older node confirms nothing, so only its connection can tell.
             return subscriber.backlog.is_behind or has_unsent(pipe)
         if subscriber not in self._tokens:
+            # The acknowledgement covers only what precedes the request.
             subscriber.release_held()
             subscriber.report_losses()
             self._tokens[subscriber] = subscriber.request_ack()
@@ -164,7 +170,7 @@ async def finish(socket: Socket, table: TopicTable, deadline: float, last_words:
         if subscriber.has_acks:
             subscriber.send_control(bytes((Kind.END,)))
         if pipe in slow and isinstance(pipe.link, StreamLink):
-            pipe.link.release_send_buffer()
+            pipe.link.release_send_buffer()  # The reserved part makes room for the report.
     await _wait_for_reports(slow, clock() + _REPORT_TIMEOUT)
 
 

@@ -66,14 +66,24 @@ def replace_queue(table: TopicTable, pipe: Pipe, subscriber: TopicSubscriber, la
 
 def _count_messages(frames: list[Message], last_words: LastWords) -> int:
     """Return the number of messages in frames, for the statistics. Several subscriptions may replay the same ones."""
+    # Last words are not lost, because they are sent again.
     words = {id(value.frame) for value in last_words.values()}
-    live = sum(published_in(frame)[1] for frame in frames if id(frame) not in words)
+    live = 0
+    for frame in frames:
+        if id(frame) not in words:
+            _, count = published_in(frame)
+            live += count
+
     replayed = {}
     for head in map(_head_of, frames):
-        if head[0] == Kind.NUMBERED and head[WITH_LONG_NUMBER.size] != Kind.EXPIRED:
-            name, count = published_in(head[WITH_LONG_NUMBER.size + WITH_NUMBER.size :])
-            _, number = WITH_LONG_NUMBER.unpack_from(head)
-            replayed[name, number] = count
+        if head[0] != Kind.NUMBERED:
+            continue
+        _, number = WITH_LONG_NUMBER.unpack_from(head)
+        inner = head[WITH_LONG_NUMBER.size :]
+        if inner[0] == Kind.EXPIRED:
+            continue  # It is a report, and wraps no message.
+        name, count = published_in(inner[WITH_NUMBER.size :])
+        replayed[name, number] = count
     for topic, value in last_words.items():
         replayed.pop((topic.encoded, value.number), None)
     return live + sum(replayed.values())
@@ -81,4 +91,6 @@ def _count_messages(frames: list[Message], last_words: LastWords) -> int:
 
 def _head_of(frame: Message) -> bytes:
     """Return the part of a frame that begins with its kind. A block for shared memory has an empty part before it."""
-    return frame if isinstance(frame, bytes) else frame[0] or frame[1]
+    if isinstance(frame, bytes):
+        return frame
+    return frame[0] or frame[1]

@@ -37,7 +37,7 @@ def read_option(subscriber: TopicSubscriber, frame: bytes) -> None:
     value = int.from_bytes(frame[1:9])
     match frame[0]:
         case Kind.ENTERING:
-            request.lookback = value * 1000
+            request.lookback = value * 1000  # The frame states microseconds.
         case Kind.FORGOTTEN:
             request.forgotten_since = value
             request.is_keeper = value == 0  # Only keepers ask for all deletions.
@@ -72,6 +72,7 @@ def handle_mark(table: TopicTable, subscriber: TopicSubscriber, mark: int) -> No
     subscriber.is_resuming = False  # It has renewed all its subscriptions.
     subscriber.release_held()
     subscriber.report_losses()  # They must not count towards the new checkpoint.
+    # The subscriber always refers to its newest checkpoint, so the older ones are no longer needed.
     state.checkpoints = {at: numbers for at, numbers in state.checkpoints.items() if at >= mark}
     if len(state.checkpoints) < _MAX_CHECKPOINTS:
         now = table.now()
@@ -110,10 +111,12 @@ def _count_replayable(
     found = Counter[Topic]()
     held_since = inf
     if table.recent.frames and not only_kept:
-        held_since = table.recent.frames[0][0]
+        held_since, *_ = table.recent.frames[0]
         for at, topic, frame, *_ in table.recent.of_topics(topics):
             if at > after:
-                found[topic] += published_in(frame)[1]
+                _, count = published_in(frame)
+                found[topic] += count
+    # The kept values from `held_since` on were counted with the replay buffer.
     for topic in topics:
         found[topic] += sum(after < value.at < held_since for value in topic.kept)
     return found
@@ -133,12 +136,13 @@ def report_discarded(
     words = {_joined(frame) for frame in last_words}
     for frame in frames:
         head = frame if isinstance(frame, bytes) else frame[0]
-        kind = head[0] if head else Kind.BLOCK
+        kind = head[0] if head else Kind.BLOCK  # Only a block for shared memory starts with an empty part.
         if kind == Kind.RECENT and words and _joined(frame)[WITH_NUMBER.size :] in words:
             spared.append(frame)
         elif kind == Kind.RECENT:
             topic, count = published_in(head[WITH_NUMBER.size :])
-            replays.setdefault(head[: WITH_NUMBER.size], Counter())[topic] += count
+            subscription = head[: WITH_NUMBER.size]
+            replays.setdefault(subscription, Counter())[topic] += count
         elif kind == Kind.BUNDLE:
             topics, indices, times, *_ = read_bundle(head)
             indices = indices or [0] * len(times)  # A bundle of one topic has no indices.

@@ -52,6 +52,7 @@ class Timeline:
 
     def numbers_of(self, times: Collection[int], topics: Iterable[Topic]) -> dict[bytes, int]:
         """Return, for each of these topics, the number of its last message that has one of these timestamps."""
+        # The timeline holds no numbers, so each is derived from how many messages of its topic have followed.
         followers: dict[int, int] = {}
         for at, key in zip(self._times, self._topics, strict=True):
             if at in times:
@@ -61,6 +62,7 @@ class Timeline:
         numbers = {}
         for topic in topics:
             count = followers.get(hash(topic.name))
+            # With too many followers, the message belonged to an evicted topic of the same name.
             if count is not None and count < topic.messages:
                 numbers[topic.encoded] = topic.messages - count
         return numbers
