@@ -74,7 +74,7 @@ class BaseConflator(ABC):
             self._held[topic] = frame, skipped_before + 1 + skipped
             self.replaced += 1
             return
-        if self._held or not self._has_room():
+        if self._held or not self._has_room():  # Topics that are already waiting go first.
             self._held[topic] = frame, skipped
             self._output.send_control(bytes((Kind.HELD,)) + topic)
         else:
@@ -89,6 +89,7 @@ class BaseConflator(ABC):
 
     def _release_oldest(self) -> None:
         topic, (frame, skipped) = self._held.popitem(last=False)
+        # Even with a count of 0, this frame tells the subscriber that the topic is no longer held back.
         self._output.send_control(SKIPPED_HEAD.pack(Kind.SKIPPED, 0, skipped) + topic)
         self._send(frame)
 
@@ -153,15 +154,22 @@ class Conflator(BaseConflator):
         """Adapt the window to an acknowledgement, and send held messages while there is room."""
         before = self._acknowledged
         round_trip = monotonic_ns() - token
-        while self._syncs and self._syncs[0][0] <= token:
-            _, self._acknowledged = self._syncs.popleft()
-        if self._acknowledged == before:
-            return
+        while self._syncs:
+            oldest_token, sent = self._syncs[0]
+            if oldest_token > token:
+                break
+            self._syncs.popleft()
+            self._acknowledged = sent
+        newly_acknowledged = self._acknowledged - before
+        if not newly_acknowledged:
+            return  # It answers a SYNC that was sent for another purpose.
         self._min_round_trip = min(self._min_round_trip, round_trip)
         if round_trip > self._min_round_trip + _HIGH_DELAY:
             self._window = max(_MIN_WINDOW, self._window // 2)
         elif self._held and round_trip < self._min_round_trip + _LOW_DELAY:
-            self._window = min(_MAX_WINDOW, self._window + min(self._window, self._acknowledged - before))
+            # Only held messages show that the window is too small. One large message may at most double it.
+            growth = min(self._window, newly_acknowledged)
+            self._window = min(_MAX_WINDOW, self._window + growth)
         self._release_into_window()
 
     def _release_into_window(self) -> None:

@@ -26,6 +26,7 @@ _BUDGET = 128 << 10
 """The bytes that a member's detached subscriptions may take together within `_PERIOD` seconds."""
 _PERIOD = 1.0
 _COST_OF_WRITE = 300
+"""The bytes that each message is charged in addition to its size."""
 
 
 class Member(Protocol):
@@ -89,7 +90,7 @@ class FeedBypass:
         while self._spent.total() > _BUDGET:
             heaviest = max(self._spent, key=self._spent.__getitem__)
             del self._spent[heaviest]
-            if heaviest in self._lanes.numbers:
+            if heaviest in self._lanes.numbers:  # It may have lost its lane since it was charged.
                 self._attach(heaviest)
 
     def attach_all(self) -> None:
@@ -112,6 +113,7 @@ class FeedBypass:
             self.attach_all()
             self._member.send_in_order(frame)
         elif kind == Kind.EVICTED:
+            # Detached and attached subscriptions both follow the topic's numbers, each in their own order.
             self._lanes.add_frame(frame)
             self._member.send_in_order(frame)
         elif kind == Kind.SYNC or scope.is_urgent or scope.subscription in self._lanes.numbers:

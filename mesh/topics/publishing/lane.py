@@ -13,7 +13,9 @@ from .overdraft import Overdraft
 from .reserve import Reserve
 from .topic import Topic
 
+_SUBSCRIPTION_BYTES = 4
 _URGENT = frozenset((Kind.CLOCK, Kind.MEMORY, Kind.LEAVING, Kind.COUNTERS, Kind.NODE))
+"""The frames that wait for no lane."""
 _SUBSCRIPTION_AT = {
     **dict.fromkeys((Kind.KEPT, Kind.RECENT, Kind.NUMBERS, Kind.CURRENT), 1),
     **dict.fromkeys((Kind.STORED, Kind.HISTORY, Kind.COMPLETE, Kind.DETACHED), 1),
@@ -52,12 +54,12 @@ def scope_of(frame: Message) -> Scope:
     if kind in _URGENT:
         return Scope(is_urgent=True)
     if (at := _SUBSCRIPTION_AT.get(kind)) is not None:
-        return Scope(subscription=int.from_bytes(head[at : at + 4]))
+        return Scope(subscription=int.from_bytes(head[at : at + _SUBSCRIPTION_BYTES]))
     topic = None
     if (at := _TOPIC_AT.get(kind)) is not None:
         topic = head[at:]
     elif (at := _MESSAGE_AT.get(kind)) is not None:
-        length = HEAD.unpack_from(head, at)[1]
+        _, length = HEAD.unpack_from(head, at)
         start = at + HEAD.size
         topic = head[start : start + length]
     if kind == Kind.MISSED and not topic:  # The topic is unknown.

@@ -41,10 +41,13 @@ from .topic import Topic
 
 _MAX_BYTES = 256 << 20
 """If the lanes hold more than this together, only those with less than an equal share of it take further messages."""
+_ROOM_BELOW = 0.5
+"""The share of its limits below which a full lane takes messages again."""
 _ENTRY_BYTES = 300
 """The memory that an entry takes in addition to its frame."""
 _PIECES_PER_WINDOW = 8
 _IDLE_PROBES_PER_WINDOW = 2
+"""Each piece is followed by a probe. While no frames wait, probes are less frequent."""
 _FLUSH_BYTES = 128 << 10
 """After this many bytes, the lanes find out whether the kernel takes more."""
 _MAX_CACHED_TOPICS = 10_000
@@ -217,7 +220,7 @@ class Lanes:
         self._on_shared_closed = on_closed
         self._returning = [Lane(number, age) for number, age in max_ages.items() if number not in self._lanes]
         for lane in self._returning:
-            lane.blockers = 1
+            lane.blockers = 1  # `_close_shared_if_done` removes this blocker.
             self._lanes[lane.number] = lane
         self._note_change()
         self._close_shared_if_done()
@@ -359,6 +362,8 @@ class Lanes:
             self._add(entry, self.of_topic(topic.encoded), is_for_all=True)
             self.send()
             return
+
+        # The new message takes the place of the unsent one, and so keeps its position in the lanes.
         if not entry.is_announced:
             entry.is_announced = True
             self.write_control(bytes((Kind.HELD,)) + topic.encoded)
@@ -441,6 +446,7 @@ class Lanes:
         lanes = self.of_topic(topic.encoded)
         is_unknown = bool(lanes) and all(lane.lost.get(topic) == topic.messages for lane in lanes)
         for lane in lanes:
+            # If the subscriber never saw the topic, one report covers all such topics. Otherwise EVICTED shows the gap.
             if lane.lost.pop(topic, 0) and is_unknown:
                 lane.lost[None] = lane.lost.get(None, 0) + topic.messages
         return is_unknown
@@ -570,10 +576,12 @@ class Lanes:
         """
         self._pipe.flushes_immediately = False
         flush_at = self._written + _FLUSH_BYTES
-        probed = self.window.in_flight
+        in_flight_before = self.window.in_flight
         while self._turns and self._written < flush_at and self._has_room():
             self._take_turn()
-            if self.window.in_flight > probed and self._is_paced:
+            # The window learns of written bytes only with a probe.
+            has_probed = self.window.in_flight > in_flight_before
+            if has_probed and self._is_paced:
                 break
         self._pipe.flush()
 
@@ -592,7 +600,7 @@ class Lanes:
                     frames += entry.frames
                 elif is_for_lane and lane is not self.shared:
                     frames.append(address([lane.number], entry.frame, waits=False, is_for_all=False))
-                elif entry.frame and not entry.lanes:
+                elif entry.frame and not entry.lanes:  # Of several lanes, only the last returns the frame.
                     frames.append(entry.frame)
             lane.blockers = 0
             lane.entries.clear()
@@ -694,7 +702,8 @@ class Lanes:
     def _send_piece(self, entry: Entry) -> int:
         if not entry.serial:
             if self._unfinished and self._unfinished + entry.size + OVERHEAD > MAX_UNFINISHED_BYTES:
-                return MAX_PIECE_BYTES  # It waits until other frames are complete.
+                # The subscriber has no room until other frames are complete. The charge lets their lanes go first.
+                return MAX_PIECE_BYTES
             entry.serial = next(self._serials)
             self._unfinished += entry.size + OVERHEAD
         piece = entry.body[entry.offset : entry.offset + self._piece_size]
@@ -764,14 +773,14 @@ class Lanes:
         if not entry.messages:
             lane.count_control(entry, -1)
         entry.lanes.remove(lane)
-        entry.generation = -1
+        entry.generation = -1  # Its remaining lanes are no longer all that match.
         lane.size -= entry.size
         lane.passed += entry.size
         if not entry.lanes:
             self.messages -= entry.messages
             self.size -= entry.size
             self._entries -= 1
-        if lane.is_full and not self._exceeds(lane, 0.5):
+        if lane.is_full and not self._exceeds(lane, _ROOM_BELOW):
             lane.is_full = False
             del self._full[lane]
             lane.reserve.refill()

@@ -26,7 +26,7 @@ def is_direct(pipe: Pipe) -> bool:
     """Return whether a connection ends on the subscriber's machine, and not at a relay."""
     if pipe.endpoint.startswith("ipc:"):
         return True
-    host = without_port(pipe.address).partition("%")[0]
+    host, _, _zone = without_port(pipe.address).partition("%")
     return isinstance(pipe.link, StreamLink) and pipe.link.remote_host == host
 
 

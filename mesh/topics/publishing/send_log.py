@@ -23,5 +23,6 @@ class SendLog:
         for (begin, before), (end, after) in pairwise([(0, 0), *self._samples]):
             if position < end:
                 arrived = before + (after - before) * (position - begin) // (end - begin)
-                return max(0, self._samples[-1][1] - arrived)
+                _, total = self._samples[-1]
+                return max(0, total - arrived)
         return 0
