@@ -32,9 +32,10 @@ class TopicAliases:
             if len(self._numbers) >= self._limit or len(topic) > _MAX_TOPIC:
                 return batch.with_payloads([payload])
             number = len(self._numbers) + 1
+            # The alias counts only after `was_sent`, because the message may turn out too large for the client.
             self._introduced = topic
         else:
-            topic = ""
+            topic = ""  # The client knows the alias.
         properties = encode_property(ALIAS, number) + batch.properties
         return Batch(topic, [payload], batch.qos, properties=properties, expires=batch.expires)
 

@@ -43,8 +43,10 @@ def check_name(name: str) -> None:
         raise PacketRefused(
             BAD_TOPIC, f"the topic {name[:80]!r} is empty, or has more than {MAX_LEVELS} levels"
         )
+    # `isprintable` is a fast path that spares most names the search.
     if not name.isprintable() and FORBIDDEN_CHARACTERS.search(name):
         raise PacketRefused(BAD_TOPIC, f"the topic {name[:80]!r} has a control character")
+    # A character has at most four bytes, so shorter names need not be encoded.
     if len(name) > MAX_TOPIC // 4 and len(name.encode()) > MAX_TOPIC:
         raise PacketRefused(BAD_TOPIC, f"the topic {name[:80]!r} has more than {MAX_TOPIC} bytes")
 
@@ -81,7 +83,8 @@ def split_share(name: str) -> tuple[str, str]:
 
 def matches(name: str, topic: str) -> bool:
     """Whether a topic matches a filter."""
-    if name.startswith(("+", "#")) and topic.startswith("$"):  # 4.7.2
+    # A leading wildcard does not match topics that begin with $ (4.7.2).
+    if name.startswith(("+", "#")) and topic.startswith("$"):
         return False
     return includes(tuple(name.split("/")), tuple(topic.split("/")))
 
@@ -104,6 +107,7 @@ def pattern_of(name: str) -> str:
     pattern = "/".join(levels)
     if len(pattern.encode()) <= _MAX_PATTERN:
         return pattern
+    # The pattern is too long, so the levels before the first wildcard serve as a prefix.
     return name[: name.rfind("/", 0, _first_wildcard(name)) + 1]
 
 
@@ -127,6 +131,7 @@ def includes(wide: Levels, narrow: Levels) -> bool:
             return False
         if level not in (other, "+"):
             return False
+    # `a/#` also matches `a` itself.
     return len(wide) == len(narrow) or wide[len(narrow) :] == ("#",)
 
 
@@ -190,7 +195,7 @@ class LevelTree(Generic[T]):
         del level[None]
         freed = 0
         for parent, part in reversed(path):
-            if parent[part]:
+            if parent[part]:  # Other names still need this level.
                 break
             del parent[part]
             freed += _level_size(part)
@@ -202,7 +207,8 @@ class LevelTree(Generic[T]):
         stack = [(self._root, 0)]
         while stack:
             level, depth = stack.pop()
-            has_wildcards = depth > 0 or not topic.startswith("$")  # 4.7.2
+            # A leading wildcard does not match topics that begin with $ (4.7.2).
+            has_wildcards = depth > 0 or not topic.startswith("$")
             if has_wildcards and "#" in level:
                 yield level["#"][None]
             if depth == len(parts):
@@ -211,6 +217,7 @@ class LevelTree(Generic[T]):
                 continue
             if has_wildcards and "+" in level:
                 stack.append((level["+"], depth + 1))
+            # A topic from the mesh may have + or # as a level, which must not match those filters a second time.
             if parts[depth] in level and parts[depth] not in ("+", "#"):
                 stack.append((level[parts[depth]], depth + 1))
 
@@ -225,6 +232,7 @@ class LevelTree(Generic[T]):
                 yield level[None]
             if wanted in ("#", "+"):
                 is_root = level is self._root
+                # `#` stays the wanted level all the way down.
                 following = depth + 1 if wanted == "+" else depth
                 for part, below in level.items():
                     if part is None:  # This key holds the level's own value.

@@ -94,6 +94,7 @@ class Batch:
         size = len(payloads[0])
         is_even = len(payloads) == 1 or len(set(map(len, payloads))) == 1
         self._common_size = size if is_even else -1
+        """The size of each payload; -1 if they differ."""
         self.payload_size = size * len(payloads) if is_even else sum(map(len, payloads))
 
     @property
@@ -105,11 +106,16 @@ class Batch:
     @property
     def expires_in(self) -> float:
         """Seconds until the messages expire; 0 for never."""
+        # An expired message keeps a tiny lifetime, because 0 would make it last forever.
         return max(0.001, self.expires - time.monotonic()) if self.expires else 0.0
 
     def has_expired(self) -> bool:
         """Whether it is too late to deliver the messages."""
         return bool(self.expires) and self.expires <= time.monotonic()
+
+    def copy(self) -> Batch:
+        """Return a copy that no queue holds and no shared subscription has been served, to route or to change."""
+        return self.with_payloads(self.payloads)
 
     def with_payloads(self, payloads: list[bytes]) -> Batch:
         """Return a copy with different payloads."""
@@ -135,7 +141,7 @@ class Batch:
             ids: subscription identifiers.
             size: the payload size.
         """
-        key = version == 5, first, ids, size
+        key = version == 5, first, ids, size  # MQTT 3.1 and 3.1.1 have the same PUBLISH.
         if key in self._heads:
             return self._heads[key]
         topic = self.topic.encode()
@@ -159,6 +165,7 @@ class Batch:
         found = self._encoded.get(key)
         if found is None:
             if self._common_size >= 0:
+                # Packets of equal size have the same head, so one join encodes them all.
                 head = b"".join(self.head(version, first, ids, self._common_size))
                 found = head + head.join(self.payloads)
             else:
@@ -198,4 +205,5 @@ def deadline(seconds: float) -> float:
 
 def text_size(text: str) -> int:
     """Return an upper bound on the memory used by a string's characters, in bytes."""
+    # CPython stores all characters of a string at the width of its widest one, which is up to four bytes.
     return len(text) if text.isascii() else 4 * len(text)

@@ -103,6 +103,7 @@ OF_CONNECT: Final = frozenset(
 )
 """The properties that each packet may have."""
 _NOT_FORWARDED: Final = frozenset((ALIAS, EXPIRY, SUBSCRIPTION_ID, WILL_DELAY))
+"""These apply to one connection or change on the way, so subscribers do not get them as they were published."""
 _NOT_ZERO: Final = frozenset((RECEIVE_MAX, PACKET_MAX, SUBSCRIPTION_ID))
 _ACK_CODES: Final = {
     PUBACK: frozenset((0, 0x10, 0x80, 0x83, 0x87, 0x90, 0x91, 0x97, 0x99)),
@@ -127,7 +128,9 @@ NEVER: Final = 0xFFFFFFFF
 
 
 class PacketRefused(Exception):
-    """The other side violated the protocol or is not permitted to do something, so the connection ends.
+    """The other side violated the protocol or is not permitted to do something.
+
+    The connection ends, unless only a publication or a subscription is refused, which its acknowledgement reports.
 
     Attributes:
         reason: the MQTT 5 reason code.
@@ -221,7 +224,7 @@ def read_properties(
         value, at = _read_value(data, at + 1, end, number)
         if number not in allowed:
             raise PacketRefused(wrong, f"property {number:#x} does not belong to this packet")
-        if number == USER:
+        if number == USER:  # This is the only one that a client may repeat.
             found.setdefault(USER, []).append(value)
         elif number in found:
             raise PacketRefused(PROTOCOL_ERROR, f"property {number:#x} is repeated")
@@ -305,7 +308,7 @@ def packet(first: int, content: bytes) -> bytes:
 
 def encode_ack(kind: int, identifier: int, version: int, reason: int = 0) -> bytes:
     """Encode PUBACK, PUBREC, PUBREL or PUBCOMP."""
-    first = kind << 4 | (2 if kind == PUBREL else 0)
+    first = kind << 4 | (2 if kind == PUBREL else 0)  # MQTT prescribes these flags.
     if reason and version == 5:
         return bytes((first, 3, identifier >> 8, identifier & 255, reason))
     return bytes((first, 2, identifier >> 8, identifier & 255))
@@ -319,6 +322,8 @@ def read_ack(kind: int, content: bytes, version: int) -> tuple[int, int]:
     reason = content[2] if len(content) > 2 else 0
     if content[:2] == b"\0\0" or reason not in _ACK_CODES[kind]:
         raise PacketRefused(PROTOCOL_ERROR, "an acknowledgement has an invalid identifier or reason code")
-    if len(content) > 3 and read_properties(content, 3, OF_ACK)[2] != len(content):
-        raise PacketRefused(MALFORMED, "an acknowledgement has trailing bytes")
+    if len(content) > 3:
+        _, _, end = read_properties(content, 3, OF_ACK)
+        if end != len(content):
+            raise PacketRefused(MALFORMED, "an acknowledgement has trailing bytes")
     return int.from_bytes(content[:2]), reason

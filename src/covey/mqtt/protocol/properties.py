@@ -54,6 +54,9 @@ _RETAIN = "$covey/retain"
 """Carries the retain flag where `keep` cannot: for wills that arrive as last words, and messages that clear a topic."""
 _MAX_SERVED = 12
 """The number of tags for which the mesh has room. Further shared subscriptions may get a message at two brokers."""
+_MAX_UID_DIGITS = 19
+_MAX_EXPIRY_DIGITS = 10
+"""These suffice for 63 and 32 bits. Any member can set properties, so longer numbers are truncated."""
 _OWN: Final = {*_NAMES, _EXPIRY, _ENCODED}
 _FORWARDED: Final = OF_PUBLISH - {ALIAS, EXPIRY}
 MAX_PROPERTIES: Final = 4096
@@ -78,7 +81,9 @@ def to_mesh(batch: Batch) -> dict[str, str] | None:
     found = decode_properties(batch.properties)
     users: list[tuple[str, str]] = found.pop(USER, [])
     texts = dict(users)
-    if len(texts) < len(users) or any(map(_is_reserved, texts)):
+    has_repeated_names = len(texts) < len(users)
+    if has_repeated_names or any(map(_is_reserved, texts)):
+        # A dict cannot hold these, so subscribers with MQTT get them from the encoded copy.
         texts = {name: value for name, value in users if not _is_reserved(name)}
         texts[_ENCODED] = base64.b64encode(batch.properties).decode()
     for name, number in _NAMES.items():
@@ -118,7 +123,7 @@ def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
         return Batch(message.topic, payloads, 1, retain=message.keep, origin=origin)
     properties, expires = from_mesh(texts, message.sent)
     qos = {"0": 0, "2": 2}.get(texts.get(_QOS, ""), 1)
-    uid = texts.get(_UID, "")[:19]
+    uid = texts.get(_UID, "")[:_MAX_UID_DIGITS]
     batch = Batch(
         message.topic,
         payloads,
@@ -157,13 +162,16 @@ def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
     """
     expires = 0.0
     if texts.get(_EXPIRY, "").isdecimal():
-        expires = time.monotonic() + int(texts[_EXPIRY][:10]) - (time.time() - sent)
+        expires = time.monotonic() + int(texts[_EXPIRY][:_MAX_EXPIRY_DIGITS]) - (time.time() - sent)
     if _ENCODED in texts:
         return _valid(lambda: base64.b64decode(texts[_ENCODED], validate=True)), expires
-    forwarded = {
-        name: value for name, value in texts.items() if name != _EXPIRY and not name.startswith(INTERNAL)
-    }
-    parts = [_valid(partial(_encode, name, value)) for name, value in forwarded.items()]
+    parts = []
+    for name, value in texts.items():
+        if name == _EXPIRY:  # It is encoded on delivery, with the time that is left then.
+            continue
+        if name.startswith(INTERNAL):  # These are for brokers only.
+            continue
+        parts.append(_valid(partial(_encode, name, value)))
     return b"".join(parts), expires
 
 
@@ -181,12 +189,14 @@ def encode_call_properties(texts: Mapping[str, str]) -> bytes:
     passed = {
         name: value for name, value in texts.items() if name == "content-type" or not _is_reserved(name)
     }
-    return from_mesh(passed, 0.0)[0]
+    encoded, _ = from_mesh(passed, sent=0.0)
+    return encoded
 
 
 def decode_properties(encoded: bytes) -> dict[int, Any]:
     """Return the properties of a `Batch` keyed by identifier. Raises PacketRefused if they are invalid."""
-    return read_properties(varint(len(encoded)) + encoded, 0, _FORWARDED)[0]
+    found, _, _ = read_properties(varint(len(encoded)) + encoded, 0, _FORWARDED)
+    return found
 
 
 def _valid(encode: Callable[[], bytes]) -> bytes:

@@ -98,9 +98,9 @@ class PacketReader:
         while end - at >= 2:
             size = data[at + 1]
             begin = at + 2
-            if size > 127:
+            if size > 127:  # The length has more than one byte.
                 size, begin = read_varint(data, at + 1)
-                if size < 0:
+                if size < 0:  # The rest of it has not arrived yet.
                     break
             if size > self.max_packet:
                 raise PacketRefused(TOO_LARGE, f"a packet of {size} bytes is larger than {self.max_packet}")
@@ -109,6 +109,7 @@ class PacketReader:
                 self._partial = [bytearray(data[at:])]
                 self._missing = stop - end
                 return
+            # Until CONNECT has set the version, every packet is an `OtherPacket`.
             if data[at] >> 4 == PUBLISH and self.version:
                 published, at = self._published(data, at, begin, stop, end)
                 yield published
@@ -163,6 +164,7 @@ class PacketReader:
             if has_properties or needs_alias:
                 return self._with_properties(data, first, begin, stop), stop
         topic = _topic(data[begin + 2 : topic_end])
+        # A retained message never joins a run, because each one changes the state of its topic.
         if stop == end or first & (RETAIN | DUPLICATE):
             batch = Batch(topic, [data[body:stop]], qos, retain=bool(first & RETAIN))
             return Published(batch, [data[topic_end:identifier_end]] if qos else []), stop
@@ -173,6 +175,7 @@ class PacketReader:
         while until + size <= end and data.startswith(same, until):
             until += size
         if self.version == 5:  # The run ends before the first message with properties.
+            # This slice has the property length of each packet, and its leading zeros are those without properties.
             lengths = data[identifier_end:until:size]
             until = at + size * (len(lengths) - len(lengths.lstrip(b"\0")))
         starts = range(at, until, size)
@@ -257,6 +260,7 @@ def _acknowledged(data: bytes, at: int, end: int) -> tuple[list[int], int]:
     until = at + 4
     while until + 4 <= end and data.startswith(_PUBACK, until):
         until += 4
+    # Each PUBACK has four bytes, of which the last two are its identifier.
     pairs = zip(data[at + 2 : until : 4], data[at + 3 : until : 4], strict=True)
     identifiers = [high << 8 | low for high, low in pairs]
     if 0 in identifiers:

@@ -45,9 +45,13 @@ WINDOW = 1000
 """Maximum QoS 1 and 2 messages in flight to an MQTT 3.1.1 client, and from any client."""
 MAX_FILTERS = 200_000
 """Maximum number of filters in one packet, which bounds the memory for decoding it."""
+_DEFAULT_RECEIVE_MAX = 0xFFFF
+"""The window of an MQTT 5 client that does not state one."""
 MAX_SUBSCRIPTION_ID = 268_435_455
+_ALWAYS_RETAINED = 0
+_RETAINED_IF_NEW = 1
 NEVER_RETAINED = 2
-"""The retain handling of a subscription that gets no retained messages."""
+"""The values of the retain handling, which says when a subscription gets retained messages."""
 _BRIDGE = 0x80
 """The bit that mosquitto bridges set in the protocol version."""
 _VERSIONS = {(b"MQTT", 5), (b"MQTT", 4), (b"MQIsdp", 3)}
@@ -150,6 +154,7 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
         name = read_text(raw)
     if flags & _HAS_PASSWORD:
         password, at = read_field(content, at)
+    # Only MQTT 5 permits a password without a name.
     lacks_name = flags & _HAS_PASSWORD and not flags & _HAS_NAME and version < 5
     if at != len(content) or lacks_name:
         raise PacketRefused(MALFORMED, "CONNECT has trailing bytes, or a password without a name")
@@ -161,20 +166,20 @@ def read_connect(content: bytes, default_expiry: float) -> ConnectRequest:
     else:
         expiry = default_expiry
     return ConnectRequest(
-        version,
-        client,
-        is_clean,
-        keep_alive,
-        expiry,
-        found.get(RECEIVE_MAX, 65535 if version == 5 else WINDOW),
-        found.get(PACKET_MAX, 0),
-        found.get(ALIAS_MAX, 0),
-        name,
-        password,
-        will,
-        found.get(AUTH_METHOD, ""),
-        is_bridge,
-        any(name == NODE_PROPERTY for name, _ in found.get(USER, ())),
+        version=version,
+        client=client,
+        is_clean=is_clean,
+        keep_alive=keep_alive,
+        expiry=expiry,
+        window=found.get(RECEIVE_MAX, _DEFAULT_RECEIVE_MAX if version == 5 else WINDOW),
+        max_packet=found.get(PACKET_MAX, 0),
+        aliases=found.get(ALIAS_MAX, 0),
+        name=name,
+        password=password,
+        will=will,
+        method=found.get(AUTH_METHOD, ""),
+        is_bridge=is_bridge,
+        asks_for_node=any(key == NODE_PROPERTY for key, _ in found.get(USER, ())),
     )
 
 
@@ -225,9 +230,9 @@ class FilterRequest(NamedTuple):
 
     def asks_for_retained(self, *, is_new: bool) -> bool:
         """Return whether the client wants retained messages, given whether the subscription is new."""
-        if self.retain_handling == 1:
+        if self.retain_handling == _RETAINED_IF_NEW:
             return is_new
-        return self.retain_handling == 0
+        return self.retain_handling == _ALWAYS_RETAINED
 
 
 def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequest | int]]:
@@ -266,7 +271,7 @@ def read_subscribe(content: bytes, version: int) -> tuple[bytes, list[FilterRequ
         try:
             check_filter(inner)
         except PacketRefused as error:
-            if version < 5:
+            if version < 5:  # Only MQTT 5 has a reason code for an invalid filter.
                 raise
             wanted.append(error.reason)
             continue
@@ -293,7 +298,8 @@ def read_unsubscribe(content: bytes, version: int) -> tuple[bytes, list[str]]:
         _check_count(len(names))
         raw, at = read_field(content, at)
         name = read_text(raw)
-        check_filter(split_share(name)[1])
+        _, inner = split_share(name)
+        check_filter(inner)
         names.append(name)
     return content[:2], names
 
