@@ -20,7 +20,7 @@ from ..protocol.filters import ANSWER, ERROR, INTERNAL, RESERVED, SERVE, STATUS
 
 PASSWORD_SIZE = 24
 """Length of a password, in characters. Client libraries for small devices limit CONNECT to 128 bytes."""
-_PASSWORD_BYTES = PASSWORD_SIZE * 5 // 8
+_PASSWORD_BYTES = PASSWORD_SIZE * 5 // 8  # A character of base32 holds five bits.
 _PURPOSE = "mqtt password"
 _PLAIN_NAME = re.compile(r"\w[\w.@-]{0,63}", re.ASCII)
 OLD_PASSWORD_GRACE = 30 * 86400
@@ -49,7 +49,9 @@ class Guest(Value):
             return self._may_offer(name.removeprefix(SERVE).removesuffix("/+"))
         if name.startswith(RESERVED):
             return name.startswith((ANSWER, ERROR, STATUS))
-        return self.permissions.subscribe.overlaps(name.partition("+")[0].partition("#")[0])
+        # An overlap is enough, because `may_read` checks each message.
+        before_wildcards = name.partition("+")[0].partition("#")[0]
+        return self.permissions.subscribe.overlaps(before_wildcards)
 
     def may_read(self, topic: str) -> bool:
         """Whether it may receive a message. Every message to a client passes this check, whatever its source."""
@@ -123,7 +125,8 @@ class SecretPasswords:
         """Check a name and password; return the authenticated client, or the reason to refuse it."""
         for secret_id, secret in self._accepted_secrets().items():
             if hmac.compare_digest(password_of(secret, self._mesh, name).encode(), password):
-                if secret is self._secret and secret is not self._secret.in_use[0]:
+                is_replaced = secret is self._secret and secret is not self._secret.in_use[0]
+                if is_replaced:
                     self._note_former(name)
                 return _PasswordHolder(name, secret_id=secret_id)
         if not name:
@@ -141,6 +144,7 @@ class SecretPasswords:
         successor = self._secret.successor
         has_grace = successor is not None and time.time() < successor.ends + self._grace
         state = (in_use, successor, has_grace)
+        # `still_admits` runs regularly for every session, so the identifiers are derived only after a change.
         if self._state != state:
             self._state = state
             secrets = (*in_use, self._secret) if has_grace else in_use

@@ -101,11 +101,13 @@ class ClientAdmission:
     def charge(self, connection: Handshake, size: int) -> bool:
         """Count bytes that are buffered for an unfinished handshake; return False if there is no room for them."""
         before = self._received.get(connection)
-        if before is None:
+        if before is None:  # Its handshake is over.
             return True
         self._received[connection] = before + size
         excess = max(0, before + size - _FREE_BYTES)
         self._shared_bytes += excess - max(0, before - _FREE_BYTES)
+        # A connection within its free bytes always passes, so that others cannot lock it out by using up the shared
+        # ones.
         return not excess or self._shared_bytes <= _SHARED_BYTES
 
     def end(self, connection: Handshake) -> bool:
@@ -117,7 +119,7 @@ class ClientAdmission:
 
     def failed(self, address: str, reason: str = "") -> None:
         """Count a failed handshake against its address, and report it if there is a reason."""
-        if self._is_protected:
+        if self._is_protected:  # An open mesh has no password to guess.
             self._failures.failed(address, time.monotonic())
         if reason:
             self._report(

@@ -52,6 +52,7 @@ class Gate:
         """Check messages, calls (`$call/NAME/LABEL`) or answers (`$answer/LABEL`, `$error/LABEL`) from a client."""
         topic = batch.topic
         check_name(topic)
+        # The total is known already, so the payloads are measured only if one of them could be too large.
         if batch.payload_size > self._max_size and max(map(len, batch.payloads)) > self._max_size:
             raise PacketRefused(TOO_LARGE, f"a message must have at most {self._max_size} bytes")
         if batch.properties and not fits_mesh(batch):
@@ -90,6 +91,7 @@ class Gate:
             raise PacketRefused(
                 BAD_FILTER, f"the name of a service must have at most {MAX_SERVICE_NAME} bytes"
             )
+        # The broker itself publishes on these topics, so its node needs no permission for them.
         is_local = name.startswith((ANSWER, ERROR, STATUS))
         broker_may_subscribe = is_local or Guest("", self.own).may_subscribe(name)
         if not (broker_may_subscribe and guest.may_subscribe(name)):

@@ -106,6 +106,7 @@ class Router:
         if subscribers is None:
             subscribers = {}
             self._tree.add(subscription.filter, subscribers)
+        # A replaced subscription moves to the end, because `replay` relies on the order of age.
         subscribers.pop((session, group), None)
         subscribers[session, group] = subscription
         session.subscriptions[name] = subscription
@@ -118,11 +119,13 @@ class Router:
         group = subscription.options.group
         subscribers = self._tree.get(subscription.filter)
         assert subscribers is not None
-        del session.subscriptions[name], subscribers[session, group]
+        del session.subscriptions[name]
+        del subscribers[session, group]
         freed = subscription.memory
         if not subscribers:
             freed += self._tree.remove(subscription.filter)
         self._accounts.state_bytes -= freed
+        # The freed levels may have been charged to another session.
         session.memory = max(0, session.memory - freed)
         if group:
             shared = self._groups[group, subscription.filter]
@@ -141,7 +144,9 @@ class Router:
         """Return the shared subscriptions that have members here."""
         found: Groups = {}
         for key, group in self._groups.items():
-            members = [member for member in group.members if member.outlet is not None or not only_connected]
+            members = list(group.members)
+            if only_connected:
+                members = [member for member in members if member.outlet is not None]
             if members:
                 found[key] = list({member.guest.permissions.subscribe for member in members})
         return found
@@ -152,7 +157,8 @@ class Router:
 
     def has_subscribers(self, topic: str) -> bool:
         """Whether a session gets the messages of a topic."""
-        return any(self._routes(topic))
+        direct, shared = self._routes(topic)
+        return bool(direct or shared)
 
     # -- messages
 
@@ -160,6 +166,7 @@ class Router:
         """Deliver new messages to the subscribers of their topic."""
         for part, route in self.deliveries(batch):
             route.session.deliver(part, route)
+        # A queued batch outlives this call, and its encoded packets would take memory that no limit counts.
         if batch.holders:
             batch.clear_cache()
 
@@ -174,11 +181,9 @@ class Router:
 
     def route_to(self, session: ClientSession, batch: Batch) -> None:
         """Deliver a message to a single session, if that session subscribes to its topic."""
-        matching = [
-            subscribers[session, ""]
-            for subscribers in self._tree.matching(batch.topic)
-            if (session, "") in subscribers
-        ]
+        unshared = session, ""
+        by_filter = self._tree.matching(batch.topic)
+        matching = [subscribers[unshared] for subscribers in by_filter if unshared in subscribers]
         if matching:
             session.deliver(batch, Route.of(matching))
 
@@ -195,7 +200,7 @@ class Router:
             has_subscribers = True
             for subscriber in reversed(subscribers.values()):
                 if subscriber.since <= made_after:
-                    break
+                    break  # The remaining ones are older still.
                 if subscriber.wants_retained:
                     by_session.setdefault(subscriber.session, []).append(subscriber)
         for session, matching in by_session.items():
@@ -207,9 +212,13 @@ class Router:
         self, key: tuple[str, str], routes: list[Route], batch: Batch
     ) -> Iterator[tuple[Batch, Route]]:
         """Distribute messages round-robin within a group; to offline members only if none is connected."""
-        group = self._groups.get(key)  # An earlier delivery may have ended its last member's connection.
+        group = self._groups.get(key)
+        if group is None:  # An earlier delivery has ended its last member's connection.
+            return
+        if group.tag in batch.served:  # The publisher's broker has given the messages to one of its members.
+            return
         connected = [member for member in routes if member.session.outlet is not None]
-        if group is None or group.tag in batch.served or not self._serves(key, batch, bool(connected)):
+        if not self._serves(key, batch, bool(connected)):  # They are another broker's to deliver.
             return
         batch.served += (group.tag,)
         candidates = connected or routes

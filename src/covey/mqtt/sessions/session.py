@@ -35,11 +35,14 @@ MAX_QUEUED = 10_000
 MAX_QUEUED_BYTES = 64 << 20
 """Memory limit for one client's queued and unacknowledged messages."""
 _MAX_UNACKNOWLEDGED_BYTES = MAX_QUEUED_BYTES // 2
+"""Sending pauses here. Unacknowledged messages cannot be dropped, so they must leave room for the queue."""
 _MAX_REPLAY_BYTES = 256 << 20
 """Memory limit for the retained messages queued for one client; enough for all that a broker can retain."""
 _DELIVERY_OVERHEAD = 100
 _IDENTIFIER_OVERHEAD = 100
 _MAX_SUBSCRIPTION_IDS = 100
+_MAX_IDENTIFIER = 0xFFFF
+"""Packet identifiers run from 1 to this."""
 _WRONG_ACKNOWLEDGEMENT = "an acknowledgement does not match the QoS of its message"
 
 
@@ -98,6 +101,7 @@ class Route(NamedTuple):
     @classmethod
     def of(cls, matching: Sequence[Subscription]) -> Route:
         """Combine subscriptions of one session."""
+        # The copy must satisfy each of them: it has the highest QoS, and is left out only if all have No Local.
         qos = 0
         no_local = True
         as_published = False
@@ -121,6 +125,11 @@ class Pending(NamedTuple):
     """The first byte of its packet."""
     ids: tuple[int, ...]
 
+    @property
+    def qos(self) -> int:
+        """The QoS of the delivery, which may be lower than that of the publication."""
+        return self.first >> 1 & 3
+
 
 class _Delivery:
     """The messages of a batch that are pending for one client.
@@ -136,7 +145,7 @@ class _Delivery:
     def __init__(self, batch: Batch, first: int, ids: tuple[int, ...]) -> None:
         self.batch = batch
         self.first = first
-        self.qos = first >> 1 & 3
+        self.qos = first >> 1 & 3  # This is `Pending.qos`, without a call for each delivery.
         self.ids = ids
         self.memory = batch.memory
         self.next = 0
@@ -179,7 +188,7 @@ class ClientSession:
         outlet: the connection; None while there is none.
         will: published if the connection ends without DISCONNECT.
         subscriptions: keyed by the filter as the client sent it.
-        memory: bytes charged for the session, including its will and subscriptions.
+        memory: bytes charged for its subscriptions.
         window: maximum QoS 1 and 2 messages in flight to the client.
         received: identifiers of QoS 2 messages that the client has not released yet.
         awaits_replay: whether live messages wait, because retained ones must precede them. Call `flush` afterwards.
@@ -255,15 +264,19 @@ class ClientSession:
             route: from the subscriptions that match their topic.
             is_replay: whether it is a retained message from before the subscription.
         """
-        if not self.accepts(batch.topic) or batch.uid in self._inherited:
+        if not self.accepts(batch.topic):
+            return
+        if batch.uid in self._inherited:  # The session has brought this message from its previous broker.
             return
         qos = min(route.qos, batch.qos)
         outlet = self.outlet
         if not qos and outlet is None:
             return  # Only QoS 1 and 2 are queued for offline clients.
+        # The flag tells the client that a message is old. New ones keep it only with Retain As Published.
         has_retain_flag = is_replay or (batch.retain and route.as_published)
         first = PUBLISH << 4 | qos << 1 | (RETAIN if has_retain_flag else 0)
         if not qos and outlet is not None:
+            # QoS 0 may pass queued messages with QoS 1 or 2, so that it does not wait for acknowledgements.
             would_overtake = self._queued_qos0 or self._replay.count or self.awaits_replay
             if not would_overtake and outlet.has_room(batch.payload_size):
                 self._send_qos0(outlet, batch, first, route.ids)
@@ -276,6 +289,7 @@ class ClientSession:
             self._count_overflow(len(batch.payloads))
             return
         self._enqueue(self._replay if is_replay else self._live, self._hold(batch, first, route.ids))
+        # Sending comes first, so that only what really has to wait can be dropped.
         self.flush()
         self._trim()
 
@@ -287,6 +301,7 @@ class ClientSession:
 
     def _hold(self, batch: Batch, first: int, ids: tuple[int, ...]) -> _Delivery:
         delivery = _Delivery(batch, first, ids)
+        # All clients share the batch, so only its first holder adds its memory, and only its last one frees it.
         self._accounts.queue_bytes += _DELIVERY_OVERHEAD + (0 if batch.holders else delivery.memory)
         batch.holders += 1
         return delivery
@@ -346,6 +361,7 @@ class ClientSession:
         for queue in (self._replay, self._live):
             while queue.count:
                 self._advance(queue, queue.deliveries[0].remaining)
+        # A connected client may still acknowledge its messages, so their identifiers must not be reused.
         if self.outlet is None:
             for identifier, sent in list(self._sent.items()):
                 if sent is not None:
@@ -356,13 +372,18 @@ class ClientSession:
     def withdraw(self, is_obsolete: Callable[[Batch], bool]) -> None:
         """Take back some queued messages, and those that an offline client would get again when it returns."""
         live = self._live
-        for delivery in [queued for queued in live.deliveries if is_obsolete(queued.batch)]:
+        obsolete = [queued for queued in live.deliveries if is_obsolete(queued.batch)]
+        for delivery in obsolete:
+            # `_advance` does the accounting, but only for the head of a queue.
             live.deliveries.remove(delivery)
             live.deliveries.appendleft(delivery)
             self._advance(live, delivery.remaining)
         if self.outlet is None:
             for identifier, sent in list(self._sent.items()):
-                if sent is not None and is_obsolete(sent[0].batch):
+                if sent is None:  # The client has the message, and only its PUBCOMP is missing.
+                    continue
+                delivery, _ = sent
+                if is_obsolete(delivery.batch):
                     self._forget(identifier)
 
     # -- sending
@@ -371,6 +392,7 @@ class ClientSession:
         """Send as many queued messages as the client accepts."""
         outlet = self.outlet
         while outlet is not None:
+            # Live messages wait for the retained ones, which are older and would otherwise replace them at the client.
             queue = self._replay if self._replay.count or self.awaits_replay else self._live
             if not queue.count:
                 return
@@ -387,7 +409,7 @@ class ClientSession:
             else:
                 count = min(count, self.window - len(self._sent))
                 if count <= 0 or self._sent_memory >= _MAX_UNACKNOWLEDGED_BYTES:
-                    return
+                    return  # The next acknowledgement flushes again.
                 self._send_acknowledged(outlet, delivery, count)
             batch.clear_cache()
             self._advance(queue, count)
@@ -399,6 +421,7 @@ class ClientSession:
                 outlet.send(data)
                 self._accounts.sent += len(batch.payloads)
                 return
+        # Aliases and the size limit apply to each packet, so the messages cannot be sent as one block.
         for index in range(len(batch.payloads)):
             self._send_one(outlet, batch, index, first, ids, 0)
 
@@ -409,9 +432,10 @@ class ClientSession:
         identifier = self._identifier
         identifiers = []
         for index in range(delivery.next, delivery.next + count):
-            identifier = identifier % 65535 + 1
+            identifier = identifier % _MAX_IDENTIFIER + 1
+            # The window never exceeds the number of identifiers, so a free one exists.
             while identifier in sent:
-                identifier = identifier % 65535 + 1
+                identifier = identifier % _MAX_IDENTIFIER + 1
             sent[identifier] = delivery, index
             identifiers.append(identifier)
         self._identifier = identifier
@@ -423,7 +447,8 @@ class ClientSession:
                 self._accounts.sent += count
                 return
         for index, identifier in enumerate(identifiers, delivery.next):
-            if not self._send_one(outlet, batch, index, delivery.first, delivery.ids, identifier):
+            was_sent = self._send_one(outlet, batch, index, delivery.first, delivery.ids, identifier)
+            if not was_sent:  # No acknowledgement will come.
                 self._forget(identifier)
 
     def _send_one(
@@ -456,7 +481,8 @@ class ClientSession:
                 continue
             delivery, index = sent
             first = delivery.first | DUPLICATE
-            if not self._send_one(outlet, delivery.batch, index, first, delivery.ids, identifier):
+            was_sent = self._send_one(outlet, delivery.batch, index, first, delivery.ids, identifier)
+            if not was_sent:  # It is too large for the new connection.
                 self._forget(identifier)
         self.flush()
 
@@ -501,15 +527,16 @@ class ClientSession:
         if is_known:
             sent = self._sent[identifier]
             expected: tuple[int, ...]
-            if sent is None:
+            if sent is None:  # PUBREL has been sent, but the client may repeat its PUBREC.
                 expected = (PUBREC, PUBCOMP)
-            elif sent[0].qos == 1:
-                expected = (PUBACK,)
             else:
-                expected = (PUBREC,)
+                delivery, _ = sent
+                expected = (PUBACK,) if delivery.qos == 1 else (PUBREC,)
             if kind not in expected:
                 raise PacketRefused(PROTOCOL_ERROR, _WRONG_ACKNOWLEDGEMENT)
         self._forget(identifier)
+        # The message is no longer needed, but its identifier stays in use until PUBCOMP. A PUBREC that reports a
+        # failure ends the exchange.
         if kind == PUBREC and reason < FIRST_FAILURE and is_known:
             self._sent[identifier] = None
         self.flush()
@@ -545,10 +572,12 @@ class ClientSession:
                 self._sent[identifier] = None
             elif self.accepts(entry.batch.topic):
                 delivery = self._hold(*entry)
+                # The previous broker has sent it, so it is in no queue; `resume` retransmits it.
                 delivery.next = 1
                 delivery.unacknowledged = 1
                 self._sent[identifier] = delivery, 0
                 self._sent_memory += delivery.memory
+        # While the session moved, both brokers queued the same messages. Those with QoS 2 must not arrive twice.
         everything = (*inherited, *filter(None, unacknowledged.values()))
         self._inherited = frozenset(message.batch.uid for message in everything if message.batch.uid)
         new = [message for message in arrived if message.batch.uid not in self._inherited]

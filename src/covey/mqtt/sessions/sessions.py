@@ -21,6 +21,8 @@ from .session import ClientSession, Outlet, session_key, session_tag
 _SESSION_OVERHEAD = 3000
 _WILL_COPIES = 4
 """The broker and its node hold a will several times."""
+_SHED_TARGET = 0.9
+"""The fraction of their limit to which the queues are reduced, so that the next message does not exceed it again."""
 _TAKEOVERS_BEFORE_WARNING = 3
 _TAKEOVER_PERIOD = 60.0
 """This many takeovers within this many seconds suggest that two devices share a client identifier."""
@@ -104,11 +106,13 @@ class Sessions:
         session = self._by_key.get(session_key(guest, client))
         if session is not None:
             if session.guest.permissions != guest.permissions:
+                # Its subscriptions, queue and will were checked against the former permissions.
                 self._revoke(session)
                 session = None
             else:
                 continues = session.is_persistent and not request.is_clean
                 self._take_over(session, publishes_will=not continues)
+                # If the client has a session here and at another broker, the one that it used last wins.
                 is_outdated = moved is not None and moved.connected_at > session.connected_at
                 if not continues or is_outdated:
                     self.end(session)
@@ -122,6 +126,7 @@ class Sessions:
         session.version = request.version
         session.window = request.window
         session.expiry = request.expiry
+        # `end` frees the memory for the session's guest, whose name may change here.
         self._accounts.state_bytes += _memory(client, guest) - _memory(client, session.guest)
         session.guest = guest
         session.connected_at = time.time()
@@ -129,7 +134,7 @@ class Sessions:
             try:
                 self._set_will(session, request.will)
             except PacketRefused:
-                self.detach(session)
+                self.detach(session)  # No connection follows, so the session must end or start to expire.
                 raise
         return session, existed
 
@@ -139,13 +144,14 @@ class Sessions:
                 raise PacketRefused(QUOTA, f"{MAX_SESSIONS} clients have a session here")
             self._accounts.reserve(_memory(session.client, session.guest))
         except PacketRefused:
-            self.end(session)
+            self.end(session)  # A session from another broker already has subscriptions and messages.
             raise
         self._by_key[session.key] = session
 
     def attach(self, session: ClientSession, outlet: Outlet) -> None:
         """Give a session its connection, after CONNACK has been sent."""
         session.outlet = outlet
+        # The previous connection may have ended while it waited for kept values.
         session.awaits_replay = False
         self._unpark(session)
         self._exchange.presence_changed(session)
@@ -187,6 +193,7 @@ class Sessions:
 
     def _disconnect(self, session: ClientSession, reason: int) -> None:
         outlet = session.outlet
+        # This comes first, because a closing connection would otherwise detach the session, and publish its will.
         session.outlet = None
         self._exchange.presence_changed(session)
         if outlet is not None:
@@ -196,7 +203,11 @@ class Sessions:
         """Handle the end of a session's connection."""
         session.outlet = None
         self._exchange.presence_changed(session)
-        if not (session.is_persistent and self._park(session)):
+        if not session.is_persistent:
+            self.end(session)
+            return
+        has_room = self._park(session)
+        if not has_room:
             self.end(session)
             return
         if not session.never_ends:
@@ -237,6 +248,8 @@ class Sessions:
         """Delete a session that has no connection. Its messages count as dropped, and its will is published."""
         self._cancel_expiry(session)
         self._unpark(session)
+        # A session that is moving here, or the placeholder of one that has left, is not registered; its key may belong
+        # to another.
         if self._by_key.get(session.key) is session:
             del self._by_key[session.key]
             self._accounts.state_bytes -= _memory(session.client, session.guest)
@@ -253,7 +266,8 @@ class Sessions:
 
     def end_revoked(self) -> None:
         """End the sessions of revoked or expired guests, whether they are connected or not."""
-        for session in [candidate for candidate in self if not self._access.still_admits(candidate.guest)]:
+        revoked = [session for session in self if not self._access.still_admits(session.guest)]
+        for session in revoked:
             self._admission.denied(
                 session.guest, "the guest was revoked, has expired, or has other permissions"
             )
@@ -265,7 +279,7 @@ class Sessions:
         if accounts.queue_bytes <= MAX_QUEUE_BYTES:
             return
         for session in sorted(self, key=lambda candidate: candidate.waiting_memory, reverse=True):
-            if accounts.queue_bytes < 0.9 * MAX_QUEUE_BYTES or not session.waiting_memory:
+            if accounts.queue_bytes < _SHED_TARGET * MAX_QUEUE_BYTES or not session.waiting_memory:
                 break
             if session.outlet is not None:  # Its unacknowledged messages cannot be dropped otherwise.
                 session.outlet.close(QUOTA)
@@ -297,9 +311,10 @@ class Sessions:
             timer.cancel()
         self._accounts.state_bytes -= _WILL_COPIES * will.message.memory
         if publishes and self._access.still_admits(session.guest):
-            message = will.message.with_payloads(will.message.payloads)
-            message.expires = deadline(message.expires)
+            message = will.message.copy()
+            message.expires = deadline(message.expires)  # Its lifetime starts only now.
             try:
+                # The permissions of the broker's node may have changed since CONNECT.
                 self._gate.check_publication(session.guest, message)
                 self._exchange.publish(message)
             except PacketRefused as error:
