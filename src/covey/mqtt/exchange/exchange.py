@@ -73,6 +73,7 @@ class Exchange:
         self._gate.check_subscription(session.guest, name)
         self.services.check_room(name)
         is_new = request.name not in session.subscriptions
+        # MQTT sends no retained messages to a shared subscription.
         wants_retained = request.asks_for_retained(is_new=is_new) and not options.group
         subscription = Subscription(session, name, options, wants_retained=wants_retained)
         is_new_filter = self.router.add(request.name, subscription)
@@ -80,9 +81,13 @@ class Exchange:
         if options.group and is_new:
             self._brokers.groups_changed()
         if name.startswith(RESERVED):
+            # Reserved topics never come from the mesh, so the feed does not follow them.
             self.services.subscribers_changed(name)
         else:
-            gets_kept_values = is_new_filter and self.feed.add(name)
+            gets_kept_values = False
+            if is_new_filter:
+                gets_kept_values = self.feed.add(name)
+            # A node subscription gets the kept values only once, so later subscribers need a lookup.
             if wants_retained and not gets_kept_values:
                 self.feed.look_up(name)
         return subscription if wants_retained else None
@@ -126,9 +131,12 @@ class Exchange:
             PacketRefused: there is no room to retain them.
         """
         if batch.qos == 2:
+            # While a session moves, both brokers may queue this message. The uid lets the new one deliver it only once.
             batch.uid = random.getrandbits(63)
+        # The clients of this broker come first, because the mesh must learn which shared subscriptions were served.
         self.publish_locally(batch)
-        return self.mesh.publish(batch) or batch.retain or self.router.has_subscribers(batch.topic)
+        may_reach_members = self.mesh.publish(batch)
+        return may_reach_members or batch.retain or self.router.has_subscribers(batch.topic)
 
     def publish_locally(self, batch: Batch) -> None:
         """Retain messages that have the retain flag, and deliver them to the clients of this broker.

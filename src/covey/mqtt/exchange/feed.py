@@ -68,6 +68,7 @@ _MAX_REPLACED = 100
 _MAX_REASSIGNED = 1000
 """A cover that has become wider than necessary is only replaced if it has at most this many filters."""
 _FEW_FILTERS = 4
+"""A merged cover is split up again when it has shrunk to this many filters."""
 _MAX_BATCH = 1000
 _MAX_BATCH_BYTES = 1 << 20
 _MAX_CACHED_OWNERS = 10_000
@@ -79,7 +80,7 @@ _LOOKUP_TIMEOUT = 2.0
 _LOOKUP_PAUSE = 0.02
 """Seconds between lookups, so that clients that subscribe at about the same time share one."""
 _SYNC_TIMEOUT = 0.8
-"""Seconds for which a migrating session waits for a publisher that may be dead."""
+"""Seconds for which a moving session or a new subscription waits for a publisher that may be dead."""
 NO_TOPIC = f"{INTERNAL}mqtt/none"
 """A topic without messages, for round trips to publishers."""
 
@@ -150,6 +151,7 @@ class BrokerFeed:
         self._to_look_up: set[str] = set()
         self._wake = asyncio.Event()
         self._is_awaited = asyncio.Event()
+        """Set when a client starts to wait for the next lookup."""
         self._next_lookup = asyncio.Event()
         """Set when the lookup that has not begun yet is complete."""
         self._lost: set[UUID] = set()
@@ -162,11 +164,16 @@ class BrokerFeed:
         levels = _shortened(name)
         including = [cover for cover in self._active if includes(cover.levels, levels)]
         is_full = len(self._active) >= MAX_COVERS
-        suitable = including if is_full else [cover for cover in including if cover.levels == levels]
+        if is_full:
+            suitable = including
+        else:
+            # While there is room, a filter does not join a wider cover, with which it would have to share a turn.
+            suitable = [cover for cover in including if cover.levels == levels]
         if suitable:
             self._assign([name], max(suitable, key=lambda cover: _specificity(cover.levels)))
             return False
         if is_full:
+            # Merge the pair with the narrowest generalization, which brings the fewest topics that no client wants.
             candidates = [levels, *(active.levels for active in self._active)]
             wider = max((generalize(*pair) for pair in combinations(candidates, 2)), key=_specificity)
             merged = [active for active in self._active if includes(wider, active.levels)]
@@ -191,8 +198,10 @@ class BrokerFeed:
             return
         # A client that watched `#` for a moment must not leave the broker subscribed to everything.
         own_filter = "/".join(cover.levels)
+        if own_filter in cover.filters:  # A client still wants all that the cover brings.
+            return
         has_shrunk = name == own_filter or len(cover.filters) == _FEW_FILTERS
-        if has_shrunk and own_filter not in cover.filters and len(cover.filters) <= _MAX_REASSIGNED:
+        if has_shrunk and len(cover.filters) <= _MAX_REASSIGNED:
             self._replace(cover)
             for topic_filter in cover.filters:
                 self.add(topic_filter)
@@ -209,8 +218,10 @@ class BrokerFeed:
 
     def _clients_of(self, cover: _Cover) -> set[ClientSession]:
         if cover not in self._clients:
-            subscribers = self._router.subscribers
-            self._clients[cover] = {one.session for name in cover.filters for one in subscribers(name)}
+            sessions: set[ClientSession] = set()
+            for name in cover.filters:
+                sessions.update(subscription.session for subscription in self._router.subscribers(name))
+            self._clients[cover] = sessions
         return self._clients[cover]
 
     def _assign(self, names: Iterable[str], cover: _Cover) -> None:
@@ -253,10 +264,13 @@ class BrokerFeed:
         cover.retirement = asyncio.create_task(self._retire(cover), name="replaced MQTT feed")
         self._track(cover.retirement)
         if len(self._open) > len(self._active) + _MAX_REPLACED:
-            self._close(next(candidate for candidate in self._open if candidate not in self._active))
+            oldest_replaced = next(candidate for candidate in self._open if candidate not in self._active)
+            self._close(oldest_replaced)
 
     async def _retire(self, cover: _Cover) -> None:
         await asyncio.sleep(_OVERLAP)
+        # A publisher answers only after the messages that it has queued, so the cover then has all that its successor
+        # lacks.
         with contained("a replaced subscription for MQTT clients"):
             await ping_publishers(self._node, NO_TOPIC, _MAX_LAG)
         self._close(cover)
@@ -264,15 +278,18 @@ class BrokerFeed:
     def _close(self, cover: _Cover) -> None:
         if cover not in self._open:
             return
+        # It may hold messages from before its successor began, which no other cover will bring.
         if len(self._open) > 1:
             self._drain()
         if cover not in self._open:  # A delivery has ended a session.
             return
         self._open.remove(cover)
         cover.closed_at = time.monotonic()
+        # Slower covers may still bring copies of its messages, which only its spans identify.
         if cover.spans:
             self._closed = [*self._closed[-_MAX_REPLACED:], cover]
         self._owners.clear()
+        # No client may keep waiting for a cover that gets nothing more.
         for publisher in [*self._order.behind]:
             self._order.catch_up(publisher, cover)
             self._write()
@@ -312,6 +329,7 @@ class BrokerFeed:
                 subscription = cover.subscription
                 if subscription is None:
                     continue
+                # `_follow` has already taken the oldest messages of the cover that woke it.
                 messages = [*arrived, *subscription.take_all()] if cover is woken else subscription.take_all()
                 if not messages:
                     continue
@@ -324,7 +342,8 @@ class BrokerFeed:
                 began = subscription.began if subscription.lookback else -math.inf
                 messages = [message for message in messages if not message.kept and message.sent >= began]
                 self._advance(cover, messages)
-                if len(self._open) > 1 or self._closed:
+                may_have_copies = len(self._open) > 1 or self._closed
+                if may_have_copies:
                     messages = [message for message in messages if self._is_first_copy(cover, message)]
                 if messages:
                     streams.append(messages)
@@ -337,15 +356,20 @@ class BrokerFeed:
         self._write()
 
     def _forget_closed(self) -> None:
-        if not self._closed or self._order.behind:
+        if not self._closed:
             return
-        if time.monotonic() > self._closed[0].closed_at + _OVERLAP:
+        # A cover that is behind may bring copies of a closed cover's messages much later.
+        if self._order.behind:
+            return
+        oldest = self._closed[0]
+        if time.monotonic() > oldest.closed_at + _OVERLAP:
             del self._closed[0]
             self._owners.clear()
 
     def _advance(self, cover: _Cover, messages: list[_Message]) -> None:
         """Extend the spans of a cover to its new messages."""
         for sender, group in groupby(messages, attrgetter("sender")):
+            # Last words have an old timestamp, which says nothing about how far the cover has got.
             times = [message.published for message in group if message._died is None]
             if not times:
                 continue
@@ -357,7 +381,7 @@ class BrokerFeed:
         if is_behind and cover in self._open:
             self._order.fall_behind(publisher, cover)
         elif cover in self._order.behind.get(publisher, ()):
-            self._drain()
+            self._drain()  # The cover's own messages must be routed before those that wait for them.
             self._order.catch_up(publisher, cover)
             self._write()
 
@@ -424,6 +448,7 @@ class BrokerFeed:
             return
         batch = batch_from_mesh(head, [to_payload(message.encoding, message.data) for message in run])
         publisher = head.sender.uuid
+        # The will of a client that has connected to another broker no longer counts.
         if batch.will_of and self._retention.has_moved_from(batch.will_of, publisher):
             return
         if self._may_overtake(head):
@@ -482,6 +507,8 @@ class BrokerFeed:
                 wanted = {self._cover_of[name].levels for name in names}
             else:
                 wanted = set(map(_shortened, names))
+            # A client that starts to wait from here on may have a filter that this lookup lacks, so it waits for the
+            # next.
             done = self._next_lookup
             self._next_lookup = asyncio.Event()
             # New covers get their kept values ahead of the answer to a round trip.
@@ -489,6 +516,7 @@ class BrokerFeed:
             self._is_awaited.clear()
             await asyncio.gather(*map(self._fetch, wanted), *round_trips)
             done.set()
+            # The pause collects filters for the next lookup, but does not hold up a client that waits for it.
             await wait_event(self._is_awaited, _LOOKUP_PAUSE)
 
     async def _fetch(self, levels: Levels) -> None:
@@ -496,6 +524,7 @@ class BrokerFeed:
             pattern = self._permitted_pattern("/".join(levels))
             if pattern is not None:
                 found = await self._node.get(pattern, timeout=_LOOKUP_TIMEOUT)
+                # The values that this node keeps for clients are among the retained messages already.
                 self._offer(message for message in found if message.sender.uuid != self._node.uuid)
                 self._write()
 
@@ -525,7 +554,9 @@ def _shortened(name: str) -> Levels:
 
 
 def _specificity(levels: Levels) -> tuple[int, int]:
-    return sum(level not in ("+", "#") for level in levels), len(levels)
+    """Return a sort key that is larger for narrower filters."""
+    literal_levels = sum(level not in ("+", "#") for level in levels)
+    return literal_levels, len(levels)
 
 
 def _is_for_clients(topic: str) -> bool:
@@ -560,5 +591,6 @@ def _merge(streams: list[list[_Message]]) -> list[_Message]:
     for number, stream in enumerate(streams):
         for message in stream:
             by_publisher.setdefault(message.sender.uuid, {}).setdefault(number, []).append(message)
+    # Timestamps are compared only within a publisher, because each has its own clock.
     key = attrgetter("published")
     return [message for lists in by_publisher.values() for message in heapq.merge(*lists.values(), key=key)]

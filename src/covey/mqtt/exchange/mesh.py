@@ -48,11 +48,15 @@ class MeshLink:
         outbox = self.outbox
         memory = batch.memory
         count = len(batch.payloads)
+        # The client gets an acknowledgement for QoS 1 and 2, so those messages wait for a subscriber whose queue is
+        # full. After the outbox's timeout, they are published without waiting.
         if batch.qos and outbox.may_wait:
             work = self._publish(batch, wait=True)
             fallback = partial(self._publish, batch)
-            return outbox.submit(work, fallback, memory, count) != 0
-        return outbox.submit(self._publish(batch), None, memory, count) != 0
+            connections = outbox.submit(work, fallback, memory, count)
+        else:
+            connections = outbox.submit(self._publish(batch), None, memory, count)
+        return connections != 0  # It is None if the messages have to wait, or have failed.
 
     async def publish_and_count(self, batch: Batch, encoding: EncodingName) -> int:
         """Publish a message, and return the number of connections that it is sent on."""
@@ -63,6 +67,7 @@ class MeshLink:
             try:
                 count = await self._publish(batch, encoding=encoding)
             finally:
+                # The future is cancelled if the caller has stopped waiting.
                 if not result.done():
                     result.set_result(count)
 
@@ -77,6 +82,7 @@ class MeshLink:
             return await self._node.publish_many(
                 topic, payloads, wait=wait, encoding=encoding, properties=properties
             )
+        # An empty retained message clears its topic, so there is nothing to keep.
         keep = batch.retain and bool(payloads[0])
         return await self._node.publish(
             topic, payloads[0], keep=keep, wait=wait, encoding=encoding, properties=properties

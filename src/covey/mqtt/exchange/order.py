@@ -25,6 +25,7 @@ Cover = TypeVar("Cover", bound=Hashable)
 class _Held(NamedTuple):
     published: int
     serial: int
+    """Keeps messages with equal timestamps in order of arrival."""
     batch: Batch
     route: Route
 
@@ -49,6 +50,7 @@ class ClientOrder(Generic[Cover]):
 
     def fall_behind(self, publisher: UUID, cover: Cover) -> None:
         """Note that a publisher's next messages may overtake those for a cover."""
+        # How far the cover has got is unknown until its next message, so its clients wait for everything.
         self.behind.setdefault(publisher, {})[cover] = 0
 
     def advance(self, publisher: UUID, cover: Cover, published: int) -> None:
@@ -67,6 +69,7 @@ class ClientOrder(Generic[Cover]):
     def deliver(self, publisher: UUID, published: int, batch: Batch, route: Route) -> None:
         """Deliver a message, or hold it back until `deliver_due` if an earlier one may still come for its client."""
         key = publisher, route.session
+        # A message must not overtake those that are held, even if its client no longer waits for a cover.
         if key not in self._held and self._due_until(*key) == inf:
             route.session.deliver(batch, route)
             return
@@ -87,8 +90,12 @@ class ClientOrder(Generic[Cover]):
             self._deliver_until((publisher, session), inf)
 
     def _due_until(self, publisher: UUID, session: ClientSession) -> float:
-        covers = self.behind.get(publisher, {})
-        return min((at for cover, at in covers.items() if session in self._clients_of(cover)), default=inf)
+        """Return the timestamp that all of a client's covers have reached; infinite if none of them is behind."""
+        until = inf
+        for cover, reached in self.behind.get(publisher, {}).items():
+            if session in self._clients_of(cover):
+                until = min(until, reached)
+        return until
 
     def _deliver_until(self, key: tuple[UUID, ClientSession], until: float) -> None:
         heap = self._held.get(key, [])

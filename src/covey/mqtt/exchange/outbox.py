@@ -69,6 +69,8 @@ class Outbox:
             memory: bytes that it occupies until it has finished.
             messages: the number of messages lost if it fails.
         """
+        # With nothing ahead of it, the operation starts right here. Most finish in this first step, and so never wait
+        # for the task.
         if not self._waiting:
             try:
                 awaited = work.send(None)
@@ -95,6 +97,7 @@ class Outbox:
     async def finish(self) -> None:
         """Run all waiting operations. `run` must not be running."""
         while self._waiting:
+            # It stays in the queue while it runs, so that `submit` does not start a later one ahead of it.
             operation = self._waiting[0]
             try:
                 await self._complete(operation)
@@ -115,6 +118,7 @@ class Outbox:
             async with timers.timeout(self._timeout):
                 await operation.work
         except TimeoutError:
+            # Without a cooldown, a stuck subscriber would delay each following message by another timeout.
             self._cooldown_until = asyncio.get_running_loop().time() + _WAIT_COOLDOWN
             await operation.fallback()
 

@@ -143,16 +143,20 @@ class RetainedMessages:
             presumed_dead: see `RetainedMessage`.
         """
         topic = batch.topic
+        # The configured lifetime applies only at the keeper, which tells the other brokers when it clears the topic.
         ends = batch.expires or math.inf
         if is_own:
             age = max(0.0, time.time() - at)
             ends = min(ends, time.monotonic() + self._lifetime - age)
         stored = batch.with_payloads(batch.payloads[-1:])
+        # A retained message is delivered anew to each later subscription, so neither No Local nor the check for QoS 2
+        # duplicates may suppress it.
         stored.sender = None
         stored.uid = 0
         former = self._by_topic.get(topic)
         displaced = None
         if presumed_dead and former:
+            # If one presumed will replaces another, the message to restore is still the one from before both.
             displaced = former.displaced if former.presumed_dead else former
         message = RetainedMessage(stored, at, keeper, ends, presumed_dead, displaced)
         self._by_topic[topic] = message
@@ -191,10 +195,14 @@ class RetainedMessages:
         now = time.monotonic()
         if now < self._earliest_expiry:
             return []
-        self._earliest_expiry = min(
-            (message.ends for message in self._by_topic.values() if message.ends > now), default=math.inf
-        )
-        return [message for message in self._by_topic.values() if message.ends <= now]
+        expired = []
+        self._earliest_expiry = math.inf
+        for message in self._by_topic.values():
+            if message.ends <= now:
+                expired.append(message)
+            elif message.ends < self._earliest_expiry:
+                self._earliest_expiry = message.ends
+        return expired
 
 
 def _memory(batch: Batch) -> int:

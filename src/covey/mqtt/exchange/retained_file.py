@@ -59,6 +59,7 @@ class RetainedFile:
         self._retained.changed = set()
         found = []
         for topic, payload, qos, properties, at, ends in rows:
+            # The file has Unix times, because monotonic ones mean nothing after a reboot.
             expires = 0.0 if ends is None else ends - time.time() + time.monotonic()
             batch = Batch(topic, [payload], qos, retain=True, properties=properties, expires=expires)
             found.append((batch, at))
@@ -82,11 +83,17 @@ class RetainedFile:
 
     def _prepare(self, database: sqlite3.Connection) -> list[_Row]:
         execute = database.execute
+        # The lock is then held until the file is closed, which keeps a second broker from using it.
         execute("PRAGMA locking_mode = EXCLUSIVE")
         execute("PRAGMA journal_mode = WAL")
         execute("BEGIN IMMEDIATE")
         (application,) = execute("PRAGMA application_id").fetchone()
-        if not application and not execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+        is_new = False
+        # The databases of other programs may have no identifier either, but they have tables.
+        if not application:
+            (objects,) = execute("SELECT count(*) FROM sqlite_master").fetchone()
+            is_new = objects == 0
+        if is_new:
             execute(_SCHEMA)
             execute(f"PRAGMA application_id = {_APPLICATION}")
         elif application != _APPLICATION:
@@ -126,7 +133,7 @@ class RetainedFile:
         try:
             await self._thread.run(self._store, rows)
         except sqlite3.Error as error:
-            self._retained.changed |= changed
+            self._retained.changed |= changed  # The next write tries them again.
             if not self._is_failing:
                 _log.warning("%s: retained messages cannot be stored: %s", self._path, error)
             self._is_failing = True
@@ -136,7 +143,9 @@ class RetainedFile:
     def _row(self, topic: str) -> _Row:
         message = self._retained.get(topic)
         if message is None:
-            return topic, b"", 0, b"", self._retained.cleared.get(topic, 0.0), None
+            # Without a tombstone, the time 0 makes `_store` delete the row.
+            cleared_at = self._retained.cleared.get(topic, 0.0)
+            return topic, b"", 0, b"", cleared_at, None
         batch = message.batch
         expires = message.batch.expires
         ends = expires + time.time() - time.monotonic() if expires else None

@@ -151,6 +151,7 @@ class Retention:
         """Delete expired retained messages."""
         for message in self.messages.ended():
             topic = message.batch.topic
+            # Only the keeper has the value in the mesh, so it alone withdraws it and announces a tombstone.
             if message.keeper != self._uuid:
                 self.messages.remove(topic)
                 continue
@@ -163,6 +164,7 @@ class Retention:
         """Yield what a broker that has just met this one must learn from it."""
         for wills in self._wills.values():
             newest = next(reversed(wills))
+            # Subscribers get wills from the mesh, as last words, so brokers need only those that they must retain.
             if newest.retain:
                 yield LastWill.of(newest.topic, newest)
         for message in self.messages.all():
@@ -197,7 +199,8 @@ class Retention:
         will = next(reversed(self._wills.get(topic, {})), None)
         timeless = None
         if will is not None:
-            timeless = will.with_payloads(will.payloads)
+            # A will's `expires` counts from its publication, but the mesh's properties would take it for a deadline.
+            timeless = will.copy()
             timeless.expires = 0.0
         self._mesh.set_last_words(topic, timeless)
         to_retain = will if will is not None and will.retain else None
@@ -233,12 +236,17 @@ class Retention:
             return None
         location, since = self._locations.get(change.will_of, (None, 0.0))
         known = self.messages.get(change.topic)
-        if location != self._uuid or known is None:
+        if location != self._uuid:  # The client has not moved here.
             return None
-        if known.keeper != self._uuid or not since <= known.at < change.at:
+        if known is None or known.keeper != self._uuid:  # This broker has no message to defend.
             return None
+        if known.at < since:  # The message is from before the client came.
+            return None
+        if known.at >= change.at:  # The will loses anyway.
+            return None
+        # With the will's time on record, the repeated message gets a later one even if this clock is behind.
         self.messages.put(known.batch, change.at, self._uuid, is_own=True)
-        return known.batch.with_payloads(known.batch.payloads)
+        return known.batch.copy()
 
     def merge(self, change: Retained, broker: UUID, published: float) -> bool:
         """Apply another broker's change to a retained message; return False if something that outranks it is known.
@@ -261,13 +269,14 @@ class Retention:
             return False
         is_same_change = change.at == known_at
         if is_same_change:
-            if known is None or known.keeper == broker:
+            if known is None or known.keeper == broker:  # The statement repeats what is known.
                 return True
             # If two brokers keep the same message, the one with the smaller uuid wins.
             if known.keeper < broker and self._is_present(known.keeper):
                 return False
 
         batch = change.batch()
+        # The sender is the keeper from now on, so this broker's value must leave the mesh.
         if known is not None and known.keeper == self._uuid:
             self._forget(topic)
         if not change.payload:
@@ -275,13 +284,16 @@ class Retention:
         elif self.messages.has_room(batch):
             self.messages.put(batch, change.at, broker, presumed_dead=change.presumed_dead)
         else:
+            # The previous message is outdated, so it must not stay in place of the one that does not fit.
             self.messages.remove(topic)
             self._accounts.drop(1, _NO_ROOM)
-        if is_same_change:
+        if is_same_change:  # Only the keeper has changed, which is no news to subscribers.
             return True
 
         refutes_will = was_presumed and not is_presumed
-        if refutes_will and published == -math.inf:
+        comes_through_feed = published != -math.inf
+        if refutes_will and not comes_through_feed:
+            # Subscribers have received a false will, and nothing else will tell them.
             self._correct(batch, change.at)
         elif change.payload:
             self._offer(batch, max(change.at, known_at), published)
@@ -302,6 +314,7 @@ class Retention:
         for will in wills:
             known = self.messages.get(will.topic)
             if will.will_of:
+                # A client that has connected elsewhere is alive, so its will does not count.
                 if not self.has_moved_from(will.will_of, broker):
                     self._presume_will(will.batch(), broker, last_seen)
             elif known is None or known.keeper == broker:
@@ -319,8 +332,10 @@ class Retention:
         topic = will.topic
         known = self.messages.get(topic)
         if known is not None:
+            is_presumed_already = known.presumed_dead == broker
+            # What was retained elsewhere after the broker fell silent is newer than its clients' wills.
             is_newer_elsewhere = known.keeper != broker and known.at > last_seen
-            if known.presumed_dead == broker or is_newer_elsewhere:
+            if is_presumed_already or is_newer_elsewhere:
                 return
         if will.payloads[0] and not self.messages.has_room(will):
             self._accounts.drop(1, _NO_ROOM)
@@ -342,6 +357,7 @@ class Retention:
     def _route_missed_will(self, will: Batch, presumed: _Seen) -> None:
         """Send a will whose last words have not come, because a new subscription had not reached its broker yet."""
         is_current = self.messages.known_at(will.topic) == presumed.sent
+        # Routing the last words would have replaced the entry.
         if is_current and self._seen.get(hash(will.topic)) is presumed:
             self._correct(will, presumed.sent)
             self._write()
@@ -349,7 +365,7 @@ class Retention:
     def _route_again(self, topic: str) -> None:
         known = self.messages.get(topic)
         if known is not None:
-            self._router.route(known.batch.with_payloads(known.batch.payloads))
+            self._router.route(known.batch.copy())
             self._write()
 
     def expect_orphans(self) -> None:
@@ -366,7 +382,8 @@ class Retention:
             self._adopt_orphans()
 
     def _adopt_orphans(self) -> None:
-        for message in [known for known in self.messages.all() if not self._is_present(known.keeper)]:
+        orphans = [known for known in self.messages.all() if not self._is_present(known.keeper)]
+        for message in orphans:
             self._adopt(message)
 
     def _is_present(self, broker: UUID) -> bool:
@@ -381,7 +398,8 @@ class Retention:
 
     def withdraw_wills(self, broker: UUID) -> None:
         """Restore what the wills of a broker's clients have replaced, because that broker is alive."""
-        for will in [known for known in self.messages.all() if known.presumed_dead == broker]:
+        false_wills = [known for known in self.messages.all() if known.presumed_dead == broker]
+        for will in false_wills:
             topic = will.batch.topic
             if will.keeper == self._uuid:
                 self._forget(topic)
@@ -389,6 +407,7 @@ class Retention:
                 self._adopt(will.displaced)
                 self._correct(will.displaced.batch, will.displaced.at)
             else:
+                # The topic had no message. The earliest time that outranks the will leaves every real change newer.
                 tombstone = Retained.tombstone(topic, math.nextafter(will.at, math.inf))
                 self.messages.clear(topic, tombstone.at)
                 self._brokers.broadcast(tombstone)
@@ -419,12 +438,16 @@ class Retention:
             at = self.messages.known_at(topic)
             batch = known.batch if known else Batch(topic, [b""], 1, retain=True)
             seen = self._seen.get(hash(topic))
-            if seen is not None and seen.sent < at and seen.payload_hash != hash(batch.payloads[0]):
+            # Nothing shows that subscribers were left with an older message.
+            if seen is None or seen.sent >= at:
+                continue
+            if seen.payload_hash != hash(batch.payloads[0]):
                 self._correct(batch, at)
         self._write()
 
     def note_last_words(self, batch: Batch, publisher: UUID) -> None:
         """Record that the last words of a program were routed."""
+        # With the time 0, any retained or kept value of the topic counts as newer.
         self._mark_seen(batch, 0.0)
         self._last_words[hash(batch.topic)] = publisher
 
@@ -434,14 +457,19 @@ class Retention:
         is_from_broker = sender in self._brokers
         ours = self.messages.get(kept.topic)
         if ours is None:
+            # Clearing a topic affects only what brokers keep; the value of a program remains valid.
             return is_from_broker and self.messages.known_at(kept.topic) >= kept.sent
+        if ours.at >= kept.sent:
+            return True
+        if ours.keeper == sender:  # The keeper's changes also arrive as statements.
+            return True
         # An older broker dates a presumed will by itself, and keeps it without telling the others.
-        is_copy = is_from_broker and ours.batch.payloads[0] == kept.data
-        return ours.at >= kept.sent or ours.keeper == sender or is_copy
+        return is_from_broker and ours.batch.payloads[0] == kept.data
 
     def offer_kept(self, batch: Batch, kept: TopicMessage[Any]) -> None:
         """Deliver a kept value, which `batch` holds in MQTT's form, to the subscriptions that need it."""
-        if self._last_words.get(hash(kept.topic)) == kept.sender.uuid and not kept.stored:
+        follows_last_words = self._last_words.get(hash(kept.topic)) == kept.sender.uuid
+        if follows_last_words and not kept.stored:
             # Its publisher is back, so all who got its last words need the value again.
             del self._last_words[hash(kept.topic)]
             self._router.route(batch)
@@ -456,8 +484,10 @@ class Retention:
         route = Route.of([subscription])
         for message in self.messages.within(subscription.filter):
             seen = self._seen.get(hash(message.batch.topic))
-            if seen is not None and seen.until > subscription.since and seen.sent >= message.at:
-                continue
+            if seen is not None:
+                was_subscribed = seen.until > subscription.since
+                if was_subscribed and seen.sent >= message.at:
+                    continue
             subscription.session.deliver(message.batch, route, is_replay=True)
             message.batch.clear_cache()
 
@@ -474,14 +504,16 @@ class Retention:
         seen = self._seen.get(hash(batch.topic))
         if seen is not None:
             is_repeated = seen.payload_hash == hash(batch.payloads[0])
+            # The subscriptions from before `seen.until` have this value or a newer one.
             if is_repeated or sent < seen.sent:
                 made_after = max(made_after, seen.until)
-        if self._router.replay(batch, made_after):
+        has_subscribers = self._router.replay(batch, made_after)
+        if has_subscribers:
             self._mark_seen(batch, sent)
 
     def _correct(self, batch: Batch, at: float) -> None:
         """Send the true state of a topic to all subscribers, because they have received a wrong one."""
-        self._router.route(batch.with_payloads(batch.payloads))
+        self._router.route(batch.copy())
         self._mark_seen(batch, at)
 
     def _mark_seen(self, batch: Batch, sent: float) -> None:

@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from covey import timers
 from covey.draining import drain
@@ -60,6 +60,15 @@ _STOPPING = "the broker is stopping, and has not started the call"
 _ERROR_MARK = encode_property(USER, ("error", "true"))
 
 
+class _Offer(NamedTuple):
+    """A service of clients."""
+
+    task: asyncio.Task[None]
+    """Offers it in the mesh."""
+    changed: asyncio.Event
+    """Set when its providers change."""
+
+
 class ClientAnswer:
     """The one answer of an MQTT client, in the form of an `AnswerStream`."""
 
@@ -104,8 +113,7 @@ class Services:
         self._http_calls: set[asyncio.Task[Any]] = set()
         self._answered: set[ClientSession] = set()
         """Connected clients that have got answers, which may still be on their way."""
-        self._offers: dict[str, tuple[asyncio.Task[None], asyncio.Event]] = {}
-        """For each offered service, its task and an event that is set when its providers change."""
+        self._offers: dict[str, _Offer] = {}
         self._asked: dict[ClientSession, dict[str, asyncio.Future[Batch]]] = {}
         """The calls that each provider has to answer, keyed by the last level of their topic."""
 
@@ -123,8 +131,10 @@ class Services:
             self._handle_answer(session, batch)
 
     def _start_calls(self, session: ClientSession, batch: Batch) -> None:
+        # One more than the limit is enough to refuse the batch, so the rest is not copied.
         requests = [batch.with_payloads([payload]) for payload in batch.payloads[: MAX_CALLS + 1]]
         memory = sum(request.memory for request in requests)
+        # Without pending calls the memory limit does not apply, so that a request of any permitted size can be made.
         is_full = self._calls and self._call_bytes + memory > MAX_CALL_BYTES
         if is_full or len(self._calls) + len(requests) > MAX_CALLS:
             raise PacketRefused(QUOTA, "too many calls are pending")
@@ -139,7 +149,9 @@ class Services:
             task.add_done_callback(self._call_ended)
 
     def _handle_answer(self, session: ClientSession, batch: Batch) -> None:
-        answer = self._asked.get(session, {}).get(batch.topic.partition("/")[2])
+        _, _, label = batch.topic.partition("/")
+        # Only this session's calls are searched, so that no client can answer for another.
+        answer = self._asked.get(session, {}).get(label)
         if answer is None or answer.done():
             raise PacketRefused(NOT_AUTHORIZED, f"no call is waiting for {batch.topic[:80]!r}")
         if batch.topic.startswith(ERROR):
@@ -149,7 +161,8 @@ class Services:
             answer.set_result(batch)
 
     def _call_ended(self, task: asyncio.Task[None]) -> None:
-        self._call_bytes -= self._calls.pop(task)[1]
+        _, size = self._calls.pop(task)
+        self._call_bytes -= size
 
     def admit_http_call(self) -> None:
         """Count the current task as a call that must be drained. Raises PacketRefused if it is too late for that."""
@@ -204,11 +217,12 @@ class Services:
 
     def _reply(self, session: ClientSession, request: Batch, outcome: object) -> None:
         """Send a client the answer to its call, or the error."""
-        label = request.topic.rpartition("/")[2]
+        _, _, label = request.topic.rpartition("/")
         asked = decode_properties(request.properties)
         properties = encode_property(CORRELATION, asked[CORRELATION]) if CORRELATION in asked else b""
         topics = [asked[RESPONSE_TOPIC]] if RESPONSE_TOPIC in asked else []
         if isinstance(outcome, CoveyError):
+            # Answers and errors share the response topic, so only this property tells them apart.
             properties += _ERROR_MARK
             if isinstance(outcome, CallFailed) and outcome.code:
                 properties += encode_call_properties({"code": outcome.code})
@@ -238,6 +252,7 @@ class Services:
         own = self._node.own_services
         if service in own:
             raise PacketRefused(QUOTA, f"the broker's node already offers {service[:80]!r}")
+        # `_offers` includes the services whose providers are offline, which keep their place.
         if len(own.union(self._offers)) >= MAX_SERVICES:
             raise PacketRefused(QUOTA, f"the broker's node already offers {MAX_SERVICES} services")
 
@@ -245,11 +260,11 @@ class Services:
         """Offer the service of a filter `$serve/NAME/+` in the mesh for as long as a subscriber is connected."""
         service = _offered_service(name)
         if service in self._offers:
-            self._offers[service][1].set()
+            self._offers[service].changed.set()
         elif service and self._router.subscribers(name):
             changed = asyncio.Event()
             task = asyncio.create_task(self._offer(service, changed), name="service of MQTT clients")
-            self._offers[service] = task, changed
+            self._offers[service] = _Offer(task, changed)
 
     async def _offer(self, service: str, changed: asyncio.Event) -> None:
         async def next_change() -> None:
@@ -296,6 +311,7 @@ class Services:
         label = os.urandom(8).hex()
         if not providers:
             raise ServiceError("the MQTT client that offers this service is offline")
+        # The label is random, so this spreads the calls evenly.
         provider = providers[int(label, 16) % len(providers)]
         session = provider.session
         asked = self._asked.setdefault(provider.session, {})
@@ -317,6 +333,7 @@ class Services:
             raise ServiceError(f"the MQTT client {session.client[:80]!r} did not answer in time") from None
         finally:
             del asked[label]
+            # Nobody waits for the answer any more, so a request that is still queued must not be carried out.
             if answer.cancelled():
                 session.withdraw(lambda batch: batch is request)
 
@@ -341,16 +358,16 @@ class Services:
         if self._is_draining:
             return
         self._is_draining = True
-        for _, changed in self._offers.values():
-            changed.set()
-        offers = [task for task, _ in self._offers.values()]
+        for offer in self._offers.values():
+            offer.changed.set()
+        offers = [offer.task for offer in self._offers.values()]
         answers = [asyncio.create_task(_wait_received(session)) for session in self._answered]
         calls = [*self._calls, *self._http_calls, *answers]
         await asyncio.gather(drain("the broker", calls, self._drain_time), *offers)
 
     async def close(self) -> None:
         """Withdraw all services, and cancel all calls."""
-        offers = [task for task, _ in self._offers.values()]
+        offers = [offer.task for offer in self._offers.values()]
         await drain("the broker", [*self._calls, *offers], 0)
 
 
@@ -371,5 +388,5 @@ def _offered_service(name: str) -> str:
     """Return the service that a filter offers; empty for other filters."""
     if not (name.startswith(SERVE) and name.endswith("/+")):
         return ""
-    service = name[len(SERVE) : -2]
+    service = name[len(SERVE) : -len("/+")]
     return "" if contains_wildcard(service) else service

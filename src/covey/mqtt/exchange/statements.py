@@ -53,7 +53,7 @@ class Retained(Value, tag="retained"):
     @classmethod
     def tombstone(cls, topic: str, at: float) -> Retained:
         """Return the statement for a topic that was cleared earlier."""
-        return cls(topic, b"", 0, b"", at, is_repeated=True)
+        return cls(topic, payload=b"", qos=0, properties=b"", at=at, is_repeated=True)
 
     def batch(self) -> Batch:
         """Return the message."""
@@ -79,7 +79,13 @@ class LastWill(Value, tag="will"):
         """Return the statement for a will, whose `expires` is in seconds from publication."""
         if will is None:
             return cls(topic, None)
-        return cls(
+        message = Retained(
             topic,
-            Retained(topic, will.payloads[0], will.qos, will.properties, 0.0, will.expires, will.will_of),
+            will.payloads[0],
+            will.qos,
+            will.properties,
+            at=0.0,  # The receiver dates the will when it loses this broker.
+            expires_in=will.expires,
+            will_of=will.will_of,
         )
+        return cls(topic, message)
