@@ -36,6 +36,11 @@ class OtherBroker:
             never seems newer than a later one here.
         lock: held while its whole state is read, so that changes are applied afterwards.
         snapshot: this broker's state, while the other one reads it page by page.
+        needs_catch_up: set when this broker must read its whole state.
+        has_news: set when an update must be sent to it, even an empty one.
+        is_up_to_date: set when it has all changes, or is gone.
+        has_gap: whether changes for it were lost, so that it must read this broker's whole state.
+        groups_changed: whether its next update must list this broker's shared subscriptions.
     """
 
     def __init__(self, peer: Peer) -> None:
@@ -121,18 +126,27 @@ class OtherBrokers(dict[UUID, OtherBroker]):
         own = self._own
         topic = batch.topic
         rivals = {uuid: other for uuid, other in self.items() if _has_reader(other.groups, key, topic)}
-        if not rivals or topic.startswith(RESERVED):
+        if not rivals:
+            return True
+        if topic.startswith(RESERVED):  # Such a message never reaches the other brokers.
             return True
         # Older brokers ignore presence, and all brokers must apply the same rule.
         ignores_presence = any(other.connected is None for other in rivals.values())
-        source = None if batch.origin is None else rivals.pop(batch.origin[0], None)
-        if source is not None and source.connected is None:  # It serves its members, and does not say so.
-            return False
+        if batch.origin is not None:
+            publisher, _ = batch.origin
+            # The publisher's broker has had its turn, so it is no candidate.
+            source = rivals.pop(publisher, None)
+            if source is not None and source.connected is None:  # It serves its members, and does not say so.
+                return False
         connected = [uuid for uuid, other in rivals.items() if _has_reader(other.connected or {}, key, topic)]
         if is_connected:
             connected.append(own)
-        candidates = sorted(connected if connected and not ignores_presence else [*rivals, own])
-        if batch.origin is None:
+        # The candidates are sorted, so that all brokers find the same one at an index.
+        if connected and not ignores_presence:
+            candidates = sorted(connected)
+        else:
+            candidates = sorted([*rivals, own])
+        if batch.origin is None:  # The message is from a client of this broker.
             return own in candidates
         publisher, published = batch.origin
         return candidates[(publisher.int ^ published) % len(candidates)] == own

@@ -47,6 +47,7 @@ _STATEMENTS_PER_STEP = 500
 """Maximum number of statements applied before yielding to clients."""
 _SCAN_INTERVAL = 0.2
 _RETRY_INTERVAL = 1.0
+_MAX_POSITION_DIGITS = 9
 _MAX_LOST_BROKERS = 1000
 """Maximum number of departed brokers that are recognized if they return."""
 _CLAIM_GRACE = 15.0
@@ -105,6 +106,7 @@ class Cluster:
         Raises:
             ServiceError: the caller is not a trusted broker.
         """
+        # A new broker may call before this one has noticed it.
         if call.peer.uuid not in self.others:
             self._scan()
         other = self.others.get(call.peer.uuid)
@@ -119,11 +121,11 @@ class Cluster:
         return certificate is not None and _permits_cluster(certificate)
 
     def _scan(self) -> None:
-        present = {
-            peer.uuid: peer
-            for peer in self._node.peers()
-            if wire.TELL in peer.services and self._trusts(peer)
-        }
+        present: dict[UUID, Peer] = {}
+        for peer in self._node.peers():
+            is_broker = wire.TELL in peer.services
+            if is_broker and self._trusts(peer):
+                present[peer.uuid] = peer
         for uuid in self.others.keys() - present.keys():
             self._remove_broker(uuid)
         for peer in present.values():
@@ -166,9 +168,10 @@ class Cluster:
         if other is None:
             return
         self._lost[uuid] = True
-        other.is_up_to_date.set()
+        other.is_up_to_date.set()  # `flush` must not wait for a broker that is gone.
         for task in other.tasks:
             task.cancel()
+        # A broker whose certificate is no longer valid must not change retained messages through its wills.
         wills = other.wills.values() if self._trusts(other.peer) else ()
         self._retention.broker_lost(uuid, wills, last_seen or time.time())
 
@@ -194,11 +197,13 @@ class Cluster:
                     answer = await self._node.call(
                         wire.UPDATE, encode(wire.Update(statements, has_gap)), peer=other.peer
                     )
+                    # The time before the call makes the estimate err on the early side; see `OtherBroker.shift`.
                     other.shift = asked - wire.decode_time(answer)
                 elif statements:
                     await self._node.publish(wire.TOPIC, encode(statements))
             except (CoveyError, msgspec.DecodeError, TypeError) as error:
                 _log.info("the broker %s did not accept an update: %s", other.peer.name, error)
+                # The statements are not sent again. The next update makes the broker read the whole state instead.
                 other.has_gap = True
                 other.enqueue()
                 await asyncio.sleep(_RETRY_INTERVAL)
@@ -208,11 +213,12 @@ class Cluster:
     def _handle_tell(self, call: Call) -> bytes:
         """Return a page of this broker's whole state."""
         other = self.caller_of(call)
-        if not (call.data.isdigit() and len(call.data) < 10):
+        if not (call.data.isdigit() and len(call.data) <= _MAX_POSITION_DIGITS):
             raise ServiceError("the request must be a position")
         start = int(call.data)
         end = start
         if not start:
+            # All pages come from one snapshot, so that positions stay valid while the state changes.
             other.snapshot = self._state()
         size = 0
         while end < len(other.snapshot) and size < PAGE_BYTES:
@@ -221,7 +227,7 @@ class Cluster:
         statements = other.snapshot[start:end]
         if end >= len(other.snapshot):
             other.snapshot = []
-            end = 0
+            end = 0  # This tells the caller that no page follows.
         return encode(wire.StatementPage(time.time(), statements, end))
 
     def _shares(self) -> Shares:
@@ -254,6 +260,7 @@ class Cluster:
         async with self._node.subscribe(wire.TOPIC, exact=True) as messages:
             async for message in messages:
                 other = self.others.get(message.sender.uuid)
+                # Only trusted brokers count, and those that offer UPDATE send their changes through it.
                 if other is None or wire.UPDATE in other.peer.services:
                     continue
                 if message.missed:
@@ -284,13 +291,15 @@ class Cluster:
             asked = time.time()
             page = wire.decode_page(await self._node.call(wire.TELL, b"%d" % position, peer=other.peer))
             if not position:
+                # The state lists only current wills, so one whose withdrawal was missed would stay otherwise.
                 for topic in list(other.wills):
                     other.set_will(topic, None)
             other.shift = asked - page.now
             await self._apply(other, page.statements, is_news=False)
-            if page.next <= position:
+            if page.next <= position:  # The last page has 0, and a position that does not advance would loop.
                 break
             position = page.next
+        # This comes last, so that it restores old messages only where the broker's state had nothing newer.
         self._retention.withdraw_wills(other.peer.uuid)
         self._exchange.write()
 
@@ -317,25 +326,32 @@ class Cluster:
     def _apply_retained(self, other: OtherBroker, statement: Retained, *, is_news: bool) -> None:
         if not self._retention.is_acceptable(statement):
             return
-        if (newer := self._retention.outrank_late_will(statement)) is not None:
+        newer = self._retention.outrank_late_will(statement)
+        if newer is not None:
             self._exchange.publish(newer)
             return
         age = time.time() - statement.at - other.shift
         is_just_published = is_news and not statement.is_repeated
         published = time.perf_counter() - age if is_just_published else -math.inf
-        is_outranked = not self._retention.merge(statement, other.peer.uuid, published)
+        is_accepted = self._retention.merge(statement, other.peer.uuid, published)
+        if is_accepted:
+            return
         # A broker that adopts a message may have missed a later change, or that this one has adopted it too.
-        needs_correction = is_outranked and is_news and statement.is_repeated
-        if needs_correction and (correction := self._retention.own_statement(statement.topic)):
-            other.enqueue(correction)
+        if is_news and statement.is_repeated:
+            correction = self._retention.own_statement(statement.topic)
+            if correction is not None:
+                other.enqueue(correction)
 
     def _apply_connected(self, other: OtherBroker, key: str, at: float) -> None:
         self._retention.note_location(key, other.peer.uuid, at)
         session = self._sessions.get(key)
-        if session is not None and session.connected_at < at:
-            self._sessions.suspend(session)
-            if session.is_persistent:
-                self._sessions.end_later(session, min(session.expiry, _CLAIM_GRACE))
+        if session is None:
+            return
+        if session.connected_at >= at:  # The client has come here since.
+            return
+        self._sessions.suspend(session)
+        if session.is_persistent:
+            self._sessions.end_later(session, min(session.expiry, _CLAIM_GRACE))
 
 
 def _is_valid(will: LastWill) -> bool:

@@ -64,8 +64,13 @@ class _MovedSession(ClientSession):
         self._stalled = stalled
 
     def deliver(self, batch: Batch, route: Route, *, is_replay: bool = False) -> None:
-        is_late = batch.origin is not None and batch.origin[0] in self._stalled and not is_replay
-        if is_late and min(route.qos, batch.qos) and self.accepts(batch.topic):
+        if batch.origin is None or is_replay:
+            return
+        publisher, _ = batch.origin
+        if publisher not in self._stalled:  # The new broker gets this message itself.
+            return
+        would_be_queued = min(route.qos, batch.qos) > 0 and self.accepts(batch.topic)
+        if would_be_queued:
             cause = "their publisher was stalled while a session moved"
             self._accounts.drop(len(batch.payloads), cause, repr(self.client[:80]))
 
@@ -117,6 +122,7 @@ class Handover:
 
     async def _fetch(self, session: ClientSession, *, is_clean: bool) -> ClientSession | None:
         others = list(self._cluster.others.values())
+        # A clean start discards the session, so there is no gap to avoid, and it is claimed at once.
         holding = set() if is_clean else {other for other in others if wire.HOLD in other.peer.services}
         requests = []
         for other in others:
@@ -127,6 +133,7 @@ class Handover:
         if is_clean or not found:
             self._exchange.accounts.dropped += sum(state.message_count for state in found.values())
             return None
+        # Several brokers may have a session, for example after a partition. The one that was used last wins.
         newest = max(found, key=lambda broker: found[broker].connected_at + broker.shift)
         session.connected_at = found[newest].connected_at + newest.shift
         try:
@@ -134,7 +141,8 @@ class Handover:
                 # The client may have received messages that are still in flight to this broker.
                 await self._exchange.feed.synchronize()
             self._subscribe(session, found[newest])
-            if await self._exchange.feed.synchronize():
+            stalled = await self._exchange.feed.synchronize()
+            if stalled:
                 self._exchange.accounts.warn_of_unknown_loss(
                     "a publisher did not answer while a session moved here", repr(session.client[:80])
                 )
@@ -144,6 +152,7 @@ class Handover:
                     found[other] = claimed
             self._inherit(session, found.pop(newest))
         except BaseException:
+            # The session is not registered yet, so nothing else would remove its subscriptions.
             self._sessions.end(session)
             raise
         self._exchange.accounts.dropped += sum(state.message_count for state in found.values())
@@ -167,6 +176,7 @@ class Handover:
                 group, inner = split_share(name)
                 check_filter(inner)
                 if group == options.group:
+                    # The client has not subscribed again, so it gets no retained messages.
                     self._exchange.subscribe(session, FilterRequest(name, inner, options, NEVER_RETAINED))
             except PacketRefused as error:
                 _log.info("a subscription of the MQTT client %r ends here: %s", session.client[:80], error)
@@ -179,8 +189,14 @@ class Handover:
             elif (pending := stored.pending()) is not None:
                 sent[identifier] = pending
         session.received = set(state.received)
-        queued = [pending for message in state.queue if (pending := message.pending()) is not None]
-        self._exchange.accounts.dropped += state.message_count - session.inherit(sent, queued)
+        queued = []
+        for message in state.queue:
+            pending = message.pending()
+            if pending is not None:
+                queued.append(pending)
+        accepted = session.inherit(sent, queued)
+        # The others were invalid, or the client may not read them.
+        self._exchange.accounts.dropped += state.message_count - accepted
 
     # -- the old broker
 
@@ -192,7 +208,7 @@ class Handover:
         session = self._sessions.get(key)
         if session is not None:
             self._sessions.suspend(session)
-        return self._sessions.get(key)
+        return self._sessions.get(key)  # Suspending it has ended a session that is not persistent.
 
     def _handle_hold(self, call: Call) -> bytes:
         session = self._suspend(call)
@@ -202,7 +218,9 @@ class Handover:
 
     async def _handle_claim(self, call: Call) -> bytes:
         stalled = frozenset[UUID]()
-        if self._suspend(call) is not None:
+        session = self._suspend(call)
+        if session is not None:
+            # What was published before the new broker subscribed reaches only this one, and may still be in flight.
             stalled = await self._exchange.feed.synchronize()
         # During that wait, the session may have ended, or its client may have returned.
         session = self._suspend(call)
@@ -210,7 +228,9 @@ class Handover:
             return encode(None)
         self._exchange.feed.release(session)
         state = SessionState.of(session, with_messages=True)
-        self._exchange.accounts.dropped += session.discard() - state.message_count
+        discarded = session.discard()
+        # Only the messages that do not move with the session are lost.
+        self._exchange.accounts.dropped += discarded - state.message_count
         if stalled:
             self._count_late_messages(session, stalled)
         self._sessions.end(session)
@@ -221,6 +241,7 @@ class Handover:
         moved = _MovedSession(session, self._exchange.accounts, stalled)
         with suppress(PacketRefused):
             for name, subscription in session.subscriptions.items():
+                # The placeholder must not take a group's messages from real members, or keep a service offered.
                 if subscription.options.group or subscription.filter.startswith(RESERVED):
                     continue
                 request = FilterRequest(name, subscription.filter, subscription.options, NEVER_RETAINED)

@@ -65,20 +65,26 @@ class Shares(Value, tag="shares"):
     def of(cls, groups: Groups, connected: Groups | None = None) -> Shares:
         """Return the statement for the results of `Router.groups`."""
         positions: dict[tuple[str, ...], int] = {}
-        readers = {
-            at: [positions.setdefault(member.given or (), len(positions)) for member in members]
-            for at, members in enumerate(groups.values())
-            if EVERYTHING not in members
-        }
+        readers: dict[int, list[int]] = {}
+        for index, members in enumerate(groups.values()):
+            if EVERYTHING in members:  # A group without an entry may read everything.
+                continue
+            readers[index] = []
+            for member in members:
+                position = positions.setdefault(member.given or (), len(positions))
+                readers[index].append(position)
         return cls(list(groups), list(positions), readers, None if connected is None else cls.of(connected))
 
     def by_group(self) -> Groups:
         """Reverse `of`. Raises IndexError if the statement is invalid."""
         permissions = [Patterns(given) for given in self.permissions]
-        return {
-            key: [permissions[reader] for reader in self.readers[at]] if at in self.readers else [EVERYTHING]
-            for at, key in enumerate(self.groups)
-        }
+        groups: Groups = {}
+        for index, key in enumerate(self.groups):
+            if index in self.readers:
+                groups[key] = [permissions[reader] for reader in self.readers[index]]
+            else:
+                groups[key] = [EVERYTHING]
+        return groups
 
 
 Statement = Retained | ClientConnected | LastWill | Shares
@@ -143,12 +149,13 @@ class MessageState(Value):
         batch = Batch(
             self.topic, [self.payload], self.qos, properties=self.properties, expires=expires, uid=self.uid
         )
+        # This byte comes from another broker and goes to the client as it is, so it must start a new PUBLISH.
         if self.first >> 4 != PUBLISH or self.first & DUPLICATE:
             return None
-        delivery_qos = self.first >> 1 & 3
-        if delivery_qos not in (1, 2) or not is_well_formed(batch):
+        pending = Pending(batch, self.first, self.ids)
+        if pending.qos not in (1, 2) or not is_well_formed(batch):
             return None
-        return Pending(batch, self.first, self.ids)
+        return pending
 
 
 class SessionState(Value):
@@ -177,7 +184,9 @@ class SessionState(Value):
                     sent[key] = MessageState.of(message)
             queue = [MessageState.of(message) for message in session.queued() if _moves(message)]
         wants = {name: subscription.options for name, subscription in session.subscriptions.items()}
-        return cls(session.client, wants, list(session.received), sent, queue, 0, session.connected_at)
+        return cls(
+            session.client, wants, list(session.received), sent, queue, connected_at=session.connected_at
+        )
 
     @property
     def message_count(self) -> int:
@@ -186,10 +195,11 @@ class SessionState(Value):
 
 
 def _moves(pending: Pending) -> bool:
+    if pending.qos == 0:  # Such messages are not kept for a client that has lost its connection.
+        return False
     # The other broker may use all topics, but not necessarily all services.
     batch = pending.batch
-    delivery_qos = pending.first >> 1 & 3
-    return delivery_qos > 0 and batch.sender != SERVICE and not batch.topic.startswith(RESERVED)
+    return batch.sender != SERVICE and not batch.topic.startswith(RESERVED)
 
 
 decode_statements = Decoder(list[Statement]).decode
