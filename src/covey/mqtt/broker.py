@@ -46,6 +46,7 @@ _CHECK_INTERVAL = 0.5
 _STALL = 2.0
 """A check this many seconds late means that the broker stalled. Clients then get an equally long grace period."""
 _LAPSED = Permissions(NOTHING, NOTHING, NOTHING, NOTHING, NOTHING, NOTHING)
+"""The permissions of a node that no longer has a valid certificate."""
 
 
 class ClientLimits(Value):
@@ -156,6 +157,7 @@ class Broker:
             self._has_written = True
             self._loop.call_soon(self._end_iteration)
             self._write_all()
+        # Shedding ends connections and sessions, so it waits until the caller has finished with them.
         if self.accounts.queue_bytes > MAX_QUEUE_BYTES and not self._is_shedding:
             self._is_shedding = True
             self._loop.call_soon(self._shed)
@@ -253,7 +255,7 @@ class Broker:
                 finally:
                     self._requests.pop(interruption, None)
         except TimeoutError:
-            if not interruption.expired():
+            if not interruption.expired():  # The timeout is the body's own.
                 raise
             raise PacketRefused(NOT_AUTHORIZED, "the guest was revoked, or has expired") from None
 
@@ -273,7 +275,8 @@ class Broker:
             for interruption, guest in list(self._requests.items()):
                 if not self.access.still_admits(guest):
                     del self._requests[interruption]
-                    interruption.reschedule(0)
+                    interruption.reschedule(0)  # A deadline in the past interrupts `while_admitted` at once.
+            # After a stall, the packets of clients may still be unread, so that they only seem silent.
             if now >= grace_until:
                 for connection in list(self.connections):
                     connection.check_timeout(now)

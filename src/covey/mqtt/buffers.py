@@ -17,6 +17,8 @@ MAX_BUFFER_BYTES = 64 << 20
 only small ones."""
 MAX_BUFFER_BYTES_HARD = 256 << 20
 """Hard limit. Above it, the connections with the largest buffers are closed."""
+_SHED_TARGET = 0.9
+"""The fraction of the hard limit to which the buffers are reduced, so that they do not exceed it again at once."""
 _SMALL = 64 << 10
 """Size in bytes below which a write buffer counts as idle, and a message as small."""
 _MEASUREMENTS = 16
@@ -88,14 +90,15 @@ class BufferBudget:
         self._is_shedding = False
         sizes = {connection: connection.buffered() for connection in self._connections}
         total = sum(sizes.values())
-        for connection, size in sorted(sizes.items(), key=lambda item: item[1], reverse=True):
-            if total < 0.9 * self._hard_limit:
+        for connection in sorted(sizes, key=lambda candidate: sizes[candidate], reverse=True):
+            if total < _SHED_TARGET * self._hard_limit:
                 break
-            total -= size
+            total -= sizes[connection]
             connection.evict()
 
     def check(self) -> None:
         """Make room for queued messages, and send them; call this regularly."""
+        # A client that does not read is disconnected only while it makes messages wait.
         if self._waiting and self.is_full:
             self._evict_stalled()
         else:

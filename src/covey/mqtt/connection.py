@@ -102,6 +102,8 @@ _V3_RETURN_CODES = {
 """Maps MQTT 5 reason codes to the CONNACK return codes of MQTT 3.1.1."""
 _V3_SUBSCRIPTION_FAILED = 0x80
 _DISCONNECT_WITH_WILL = 4
+_KEEP_ALIVE_TOLERANCE = 1.5
+"""MQTT ends a connection that has been silent for this many keepalive intervals."""
 _REQUIRED_FLAGS = {PUBREL: 2, SUBSCRIBE: 2, UNSUBSCRIBE: 2}
 """The fixed header flags of these packets; all others must have none."""
 
@@ -174,7 +176,7 @@ class ClientConnection(asyncio.Protocol):
             self._transport.close()
         elif self._task is None:
             self.close()
-        return True
+        return True  # The transport stays open, so that those packets can still be answered.
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End the session's connection once the packets that have arrived are handled."""
@@ -206,12 +208,13 @@ class ClientConnection(asyncio.Protocol):
     def mesh_drained(self) -> None:
         """Resume reading, because the mesh has caught up."""
         self._is_throttled = False
-        self._heard_at = time.monotonic()
+        self._heard_at = time.monotonic()  # The pause must not count as the client's silence.
         self._update_reading()
 
     def _update_reading(self) -> None:
         has_reply_backlog = self._unread_replies > _MAX_UNREAD_REPLIES
         is_blocked = self._task is not None or self._is_throttled or has_reply_backlog
+        # A closed connection is read until it ends; see `_LINGER`.
         should_pause = is_blocked and not self._is_closed
         if should_pause != self._is_paused and not self._input_ended:
             self._is_paused = should_pause
@@ -226,7 +229,10 @@ class ClientConnection(asyncio.Protocol):
             if now > self._opened_at + CONNECT_TIMEOUT and not self._is_closed:
                 self.fail_handshake(f"no CONNECT within {CONNECT_TIMEOUT:g} s")
                 self.abort()
-        elif self._max_silence and now > self._heard_at + self._max_silence and not self._is_throttled:
+            return
+        if self._is_throttled:  # The broker does not read from the client, which therefore only seems silent.
+            return
+        if self._max_silence and now > self._heard_at + self._max_silence:
             self.close(KEEP_ALIVE)
 
     # -- buffers
@@ -295,6 +301,7 @@ class ClientConnection(asyncio.Protocol):
         """End the connection; an MQTT 5 client gets the reason. The will does not wait for the socket to close."""
         if self._is_closed:
             return
+        # A server may send DISCONNECT only after a successful CONNACK. Before that, `_refuse` sends the reason.
         if reason and self._version == 5 and self.session is not None:
             self.send(packet(DISCONNECT << 4, bytes((reason,))))
         self.write_now()
@@ -330,16 +337,18 @@ class ClientConnection(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
             self._task = None
-            if self._is_lost:
+            if self._is_lost:  # `connection_lost` has left this to the task.
                 self._broker.connections.discard(self)
         session = self.session
+        # After a takeover, the session belongs to the new connection.
         if session is not None and session.outlet is self:
             _log.info("the MQTT client %r at %s is gone", session.client[:80], self.address)
             self._broker.sessions.detach(session)
 
     def fail_handshake(self, reason: str = "") -> None:
         """Count a connection that ends before authentication against its address; report it if there is a reason."""
-        if self._broker.admission.end(self):
+        was_unfinished = self._broker.admission.end(self)
+        if was_unfinished:
             self._broker.admission.failed(self.address, reason)
 
     def _refuse(self, error: PacketRefused) -> None:
@@ -352,6 +361,7 @@ class ClientConnection(asyncio.Protocol):
                 self._broker.admission.warn(self.address, f"an MQTT client was refused: {error}")
             self.fail_handshake(str(error))
             has_named_version = bool(self._version) or error.reason == UNSUPPORTED_VERSION
+            # CONNACK consists of its flags, the code and, in MQTT 5, the length of its properties.
             if self._version == 5:
                 self.send(packet(CONNACK << 4, bytes((0, error.reason, 0))))
             elif has_named_version and error.reason in _V3_RETURN_CODES:
@@ -375,8 +385,11 @@ class ClientConnection(asyncio.Protocol):
         self._buffers.headroom -= len(data)
         if self._buffers.headroom < 0:
             self._buffers.measure()
-        if not (self.is_authenticated or self.charge(len(data))):
-            self.abort()
+        # This comes after parsing, so that the data that completes a valid CONNECT is not charged.
+        if not self.is_authenticated:
+            has_room = self.charge(len(data))
+            if not has_room:
+                self.abort()
 
     def charge(self, size: int) -> bool:
         """Count bytes that arrived before CONNECT; return False, and report it, if there is no room for them."""
@@ -402,6 +415,7 @@ class ClientConnection(asyncio.Protocol):
         if self._input_ended and self._task is None:
             self.close()
         elif may_publish and self._broker.exchange.mesh.outbox.is_congested:
+            # While the client is not read, TCP slows it down, and nothing has to be dropped.
             self._is_throttled = True
             self._broker.throttled.add(self)
             self._update_reading()
@@ -417,7 +431,7 @@ class ClientConnection(asyncio.Protocol):
             self._packets = self._reader.read(self._input.popleft())
         elif self._deferred and not _is_subscribe(incoming):
             # Consecutive SUBSCRIBE packets share one lookup.
-            if incoming:
+            if incoming:  # It is put back, and handled after the retained messages.
                 self._packets = chain([incoming], self._packets)
             self._wait_for(self._replay_deferred())
         elif incoming is not None:
@@ -517,13 +531,17 @@ class ClientConnection(asyncio.Protocol):
         broker.admission.end(self)  # `authenticate` counts a failure itself.
         guest = broker.admission.authenticate(request.name, request.password, self.address)
         self.is_authenticated = True
+        # MQTT 3.1 requires an identifier. MQTT 3.1.1 cannot tell a client the assigned one, so it could never resume
+        # its session.
         may_be_anonymous = request.version == 5 or (request.version == 4 and request.is_clean)
         if not request.client and not may_be_anonymous:
             raise PacketRefused(BAD_CLIENT, "it has no client identifier")
+        # The gate would refuse the will that a mosquitto bridge sets by default, and with it the connection.
         if request.will is not None and request.will.message.topic.startswith(BRIDGE_STATE):
             request = replace(request, will=None)
         if request.will is not None:
             broker.gate.check_publication(guest, request.will.message)
+        # A client without an identifier cannot have a session at another broker.
         if broker.cluster.others and request.client:
             self._wait_for(self._fetch_session(request, guest))
         else:
@@ -534,7 +552,7 @@ class ClientConnection(asyncio.Protocol):
             try:
                 moved = await self._broker.handover.fetch(request.client, guest, is_clean=request.is_clean)
             finally:
-                self._task = None
+                self._task = None  # Otherwise, closing the connection below would cancel this very task.
             self._accept(request, guest, moved)
         except PacketRefused as error:
             self._refuse(error)
@@ -559,19 +577,20 @@ class ClientConnection(asyncio.Protocol):
             granted[ASSIGNED_ID] = client
         if request.asks_for_node:
             granted[USER] = [(NODE_PROPERTY, broker.uuid.hex)]
-        if request.version == 5 and limits.keep_alive and not 0 < keep_alive <= limits.keep_alive:
+        exceeds_limit = limits.keep_alive and (keep_alive == 0 or keep_alive > limits.keep_alive)
+        if exceeds_limit and request.version == 5:  # Older clients cannot be told of another interval.
             keep_alive = limits.keep_alive
             granted[SERVER_KEEP_ALIVE] = keep_alive
         self.session, existed = broker.sessions.open(request, client, guest, moved)
         self.max_packet = request.max_packet
-        self._max_silence = 1.5 * keep_alive
+        self._max_silence = _KEEP_ALIVE_TOLERANCE * keep_alive
         self._is_bridge = request.is_bridge
         self.aliases = TopicAliases(request.aliases) if request.aliases else None
         self._reader.version = request.version
         self._reader.max_packet = limits.largest
         self._reader.max_aliases = limits.aliases
         properties = encode_properties(granted) if request.version == 5 else b""
-        session_present = existed and request.version > 3
+        session_present = existed and request.version > 3  # MQTT 3.1 has no such flag.
         self.send(packet(CONNACK << 4, bytes((session_present, GRANTED)) + properties))
         _log.info("the MQTT client %r connected from %s", client[:80], self.address)
         broker.sessions.attach(self.session, self)
@@ -595,12 +614,14 @@ class ClientConnection(asyncio.Protocol):
         batch = published.batch
         identifiers = published.identifiers
         if batch.qos == 2:
+            # Any of them may be a retransmission, so they cannot be published as one batch.
             for payload, identifier in zip(batch.payloads, identifiers, strict=True):
                 self._publish_once(session, batch.with_payloads([payload]), int.from_bytes(identifier))
             return
         reason = self._broker.publish(session, batch)
         if batch.qos == 0:
             return
+        # The PUBACKs differ only in their identifiers, so one join encodes them all.
         if not reason or session.version < 5:
             self._reply(_PUBACK + _PUBACK.join(identifiers))
         else:
@@ -616,6 +637,7 @@ class ClientConnection(asyncio.Protocol):
             if len(session.received) >= window:
                 raise PacketRefused(TOO_MANY, f"more than {window} messages are in flight")
             reason = self._broker.publish(session, batch)
+            # After a failure, an MQTT 5 client sends no PUBREL to free the identifier.
             if reason < FIRST_FAILURE:
                 session.received.add(identifier)
         # Some clients treat any reason code in PUBREC as a failure, so "no subscribers" is left out.
@@ -628,19 +650,20 @@ class ClientConnection(asyncio.Protocol):
         codes = bytearray()
         to_replay: dict[str, Subscription] = {}
         for request in requests:
-            if isinstance(request, int):
+            if isinstance(request, int):  # The filter is invalid, and this is its reason code.
                 codes.append(request)
                 continue
             if self._is_bridge:  # mosquitto's `try_private` implies these two MQTT 5 options.
                 options = replace(request.options, no_local=not request.options.group, as_published=True)
                 request = request._replace(options=options)
             try:
-                if (subscription := self._broker.exchange.subscribe(session, request)) is not None:
+                subscription = self._broker.exchange.subscribe(session, request)
+                if subscription is not None:
                     to_replay[request.name] = subscription
                 codes.append(request.options.qos)
             except PacketRefused as error:
                 codes.append(error.reason if session.version == 5 else _V3_SUBSCRIPTION_FAILED)
-                if error.reason == QUOTA:
+                if error.reason == QUOTA:  # The gate reports missing permissions itself.
                     client = session.client[:80]
                     self._broker.admission.warn(
                         self.address, f"the MQTT client {client!r} cannot subscribe: {error}"

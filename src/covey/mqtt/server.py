@@ -72,6 +72,8 @@ class MqttServer:
                 stack.push_async_callback(self._file.close)
                 exchange.retention.restore(stored)
                 start(self._file.run, "store of retained MQTT messages")
+            # The stack unwinds in reverse: calls drain and clients are disconnected while the tasks still run, so that
+            # their wills reach the mesh, the other brokers and the store.
             stack.push_async_callback(exchange.feed.close)
             stack.push_async_callback(exchange.services.close)
             stack.push_async_callback(exchange.mesh.outbox.finish)

@@ -29,6 +29,8 @@ _log = logging.getLogger(__name__)
 _VALIDITY = timedelta(days=3650)
 _RSA_BITS = 2048
 """Many devices, such as those with Tasmota, support RSA only."""
+_MAX_COMMON_NAME = 64
+"""The limit of X.509."""
 _MAX_FILE_SIZE = 1 << 20
 
 
@@ -86,6 +88,7 @@ def own_certificate(folder: str, host_names: Sequence[str] = ()) -> tuple[str, s
         hosts = list(host_names)
         hosts += [interface.address for interface in interface_addresses() if not interface.is_link_local]
         public, private = _generate(hosts)
+        # The certificate comes last, because its existence marks the pair as complete.
         write_key_file(key, private, secret=True, overwrite=True)
         write_key_file(certificate, public, secret=False, overwrite=True)
     # IPv6 addresses change daily, and clients hardly ever use them to connect.
@@ -171,10 +174,11 @@ def _subject_names(hosts: Sequence[str]) -> list[x509.GeneralName]:
 
 def _generate(hosts: Sequence[str]) -> tuple[str, str]:
     """Return a new self-signed certificate for this machine, and its key."""
-    key = rsa.generate_private_key(65537, _RSA_BITS)
+    key = rsa.generate_private_key(public_exponent=65537, key_size=_RSA_BITS)
     host = socket.gethostname()
     now = datetime.now(UTC)
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host.encode()[:64].decode(errors="ignore"))])
+    common_name = host.encode()[:_MAX_COMMON_NAME].decode(errors="ignore")
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
     names = _subject_names([host, f"{host.partition('.')[0]}.local", "localhost", "127.0.0.1", "::1", *hosts])
     certificate = (
         x509.CertificateBuilder()

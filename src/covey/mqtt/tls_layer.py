@@ -53,7 +53,7 @@ class _HandshakeLimits:
         while at + _HELLO_HEADERS.size <= len(data) and len(self._fits) < 2:
             kind, size, message = _HELLO_HEADERS.unpack_from(data, at)
             if kind == HANDSHAKE_RECORD:
-                if self._message_left <= 0:
+                if self._message_left <= 0:  # Otherwise, this record continues a fragmented message.
                     length = message & 0xFFFFFF  # The first byte is the message's type.
                     has_whole_header = size >= _MESSAGE_HEADER_SIZE
                     self._fits.append(has_whole_header and length <= _RECORD_SIZE)
@@ -125,16 +125,20 @@ class TlsLayer(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Decrypt data for the inner protocol."""
-        if not self.is_established and not self._charge(min(len(data), _RECORD_SIZE)):
-            self.abort()
-            return
+        if not self.is_established:
+            has_room = self._charge(min(len(data), _RECORD_SIZE))
+            if not has_room:
+                self.abort()
+                return
         if self._tls is None:
             self._tls = self._context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         parts: list[bytes] = []
-        is_open = all(
-            self._decrypt(self._tls, data[start : start + _RECORD_SIZE], parts)
-            for start in range(0, len(data), _RECORD_SIZE)
-        )
+        is_open = True
+        # Small pieces keep OpenSSL's buffer small; see `_WRITE_SIZE`.
+        for start in range(0, len(data), _RECORD_SIZE):
+            is_open = self._decrypt(self._tls, data[start : start + _RECORD_SIZE], parts)
+            if not is_open:
+                break
         self._flush()
         if is_open and not self.is_established:  # A second ClientHello may have come with the first.
             is_open = not self._refuses_handshake()

@@ -72,6 +72,8 @@ _NONCE_SIZE = 24
 _PROPERTY_HEADER = "covey-property-"
 _CODE_HEADER = "Covey-Error-Code"
 _EVENTS = "text/event-stream"
+_COMMENT = b":\n\n"
+"""An empty comment in an event stream, which clients ignore."""
 _END = object()
 _CONTENT_TYPES = {
     "json": "application/json",
@@ -169,6 +171,7 @@ class WebApi:
         return self._guarded(authenticated)
 
     def _is_cross_site(self, request: web.Request) -> bool:
+        # Browsers send no Origin when a page embeds or links to a URL.
         if request.headers.get("Sec-Fetch-Site") == "cross-site" and "Origin" not in request.headers:
             return True
         origin = request.headers.get("Origin")
@@ -180,6 +183,7 @@ class WebApi:
             return True
 
     def _authenticate(self, request: web.Request) -> Guest:
+        # A token grants only reading.
         token = request.query.get("token") if request.method == "GET" else None
         name, password = self._open_token(token) if token else _basic_credentials(request)
         try:
@@ -204,7 +208,7 @@ class WebApi:
 
     def _open_token(self, token: str) -> tuple[str, bytes]:
         with suppress(ValueError):
-            sealed = urlsafe_b64decode(token + "==")
+            sealed = urlsafe_b64decode(token + "==")  # `_issue_token` has stripped the padding.
             nonce = sealed[:_NONCE_SIZE]
             sealed = sealed[_NONCE_SIZE:]
             if sealed and (content := self._token_key.open(sealed, b"", nonce)) is not None:
@@ -297,6 +301,7 @@ class WebApi:
         try:
             while part := await _read_part(request):
                 try:
+                    # One byte beyond the limit proves that the body is too large, so no more is inflated.
                     part = inflater.decompress(part, limit + 1 - size) if inflater else part
                 except zlib.error:
                     raise web.HTTPBadRequest(text="The body cannot be decompressed.\n") from None
@@ -328,7 +333,9 @@ class WebApi:
         async with self._lookups:
             found = await self._node.get(pattern, exact=is_topic)
         found = [message for message in found if guest.may_read_from_mesh(message.topic)]
-        if exact := [message for message in found if message.topic == pattern]:
+        exact = [message for message in found if message.topic == pattern]
+        if exact:
+            # Several nodes may keep a value of the topic, and the newest one counts.
             found = [max(exact, key=lambda message: message.sent)]
         elif is_topic:
             raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.\n")
@@ -396,7 +403,7 @@ class WebApi:
                         async with timers.timeout(_HEARTBEAT):
                             batch = await messages.next_many()
                     except TimeoutError:
-                        await output.add(b":\n\n")
+                        await output.add(_COMMENT)
                     except StopAsyncIteration:
                         break
                     await send(batch)
@@ -419,7 +426,9 @@ class WebApi:
         stack.callback(self._streams.remove, messages)
         self._share_backlog()
         kept = deque(messages.take_all())
-        excess = size_of([*kept]) - messages.max_bytes if self._body_bytes > MAX_BODY_BYTES else 0
+        excess = 0
+        if self._body_bytes > MAX_BODY_BYTES:  # Without room for a body, they must fit the stream's backlog.
+            excess = size_of([*kept]) - messages.max_bytes
         while excess > 0 and len(kept) > 1:
             excess -= len(kept.popleft().data)
             messages.dropped += 1
@@ -490,7 +499,7 @@ async def _next_item(items: AsyncIterator[object], output: _Output) -> object:
             if not waiting.expired():
                 raise  # The call itself has timed out.
         if patience:
-            await output.add(b":\n\n")
+            await output.add(_COMMENT)
         await output.flush()
         patience = _HEARTBEAT
 
@@ -528,7 +537,7 @@ def _timeout_of(request: web.Request) -> float:
         seconds = float(request.query.get("timeout", CALL_TIMEOUT))
     except ValueError:
         seconds = nan
-    if not seconds > 0:
+    if not seconds > 0:  # Unlike `seconds <= 0`, this also refuses NaN.
         raise web.HTTPBadRequest(text="The timeout must be a number of seconds above 0, or inf.\n")
     return seconds
 
@@ -544,7 +553,10 @@ def _busy(reason: str) -> web.HTTPException:
 def _status_of(error: Exception) -> int:
     if isinstance(error, PacketRefused):
         return _STATUS_BY_REASON.get(error.reason, 400)
-    return next((status for kind, status in _STATUS_BY_ERROR if isinstance(error, kind)), 400)
+    for kind, status in _STATUS_BY_ERROR:
+        if isinstance(error, kind):
+            return status
+    return 400
 
 
 def _is_loopback(address: str | None) -> bool:

@@ -63,6 +63,7 @@ class HttpListener:
             shutdown_timeout=_SHUTDOWN_TIMEOUT,
             keepalive_timeout=_IDLE_TIMEOUT,
             handler_cancellation=True,
+            # The API inflates bodies itself, within its size limit.
             auto_decompress=False,
         )
 
@@ -147,6 +148,7 @@ class HttpConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Pass data on to aiohttp, within the limits."""
         if self._handler is None:
+            # No HTTP request begins with this byte, so both protocols can share the port.
             if data[0] == HANDSHAKE_RECORD and not isinstance(self._transport, TlsLayer):
                 self._start_tls(data)
                 return
@@ -197,7 +199,7 @@ class HttpConnection(asyncio.Protocol):
     def _check_head(self, head: bytes, data: bytes) -> bool:
         """Look for the end of the headers; return whether they are within their limit."""
         head += data[: MAX_HEADER_SIZE - len(head)]
-        if b"\r\n\r\n" not in head.lstrip():
+        if b"\r\n\r\n" not in head.lstrip():  # Empty lines before a request do not end its headers.
             self._head = head
             return len(head) < MAX_HEADER_SIZE
         self._head = None

@@ -108,7 +108,7 @@ class _WebSocketTransport:
             self._owns_pause = True
 
     def write(self, data: bytes) -> None:
-        if not data or self._is_closing:
+        if not data or self._is_closing:  # Empty data would end `send`.
             return
         self._queue.put_nowait(data)
         self._queued_bytes += len(data)
@@ -145,7 +145,7 @@ class _WebSocketTransport:
         if not self._is_closing:
             self._is_closing = True
             self.resume_reading()
-            self._queue.put_nowait(b"")
+            self._queue.put_nowait(b"")  # This ends `send`, after the data that is queued.
             asyncio.get_running_loop().call_later(_CLOSE_TIMEOUT, self.abort)
 
     def abort(self) -> None:
