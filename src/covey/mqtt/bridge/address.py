@@ -33,7 +33,7 @@ class BrokerAddress(Value):
             parts = urlsplit(url if "://" in url else f"mqtt://{url}")
             port = parts.port
             host = parts.hostname or ""
-            host.encode("idna")
+            host.encode("idna")  # This raises now for a name that the resolver would refuse later.
             is_valid = bool(host) and parts.scheme in ("mqtt", "mqtts")
         except ValueError:
             is_valid = False
@@ -43,7 +43,9 @@ class BrokerAddress(Value):
             raise OptionError("broker", f"must be mqtt://HOST[:PORT] or mqtts://USER@HOST; got {shown!r}")
         is_encrypted = parts.scheme == "mqtts"
         user = unquote(parts.username) if parts.username else None
-        password = unquote(parts.password) if parts.password else password or None
+        if parts.password:
+            password = unquote(parts.password)
+        password = password or None
         if password and not user:
             _log.warning(
                 "the password is not used, as --broker has no user: %s://USER@%s", parts.scheme, host

@@ -94,11 +94,11 @@ class Bridge:
 
     def _active_peer(self) -> Peer | None:
         """Return the bridge with the smallest uuid for this route, unless it is this one."""
-        rivals = [
-            peer
-            for peer in self._node.peers()
-            if peer.uuid < self._node.uuid and self._route.is_served_by(peer)
-        ]
+        rivals = []
+        for peer in self._node.peers():
+            has_precedence = peer.uuid < self._node.uuid
+            if has_precedence and self._route.is_served_by(peer):
+                rivals.append(peer)
         return min(rivals, key=lambda peer: peer.uuid, default=None)
 
     async def _stand_by(self) -> None:
@@ -163,10 +163,11 @@ class Bridge:
             session = Session(state, partial(BrokerClient, address, self._client_id, self._tls), on_ready)
             try:
                 await session.run()
-            except OptionError:
+            except OptionError:  # The broker belongs to this mesh, which no retry changes.
                 raise
             except (OSError, CoveyError) as error:
-                if (reason := _explain(error)) != last_reason:
+                reason = _explain(error)
+                if reason != last_reason:
                     _log.warning("no connection to the MQTT broker %s: %s; trying again", address, reason)
                 last_reason = reason
             finally:
@@ -184,6 +185,7 @@ class Bridge:
             lost = subscription.dropped + subscription.missed
             self._losses.add("the broker is slower than the mesh", count=lost - counted)
             counted = lost
+            # Overlapping patterns each bring a copy, so only the first one that matches forwards it.
             pattern = self._route.outward_pattern(message.topic)
             if pattern is not None and pattern.text == subscription.pattern:
                 with contained("a message for the MQTT broker"):
@@ -196,12 +198,14 @@ class Bridge:
         if not self._is_outward(state, message):
             return
         session = await self._writable_session()
-        is_kept = state.unflagged.is_kept(message) and self._keep(state, message)
+        is_kept = state.unflagged.is_kept(message)
+        if is_kept:
+            is_kept = self._keep(state, message)
         if session is not None:
             session.send(message, retain=is_kept)
-            if is_kept:
+            if is_kept:  # It replaces the retained message that this bridge may keep in the mesh.
                 await state.forget_imported([message.topic])
-        elif not is_kept:
+        elif not is_kept:  # A kept value is not lost: the next connection sends it.
             self._losses.add("there was no connection", message.topic)
 
     def _handle_kept(self, state: BridgeState, message: TopicMessage[Any]) -> None:
@@ -222,7 +226,11 @@ class Bridge:
 
     def _is_outward(self, state: BridgeState, message: TopicMessage[Any]) -> bool:
         """Whether a message is for the broker: it did not come from there, and its publisher is present."""
-        if message.stored or message.topic.startswith("$") or self._route.has_same_broker(message.sender):
+        if message.stored:  # Its publisher is away.
+            return False
+        if message.topic.startswith("$"):  # MQTT leaves these topics to the broker.
+            return False
+        if self._route.has_same_broker(message.sender):  # Another bridge has brought it from there.
             return False
         if any(map(state.is_own, marks_of(message))):  # It has returned by another path.
             return False
@@ -236,10 +244,12 @@ class Bridge:
         if not message.data:  # An empty retained message would delete whatever the broker has on the topic.
             self._handle_forgotten(state, message.topic, message.sender.uuid, message.published)
             return False
-        if not state.kept.add(message):
+        has_room = state.kept.add(message)
+        if not has_room:
             self._losses.add(f"not retained, as kept values exceed {MAX_BYTES >> 20} MiB", message.topic)
             state.mark_stale([message.topic])
             return False
+        # There may be no value, if the publisher has forgotten this one in the meantime.
         return state.kept.newest(message.topic) is not None
 
     def _handle_forgotten(self, state: BridgeState, topic: str, node: UUID, until: int) -> None:

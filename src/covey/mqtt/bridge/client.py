@@ -37,6 +37,7 @@ _MESSAGE_OVERHEAD = 2000
 """Memory overhead of paho's objects per message, in bytes."""
 _MAX_PACKET = (1 << 28) - 1
 _UNUSED_FILTER = "covey/none"
+"""Unsubscribing from it makes a round trip that changes nothing."""
 
 
 class Outgoing(NamedTuple):
@@ -52,6 +53,7 @@ class Outgoing(NamedTuple):
     def size(self) -> int:
         """The size of its PUBLISH packet with QoS 1, in bytes."""
         properties = len(varint(len(self.properties))) + len(self.properties)
+        # The length of the topic and the packet identifier take two bytes each.
         length = 2 + len(self.topic.encode()) + 2 + properties + len(self.payload)
         return 1 + len(varint(length)) + length
 
@@ -163,11 +165,14 @@ class BrokerClient:
             with self._inbox_changed:
                 self._is_closed = True
                 self._inbox_changed.notify()
-            self._acknowledged.set()
-            if opening.done() and not opening.cancelled() and opening.exception() is None:
+            self._acknowledged.set()  # This ends `wait_writable`.
+            has_opened = opening.done() and not opening.cancelled() and opening.exception() is None
+            if has_opened:
                 self._paho.disconnect()
                 await asyncio.to_thread(self._close)
             else:
+                # `_open` closes a connection that succeeds too late. Retrieving its error keeps asyncio from logging
+                # it.
                 opening.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     async def wait_connected(self) -> None:
@@ -197,11 +202,13 @@ class BrokerClient:
             refused.set_result("Wildcard Subscriptions not supported")
             return refused
         options = SubscribeOptions(qos=self._qos, noLocal=no_local, retainAsPublished=True)
-        return self._reply_to(self._paho.subscribe(name, options=options)[1])
+        _, identifier = self._paho.subscribe(name, options=options)
+        return self._reply_to(identifier)
 
     def unsubscribe(self, name: str = _UNUSED_FILTER) -> Awaitable[str]:
         """Send UNSUBSCRIBE now. Once it completes, all earlier packets from the broker have been handled."""
-        return self._reply_to(self._paho.unsubscribe(name)[1])
+        _, identifier = self._paho.unsubscribe(name)
+        return self._reply_to(identifier)
 
     async def wait_writable(self) -> bool:
         """Wait until one message may be published; return False if the connection has ended."""
@@ -237,7 +244,8 @@ class BrokerClient:
             self._inbox_bytes = 0
             self._inbox_changed.notify()
         for handler, arguments in inbox:
-            if (result := handler(*arguments)) is not None:
+            result = handler(*arguments)
+            if result is not None:
                 await result
 
     def _handle_connack(self, reason: Any, limits: Any) -> None:
@@ -258,7 +266,8 @@ class BrokerClient:
             reply.set_result(next((str(reason) for reason in reasons if reason.is_failure), ""))
 
     def _handle_puback(self, identifier: int, reason: Any) -> None:
-        if (message := self.in_flight.pop(identifier, None)) is not None:
+        message = self.in_flight.pop(identifier, None)
+        if message is not None:
             self._bytes_in_flight -= len(message.payload)
             self._acknowledged.set()
             self._on_puback(message, str(reason) if reason.is_failure else "")
@@ -293,7 +302,7 @@ class BrokerClient:
         properties.UserProperty = (NODE_PROPERTY, "")
         client.connect(self._address.host, self._address.port, _KEEP_ALIVE, properties=properties)
         client.loop_start()
-        if self._is_closed:
+        if self._is_closed:  # `run` has ended while this thread was connecting.
             client.disconnect()
             self._close()
 
@@ -318,6 +327,7 @@ class BrokerClient:
 
     def _post_message(self, message: paho.MQTTMessage) -> None:
         with self._inbox_changed:
+            # Blocking paho's thread stops it from reading, so that TCP slows the broker down.
             self._inbox_changed.wait_for(lambda: self._inbox_bytes < _MAX_BUFFERED or self._is_closed)
             self._inbox_bytes += len(message.payload) + _MESSAGE_OVERHEAD
             self._post(self._on_message, message)
@@ -326,5 +336,5 @@ class BrokerClient:
         with self._inbox_changed:
             if not self._is_closed:
                 self._inbox.append((handler, arguments))
-                if len(self._inbox) == 1:
+                if len(self._inbox) == 1:  # The event loop takes the whole inbox, so one wakeup is enough.
                     self._loop.call_soon_threadsafe(self._inbox_filled.set)

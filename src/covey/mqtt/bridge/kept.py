@@ -59,15 +59,17 @@ class KeptValues:
 
     def remove_absent(self, present: Container[UUID]) -> dict[UUID, set[str]]:
         """Drop the values of nodes that are gone; return the topics of each."""
-        absent = {node: self._by_node.pop(node) for node in list(self._by_node) if node not in present}
+        absent = {node: topics for node, topics in self._by_node.items() if node not in present}
         for node, topics in absent.items():
+            del self._by_node[node]  # This comes first, or `_remove` would empty the set that is returned.
             for topic in topics:
                 self._remove(topic, node)
         return absent
 
     def _remove(self, topic: str, node: UUID) -> None:
         values = self._by_topic.get(topic, {})
-        if (message := values.pop(node, None)) is not None:
+        message = values.pop(node, None)
+        if message is not None:
             self._bytes -= _size(message)
             self._by_node.get(node, set()).discard(topic)
             if not values:

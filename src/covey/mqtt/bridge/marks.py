@@ -42,7 +42,8 @@ class Mark(NamedTuple):
 
     def encode(self) -> bytes:
         """Encode the mark as MQTT user properties."""
-        return encode_property(USER, (_MESH, self.mesh)) + encode_property(USER, (_MARK, " ".join(self[1:])))
+        details = " ".join((self.site, self.bridge, self.node, self.version))
+        return encode_property(USER, (_MESH, self.mesh)) + encode_property(USER, (_MARK, details))
 
 
 def read_marks(properties: Sequence[tuple[str, str]]) -> list[Mark]:

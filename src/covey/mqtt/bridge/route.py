@@ -96,7 +96,9 @@ class Route:
         if HEADER not in peer.headers:
             return False
         other = _parse_identity(peer.headers.get(_ROUTE_HEADER, ""))
-        return self._identity.has_same_broker(other) if other else peer.headers[HEADER] == str(self.address)
+        if other is None:  # It states only the address that it was given.
+            return peer.headers[HEADER] == str(self.address)
+        return self._identity.has_same_broker(other)
 
     def is_served_by(self, peer: Peer) -> bool:
         """Whether a peer is a bridge for the same route. One that does not state its filters is assumed to be."""
@@ -116,20 +118,20 @@ class Route:
 
     async def kept_values(self, node: Node, patterns: Iterable[TopicPattern] = ()) -> list[TopicMessage[Any]]:
         """Return what the mesh keeps for some outward patterns, or for all."""
-        return [
-            message
-            for pattern in patterns or self.outward
-            for message in await node.get(pattern.text, exact=pattern.is_exact)
-        ]
+        values: list[TopicMessage[Any]] = []
+        for pattern in patterns or self.outward:
+            values += await node.get(pattern.text, exact=pattern.is_exact)
+        return values
 
     def unwatched_filters(self) -> list[str]:
         """Return filters for the outward topics that the inward subscriptions do not cover."""
         filters = _without_covered(_enclosing_filter(pattern.text) for pattern in self.outward)
-        return [
-            topic_filter
-            for topic_filter in filters
-            if not any(_covers(inward, topic_filter) for inward in self.inward)
-        ]
+        unwatched = []
+        for topic_filter in filters:
+            is_watched = any(_covers(inward, topic_filter) for inward in self.inward)
+            if not is_watched:
+                unwatched.append(topic_filter)
+        return unwatched
 
 
 def digest(*parts: object) -> str:
@@ -151,9 +153,12 @@ def _locate(host: str) -> tuple[str, tuple[str, ...]]:
     """Return `_Identity.machine` and `_Identity.names` of a broker."""
     addresses: set[str] = set()
     with suppress(OSError):
-        addresses = {str(info[4][0]) for info in socket.getaddrinfo(host, None)}
+        for *_, socket_address in socket.getaddrinfo(host, None):
+            addresses.add(str(socket_address[0]))
     own = {interface.address for interface in interface_addresses()}
-    if any(address in own or ip_address(address).is_loopback for address in addresses):
+    is_local = any(address in own or ip_address(address).is_loopback for address in addresses)
+    if is_local:
+        # Bridges on other machines know the broker by one of this machine's names or addresses.
         names = [socket.gethostname().lower(), f"{socket.gethostname().lower()}.local"]
         names += sorted(ip for ip in own if not ip_address(ip).is_loopback)
         return machine_id(), tuple(names[:_MAX_NAMES])
@@ -215,6 +220,9 @@ def _covers(wide: str, narrow: str) -> bool:
 def _without_covered(filters: Iterable[str]) -> tuple[str, ...]:
     """Drop filters that another one covers, because brokers may send a message once for each filter."""
     unique = list(dict.fromkeys(filters))
-    return tuple(
-        name for name in unique if not any(other != name and _covers(other, name) for other in unique)
-    )
+    needed = []
+    for name in unique:
+        is_covered = any(other != name and _covers(other, name) for other in unique)
+        if not is_covered:
+            needed.append(name)
+    return tuple(needed)

@@ -179,10 +179,11 @@ class Session:
 
     def _count_unacknowledged(self) -> None:
         messages = list(self.client.in_flight.values())
+        # If the broker disconnected because of a message, it is the oldest one without an acknowledgement.
         if messages and messages[0].retain:
             self._state.suspects[_suspect_key(messages[0])] += 1
         for message in messages:
-            if not message.retain:
+            if not message.retain:  # The next connection brings retained messages up to date.
                 self._state.losses.add("the connection ended before the acknowledgement", message.topic)
 
     # -- retained messages
@@ -197,6 +198,7 @@ class Session:
         await self._settle()
         self._is_starting = False
         state = self._state
+        # What the broker has not sent again was cleared while the bridge was disconnected.
         await state.forget_imported(state.imported - self._confirmed)
         state.stale.clear()
         topics = {*state.kept, *self._retained}
@@ -234,7 +236,7 @@ class Session:
         unwatched = [topic for topic in topics if not any(matches(name, topic) for name in self._granted)]
         if self.client.can_retain:
             for topic in unwatched:
-                self._retained.pop(topic, None)
+                self._retained.pop(topic, None)  # The lookup brings it back if the broker still retains it.
             await self._look_up(unwatched)
         await self._round_trip(self.client.unsubscribe())
         for topic in topics:
@@ -247,15 +249,17 @@ class Session:
         replies = [self.client.subscribe(topic_filter, no_local=False) for topic_filter in filters]
         reasons = await self._round_trip(asyncio.gather(*replies))
         refusals = dict(zip(filters, reasons or (), strict=False))
-        if any(refusals.values()) and not self._was_refused:
+        refused = [name for name, reason in refusals.items() if reason]
+        if refused and not self._was_refused:
             self._was_refused = True
-            name, reason = next(item for item in refusals.items() if item[1])
+            name = refused[0]
             _log.warning(
                 "the MQTT broker %s refuses the subscription to %r: %s. Values that it retains for nodes "
                 "may remain after those nodes are gone",
-                self._route.address, name, reason,
+                self._route.address, name, refusals[name],
             )  # fmt: skip
-        if granted := [topic_filter for topic_filter in filters if not refusals.get(topic_filter)]:
+        granted = [topic_filter for topic_filter in filters if not refusals.get(topic_filter)]
+        if granted:
             await self._settle()
             await self._round_trip(asyncio.gather(*map(self.client.unsubscribe, granted)))
 
@@ -286,17 +290,22 @@ class Session:
         if value is not None:
             if mark is None or self._is_outdated(mark, value):
                 self.send(value, retain=True)
-        elif topic in self._state.successors.pending:
             return
-        elif mark is not None and mark.bridge in self._state.members:
-            # A value from another broker stays valid when the bridge to that broker stops.
-            is_obsolete = not mark.is_relayed or topic in self._withdrawn
-            if is_obsolete:
-                self._clear(topic, mark)
+        if topic in self._state.successors.pending:  # Another broker of the mesh may still adopt the value.
+            return
+        # There is no message of this mesh to clear.
+        if mark is None or mark.bridge not in self._state.members:
+            return
+        # A value from another broker stays valid when the bridge to that broker stops.
+        is_obsolete = not mark.is_relayed or topic in self._withdrawn
+        if is_obsolete:
+            self._clear(topic, mark)
 
     def _is_outdated(self, mark: Mark, value: TopicMessage[Any]) -> bool:
         """Whether a kept value should replace a retained message."""
-        if mark.mesh != self._state.node.mesh or (mark.node, mark.version) == _origin(value):
+        if mark.mesh != self._state.node.mesh:  # Only a live message may replace what others have retained.
+            return False
+        if (mark.node, mark.version) == _origin(value):  # The broker has this very value.
             return False
         # An unknown bridge may be an earlier one of this mesh, or that of another mesh with the same name.
         return mark.bridge in self._state.members or mark.published < value.published
@@ -315,7 +324,8 @@ class Session:
         state = self._state
         topic = message.topic
         mark = self._mark(message)
-        if not message.data and mark.is_relayed and self._retained.get(topic, _FOREIGN).node == mark.node:
+        is_relayed_deletion = not message.data and mark.is_relayed
+        if is_relayed_deletion and self._retained.get(topic, _FOREIGN).node == mark.node:
             # A client of the other bridge's broker has cleared it there.
             self._withdrawn.add(topic)
             state.mark_stale([topic])
@@ -325,12 +335,14 @@ class Session:
             if (remaining := expires - time.monotonic()) <= 0:
                 return
             properties += encode_property(EXPIRY, min(_MAX_EXPIRY, max(1, round(remaining))))
+        # A broker may disconnect a client that sends control characters.
         sender = "".join(character if character.isprintable() else "?" for character in message.sender.name)
         properties += mark.encode() + encode_property(USER, ("sender", sender))
         outgoing = Outgoing(topic, to_payload(message.encoding, message.data), retain, properties)
         if outgoing.size > self.client.max_packet:
             state.losses.add(f"the broker accepts at most {self.client.max_packet} bytes", topic)
         elif retain and state.suspects and state.suspects[_suspect_key(outgoing)] >= _MAX_DISCONNECTS:
+            # Every new connection would send this value again, and end in the same way.
             state.losses.add("the broker ends the connection when it gets this value", topic)
         else:
             self.client.publish(outgoing)
@@ -380,8 +392,9 @@ class Session:
         state = self._state
         if mark.mesh != state.node.mesh:
             return False
-        if not mark.bridge:
+        if not mark.bridge:  # That bridge names only its mesh.
             return True
+        # A restarted bridge has a new uuid, so it recognizes by their site the messages that it left behind.
         is_predecessor = is_retained and self._is_starting and mark.site == state.site
         if is_predecessor or mark.node in state.members:
             state.members[mark.bridge] = None
