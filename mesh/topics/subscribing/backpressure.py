@@ -47,8 +47,12 @@ class Backpressure:
             self._set_paused(subscription, paused=True)
             subscription.drain_callbacks.append(partial(self._release, subscription))
         elif not subscription.has_spare_room:
+            # An idle check may have let the publisher continue.
             self._set_paused(subscription, paused=True)
-        if subscription.is_full or not (self._requests.has_acks or self._is_draining):
+
+        # Only the connection can slow down a publisher that does not know PAUSE. One that has left would not wait.
+        needs_blocking = not self._requests.has_acks and not self._is_draining
+        if subscription.is_full or needs_blocking:
             self._blocking.add(subscription)
             if (link := self._requests.link) is not None:
                 link.pause_reading()
@@ -70,18 +74,21 @@ class Backpressure:
         )
 
     def _check_idle(self, subscription: Subscription[Any], earlier_position: tuple[int, int]) -> None:
-        if subscription.read_position == earlier_position and subscription.has_spare_room:
+        is_idle = subscription.read_position == earlier_position
+        if is_idle and subscription.has_spare_room:
             self._set_paused(subscription, paused=False)
         self._schedule_idle_check(subscription)
 
     def _release(self, subscription: Subscription[Any]) -> None:
-        if (timer := self._crowded.pop(subscription, None)) is not None:
-            timer.cancel()
-            self._set_paused(subscription, paused=False)
-            if subscription in self._blocking:
-                self._blocking.remove(subscription)
-                self.resumed_at = monotonic()
-            self._resume_reading()
+        timer = self._crowded.pop(subscription, None)
+        if timer is None:
+            return  # The connection was reset after this callback was registered.
+        timer.cancel()
+        self._set_paused(subscription, paused=False)
+        if subscription in self._blocking:
+            self._blocking.remove(subscription)
+            self.resumed_at = monotonic()
+        self._resume_reading()
 
     def _resume_reading(self) -> None:
         if not self._blocking and (link := self._requests.link) is not None:

@@ -32,6 +32,7 @@ class DelayMonitor:
         self.late_before = 0
         self._next_period_at = -inf
         self._epoch = time.time() - time.monotonic()
+        """The offset of the system clock from the monotonic one, which jumps when the system clock is set."""
         self._reported: set[int] = set()
         """The subscriptions whose delay was reported in this period."""
 
@@ -42,7 +43,8 @@ class DelayMonitor:
         self._next_period_at = now + _INTERVAL
         self._reported.clear()
         epoch = time.time() - time.monotonic()
-        if abs(epoch - self._epoch) > _MIN_STEP:
+        has_clock_stepped = abs(epoch - self._epoch) > _MIN_STEP
+        if has_clock_stepped:
             self._clock.is_known = False
             self._requests.request_clock()
         self._epoch = epoch

@@ -24,9 +24,11 @@ from ..wire import WITH_LONG_NUMBER, Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _MAX_FOREIGN = 512
+"""How many datagrams from other addresses are remembered."""
 _LAST_READS = 5
-"""How many datagrams from other addresses are remembered, and the read steps that empty a full window."""
+"""The read steps that empty a full window."""
 _URGENT = frozenset((Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE))
+"""These frames overtake queued ones, as an offer does, and so always refer to the newest feed."""
 
 
 def _number_in(datagram: bytes, feed: int) -> int:
@@ -70,6 +72,7 @@ class FeedReader:
         self.received = 0
         self._is_connected = True
         self._is_trickling = False
+        """Whether datagrams arrive one by one: the last read emptied the socket, and had no receive offload."""
         self._is_report_scheduled = False
         self._needs_room = False
         """Whether this publisher has sent a message that exceeded the window."""
@@ -101,9 +104,11 @@ class FeedReader:
             elif self._receiver is None:
                 ready.append(frame)
             elif kind == Kind.BYPASS:
+                # It does not wait for the feed, but must not overtake the frames that are ready.
                 ready += [*self._take(self._receiver), frame]
             elif kind == Kind.MOVE and isinstance(frame, bytes):
-                self._move(self._receiver, MOVE.unpack_from(frame)[1])
+                _, group = MOVE.unpack_from(frame)
+                self._move(self._receiver, group)
             elif self._previous is not None and kind not in _URGENT:
                 self._previous.receive_frame(frame)
                 ready += self._previous.take_frames()
@@ -166,7 +171,7 @@ class FeedReader:
         self._listen(self._receiver, self._receiver.feed)
 
     def _move(self, receiver: FeedReceiver, group: int) -> None:
-        self._read_socket()
+        self._read_socket()  # Closing the socket would discard the datagrams of the old group.
         if receiver.is_listening:
             self.close()
             self._listen(receiver, group)
@@ -197,6 +202,7 @@ class FeedReader:
         receiver = self._receiver
         if not self._is_trickling or receiver is None:
             return
+        # Each datagram of the record would wake this process, so they accumulate if the window has room for that.
         if receiver.is_in_record and receiver.window >= tuning.MIN_COALESCING_WINDOW:
             self._pause(tuning.COALESCE_DELAY)
 
@@ -207,13 +213,15 @@ class FeedReader:
         arrivals, is_drained = self._socket.read()
         segment = 0
         for data, segment, sender in arrivals:
-            if sender[0] == self._source or sender[0].partition("%")[0] == self._source:
+            address = sender[0]
+            # A link-local address may have a zone, which `_source` lacks.
+            if address == self._source or address.partition("%")[0] == self._source:
                 receiver.receive_datagrams(data, segment)
                 if self._foreign:
                     self._report_forgeries(_number_in(data, receiver.feed))
             elif number := _number_in(data, receiver.feed):
                 # A publisher cannot get further ahead than the window, but a forger can claim any number.
-                self._foreign.append((sender[0], min(number, receiver.heard + MAX_WINDOW)))
+                self._foreign.append((address, min(number, receiver.heard + MAX_WINDOW)))
             self.received += len(data)
         if not self._needs_room and receiver.exceeds_window:
             self._needs_room = True
@@ -221,6 +229,7 @@ class FeedReader:
         return is_drained and not segment
 
     def _report_forgeries(self, genuine: int) -> None:
+        """Report the foreign datagrams before a number that has come from the publisher's address."""
         while self._foreign:
             source, number = self._foreign[0]
             if number >= genuine:

@@ -23,6 +23,7 @@ _FRAME_OVERHEAD = 14
 _PATTERN_OVERHEAD = 5
 """The most bytes that an INTEREST frame needs besides its patterns, and for each besides its text."""
 _MAX_OFFERS = 1024
+"""Maximum number of nodes for which an offered version is remembered."""
 _REMOVAL_DELAY = 0.02
 """Seconds before publishers learn that a pattern is gone. Most programs leave right after they unsubscribe."""
 
@@ -82,13 +83,14 @@ class Interests:
             self._watches -= 1
         self._patterns[pattern] -= 1
         if self._patterns[pattern]:
-            return
+            return  # Another subscription has the same pattern, so nothing changes for publishers.
         del self._patterns[pattern]
         self._size -= _size_of(pattern)
         _, use = pattern
-        if not use & Use.SNAPSHOT:
-            for uuid in publishers:
-                self.ask(uuid, delay=_REMOVAL_DELAY)
+        if use & Use.SNAPSHOT:
+            return  # Publishers do not invite it for later topics anyway.
+        for uuid in publishers:
+            self.ask(uuid, delay=_REMOVAL_DELAY)
 
     def _next_version(self) -> None:
         self.version += 1
@@ -100,8 +102,10 @@ class Interests:
         return host.is_mesh_large() and self._is_expressible() and host.answers_interests(uuid)
 
     def _is_expressible(self) -> bool:
-        # A traffic watch gets the counters of all publishers, even of those without a matching topic.
-        return not self._watches and self._size <= min(MAX_INTEREST_BYTES, self._host.max_datagram_frame())
+        """Return whether an INTEREST frame can stand for all subscriptions."""
+        if self._watches:
+            return False  # A traffic watch gets the counters of all publishers, even of those without a matching topic.
+        return self._size <= min(MAX_INTEREST_BYTES, self._host.max_datagram_frame())
 
     def covered_by(self, version: int) -> list[Subscription[Any]]:
         """Return the subscriptions that were already part of a version."""
@@ -159,6 +163,7 @@ class Interests:
             self._on_silence(uuid)
             return
         self._host.send_datagram(uuid, self.frame())
+        # The path may drop all datagrams, so a mailbox that is connected gets the frame too.
         self._host.whisper(uuid, self.frame(), may_connect=False)
 
     def close(self) -> None:
@@ -168,4 +173,5 @@ class Interests:
 
 
 def _size_of(pattern: tuple[str, int]) -> int:
-    return _PATTERN_OVERHEAD + len(pattern[0].encode())
+    text, _ = pattern
+    return _PATTERN_OVERHEAD + len(text.encode())

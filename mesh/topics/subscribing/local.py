@@ -50,7 +50,8 @@ class LocalDelivery:
     def _message(self, topic: str, data: bytes, encoding: int, published: int) -> TopicMessage[Any]:
         # The table's clock does not follow steps of the system clock.
         shift = time.time_ns() - self._table.now()
-        shift = shift if abs(shift) > SAME_TIME * 1e9 else 0
+        if abs(shift) <= SAME_TIME * 1e9:
+            shift = 0
         return message_of(topic, data, self._host.as_peer(), published, shift, encoding)
 
     def _deliver(self, topic: str, data: bytes, encoding: int, published: int) -> bool:
