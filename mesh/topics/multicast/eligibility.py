@@ -26,6 +26,7 @@ class _Candidate:
     """The multicast state of one subscriber.
 
     Attributes:
+        retry_at, retry_delay: when the backoff after its last failure ends, and its length; 0 if it has never failed.
         keeps_up: whether its connection has delivered, within a review interval, what it had been given.
         was_admitted: whether it has ever been in a feed.
         logged: the reasons that were logged since it was last in a feed.
@@ -39,7 +40,9 @@ class _Candidate:
         self.was_admitted = False
         self.logged: set[str] = set()
         self._written = 0
+        """The position up to which its connection must have delivered by the next review."""
         self._skipped: int | None = None
+        """How many messages had been skipped for `latest` at the last review."""
 
     def review(self, subscriber: TopicSubscriber, pipe: Pipe) -> None:
         """Update `keeps_up`. A connection that skips messages for `latest` has no backlog, however slow it is."""
@@ -63,7 +66,9 @@ class Eligibility:
     def review(self) -> None:
         """Look at the connections of the subscribers that no feed has admitted."""
         for subscriber, candidate in self._candidates.items():
-            if subscriber.pipe is not None and candidate.link is not None and not _is_admitted(subscriber):
+            if subscriber.pipe is None or candidate.link is None:
+                continue
+            if not _is_admitted(subscriber):
                 candidate.review(subscriber, subscriber.pipe)
 
     def links(
@@ -80,18 +85,26 @@ class Eligibility:
             now: monotonic seconds.
         """
         links = self._permitted(subscribers, now)
-        slow = {one for one in links if one in behind or not self._candidates[one].keeps_up}
+        slow = set[TopicSubscriber]()
+        for subscriber in links:
+            if subscriber in behind or not self._candidates[subscriber].keeps_up:
+                slow.add(subscriber)
         on_link = Counter(links.values())
         slow_on_link = Counter(links[subscriber] for subscriber in slow)
+
         eligible = {}
         for subscriber, link in links.items():
-            is_link_full = 2 * slow_on_link[link] > on_link[link]
-            if now < self._candidates[subscriber].retry_at:
+            candidate = self._candidates[subscriber]
+            if now < candidate.retry_at:
+                continue  # Multicast has failed for it recently, and each attempt delays the others.
+            # The feed's own timeouts decide when an admitted member is too slow.
+            if subscriber not in slow or _is_admitted(subscriber):
+                eligible[subscriber] = link
                 continue
+            is_link_full = 2 * slow_on_link[link] > on_link[link]
             # A feed that floods its port delays its light subscriptions, so it gets only one such try.
-            would_block_turns = subscriber.lanes is not None and self._candidates[subscriber].was_admitted
-            may_be_slow = _is_admitted(subscriber) or (is_link_full and not would_block_turns)
-            if may_be_slow or subscriber not in slow:
+            would_block_turns = subscriber.lanes is not None and candidate.was_admitted
+            if is_link_full and not would_block_turns:
                 eligible[subscriber] = link
             elif not self.has_failed(subscriber):
                 self.explain(subscriber, Failure.SLOW.value)

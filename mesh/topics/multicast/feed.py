@@ -49,6 +49,11 @@ class State(enum.Enum):
     """It sends nothing more. Its members get the rest over their connections."""
 
 
+def _random_id() -> int:
+    """Return a 32-bit identifier for a feed, or for the group to which it moves."""
+    return int.from_bytes(os.urandom(4))
+
+
 class MulticastFeed:
     """One multicast group on one interface, and its members.
 
@@ -82,7 +87,7 @@ class MulticastFeed:
             from .sealing import Sealer
 
             sealer = Sealer(os.urandom)
-        feed_id = int.from_bytes(os.urandom(4))
+        feed_id = _random_id()
         self._sockets = SendingSockets(link, feed_id, self.send)
         if (size := self._sockets.current.max_datagram_size) < MIN_DATAGRAM_SIZE:
             self._sockets.close()
@@ -99,7 +104,9 @@ class MulticastFeed:
         self.is_full = False
         self._is_scheduled = False
         self._is_waited_for = False
+        """Whether the queue has had no room for a message, so that `on_room` is due when it shrinks."""
         self._must_move = False
+        """Whether a subscriber has left the group. A switch may go on flooding its port until the others move."""
         self._records_at_once = 1
         self._waiting_since: float | None = None
         """When the last attempt to send ended, if it left frames in the queue."""
@@ -141,7 +148,7 @@ class MulticastFeed:
         if self._has_moved and not can_move(subscriber.pipe):
             self._move(self.sender.feed)
             if self._has_moved:
-                return
+                return  # The move has failed, and the next regrouping tries again.
         slot = FeedSlot(self, subscriber, subscriber.pipe, member_id)
         subscriber.feed_slot = slot
         self.slots[slot.member] = slot
@@ -175,14 +182,19 @@ class MulticastFeed:
         rest = [*self.sender.unacknowledged(member)] if slot.is_connected else None
         self.sender.dismiss(member, rest)
         self.write_output()
-        del self.slots[slot.member]
-        slot.subscriber.feed_slot = None
+        del self.slots[member]
+        subscriber.feed_slot = None
+
+        # The messages that are held back for `latest` are not in the rest, so they move with the subscriber.
         if slot.is_admitted and rest is not None and subscriber.latest:
             subscriber.conflator.take_over(self.conflator.held, sum(entry.size for entry in rest))
         if slot.is_connected:
             subscriber.leave_feed()
-        if not (admitted := self.admitted):
+
+        admitted = self.admitted
+        if not admitted:
             self.conflator.clear()
+        # If all remaining members have a backlog, none can deliver the feed's frames yet, so the backlogs go first.
         if self.state is not State.CLOSED and not any(other.is_drained for other in admitted):
             self._enter(State.YIELDING)
         self._check_room()
@@ -304,7 +316,7 @@ class MulticastFeed:
         if self.state is not State.SENDING:
             return  # While the feed yields, it floods nobody, and MOVE would wait behind the members' backlogs.
         if self._must_move and not self._sockets.current.is_blocked:
-            self._move(int.from_bytes(os.urandom(4)))
+            self._move(_random_id())
 
     def _move(self, group: int) -> None:
         """Change the multicast group, if all members can follow."""
@@ -334,7 +346,8 @@ class MulticastFeed:
         self._waiting_since = self._loop.time() if is_sending and sender.queue else None
         # A message would only age in the queue. In the conflator, a newer one can replace it.
         self.conflator.set_paused(is_paused=not is_sending or sender.queue.taken < self._newest_end)
-        if min(self._starved, sender.queue.age(now)) > tuning.MAX_STARVED:
+        is_starved = min(self._starved, sender.queue.age(now)) > tuning.MAX_STARVED
+        if is_starved:
             self._give_up()
 
         self._start_timer()
@@ -366,6 +379,7 @@ class MulticastFeed:
         self.write_output()
 
     def _count_starvation(self, now: float) -> None:
+        """Update `_starved`. Waiting for a busy link does not count, because the connections would wait for it too."""
         if self._waiting_since is None:
             self._starved = 0.0
         elif self._sockets.is_busy:
@@ -408,7 +422,9 @@ class MulticastFeed:
             member.awaits_backlog = self.is_behind and not self.slots[member].is_drained
         can_send = self.state is State.SENDING and not self._sockets.current.is_blocked
         for member in self.sender.tick(elapsed, can_send=can_send, is_link_busy=is_link_busy):
-            if member in self.slots:
+            if (
+                member in self.slots
+            ):  # Dismissing an earlier one writes frames, which can reveal a broken connection.
                 self.dismiss(self.slots[member])
         self.send()
 

@@ -64,10 +64,13 @@ class _Route:
 
 
 class _Load(NamedTuple):
+    """The recent traffic of a busy audience."""
+
     topic: Topic
     """One of the topics that cause the load. Its current subscribers represent the audience."""
     size: int
     until: float
+    """The loop time at which the audience stops being busy, unless its traffic continues."""
 
 
 class Feeds:
@@ -228,6 +231,7 @@ class Feeds:
         *,
         at_once: bool,
     ) -> None:
+        # An older message that a member's connection is holding back must not follow this one.
         for member in members:
             member.subscriber.conflator.skip(topic.encoded)
         feed.write_newest(topic.encoded, topic.newest_in(frame), messages - 1, at_once=at_once)
@@ -235,6 +239,7 @@ class Feeds:
     def _has_room(
         self, feed: MulticastFeed, members: list[FeedSlot], topic: Topic, messages: int, size: int, flags: int
     ) -> bool:
+        # A message for which the publisher has waited must not be dropped. WAITED is the highest flag.
         if flags >= WAITED or not feed.is_full:
             return True
         may_use_reserve = all(member.subscriber.may_use_reserve(topic, flags) for member in members)
@@ -290,6 +295,7 @@ class Feeds:
         load = self._loads.get(audience, 0) + size + writes * tuning.COST_OF_WRITE
         self._loads[audience] = load
         if load >= tuning.BUSY_LOAD and not self._is_leaving:
+            # A burst gets its feed at once, because the next review may be half a second away.
             if audience not in self._busy:
                 self._busy[audience] = _Load(topic, load, self._loop.time() + tuning.BUSY_FOR)
                 if len(self._busy) <= tuning.MAX_AUDIENCES:
@@ -305,10 +311,14 @@ class Feeds:
             if self._loop.time() >= feed.opened_at + tuning.NEW_FOR:
                 continue
             for slot in list(feed.slots.values()):
-                if not (slot.is_admitted or self._eligibility.has_failed(slot.subscriber)):
-                    feed.admit(slot)
+                if slot.is_admitted:
+                    continue
+                if self._eligibility.has_failed(slot.subscriber):
+                    continue  # It may fail again, and the whole feed would wait for its answer.
+                feed.admit(slot)
 
     def _review(self) -> None:
+        """Update which audiences are busy, and regroup their subscribers."""
         now = self._loop.time()
         busy = dict[_Audience, _Load]()
         for audience, (topic, size, until) in self._busy.items():
@@ -318,7 +328,9 @@ class Feeds:
                 until = now + tuning.BUSY_FOR
             elif until <= now:
                 continue
-            recent_load = max(load + int(size * tuning.LOAD_DECAY), size if is_sending else 1)
+            # The load does not decay while its messages are still queued, and never to 0, which would end its group.
+            min_load = size if is_sending else 1
+            recent_load = max(load + int(size * tuning.LOAD_DECAY), min_load)
             # The subscribers may have changed, so that several former audiences are now one.
             key = topic.pipes, topic.conflated
             other = busy.get(key, _Load(topic, 0, 0.0))
@@ -326,6 +338,7 @@ class Feeds:
         self._busy = busy
         self._loads.clear()
         self._routes.clear()
+
         self._eligibility.review()
         for feed in self._feeds:
             for slot in feed.slots.values():
@@ -386,12 +399,15 @@ class Feeds:
     def _candidates(self, loads: list[_Load]) -> set[TopicSubscriber]:
         """Return the subscribers of busy topics, except those whose subscriptions rule out a feed."""
         subscribers = self._table.subscribers
-        interested = {subscribers[pipe] for load in loads for pipe in load.topic.pipes if pipe in subscribers}
+        interested = set[TopicSubscriber]()
+        for load in loads:
+            interested.update(subscribers[pipe] for pipe in load.topic.pipes if pipe in subscribers)
         for candidate in [*interested]:
             # A feed cannot leave out what has expired for one member, so on a full link all its messages would expire.
             if any(candidate.has_max_age(load.topic.encoded) for load in loads):
                 interested.remove(candidate)
                 self._eligibility.explain(candidate, "it subscribes to a busy topic with max_age")
+            # Merging several subscriptions in order needs BEHIND frames, which a feed does not have.
             elif len(candidate.merged) > 1:
                 interested.remove(candidate)
                 reason = "it is an MQTT broker that keeps several filters in order"
@@ -429,6 +445,7 @@ class Feeds:
         return groups
 
     def _is_worthwhile(self, subscribers: frozenset[TopicSubscriber]) -> bool:
+        """Return whether there are enough subscribers to start a feed, or enough members to continue one."""
         members = sum(subscriber.feed_slot is not None for subscriber in subscribers)
         return len(subscribers) >= self._min_members or members >= tuning.MIN_REMAINING
 
@@ -456,7 +473,8 @@ class Feeds:
     def _on_change(self, slot: FeedSlot) -> None:
         self._routes.clear()
         subscriber = slot.subscriber
-        if subscriber.feed_slot is slot:
+        has_entered = subscriber.feed_slot is slot
+        if has_entered:
             self._eligibility.record_admission(subscriber, slot.feed.link)
             return
         if slot.is_connected:

@@ -17,6 +17,8 @@ from typing import TypeVar
 from . import tuning
 
 S = TypeVar("S", bound=Hashable)
+_MIN_SAVED_COPIES = 0.01
+"""Even a single member is worth a little, for an owner that wants a feed for it."""
 
 
 def group(
@@ -46,8 +48,7 @@ def group(
 
     @cache
     def savings(members: frozenset[S]) -> float:
-        # Even a single member is worth a little, for an owner that wants a feed for it.
-        copies = max(len(members) - 1, 0.01)
+        copies = max(len(members) - 1, _MIN_SAVED_COPIES)
         shared_load = sum(load for audience, load in loads.items() if members <= audience)
         saved = copies * shared_load
         keeps_group = any(group <= members for group in intact)
@@ -55,6 +56,7 @@ def group(
 
     @cache
     def best(remaining: frozenset[S], breadth: int) -> tuple[float, list[frozenset[S]]]:
+        """Return the savings and the groups of the best split found. It tries `breadth` choices for the first group."""
         choices = dict.fromkeys(candidate & remaining for candidate in candidates)
         worthwhile = (members for members in choices if members and is_worthwhile(members))
         most_saved: float = 0

@@ -77,13 +77,16 @@ class Member:
         self.failure: Failure | None = None
         self._repaired_until = 0
         self._round_start = 0
+        """The datagram number at which the window was last adjusted."""
         self._lost = 0
+        """The datagrams that were repaired since then."""
         self._unheard_ticks = 0
         """Ticks for which `heard` has been overdue."""
         self._stalled_ticks = 0.0
         """Ticks for which `received` has been overdue. Those in which the link was congested count only in part."""
         self._is_polled = False
         self._has_lost = False
+        """Whether losses have ever halved its window."""
 
     @property
     def limit(self) -> int:
@@ -135,6 +138,7 @@ class Member:
         if report.heard > self.heard or is_newly_reached:
             self._handle_progress(report)
         elif report.status is Status.POLLED and self._is_polled:
+            # It has read its socket before this answer, and has still heard nothing new.
             self.failure = Failure.CUT if self.is_reached else Failure.UNREACHED
         if not self.is_started:
             return []
@@ -191,6 +195,7 @@ class Member:
             self.window = max(MIN_WINDOW, self.window // 2)
             self._has_lost = True
         elif may_grow:
+            # As in TCP's slow start, the window doubles only until losses have shown the limit of the path.
             growth = self.window // 8 if self._has_lost else self.window
             self.window = min(max_window, self.window + growth)
         self._round_start = self.heard
@@ -206,15 +211,25 @@ class Member:
             is_link_busy: whether datagrams are waiting for the link.
         """
         is_admitted = self.first_frame is not None
-        patience = tuning.CONGESTED_PATIENCE if is_link_busy or self.awaits_backlog else 1
+        # A member cannot report datagrams that wait for the link, or verify them while its key is delayed.
+        is_congested = is_link_busy or self.awaits_backlog
+        patience = tuning.CONGESTED_PATIENCE if is_congested else 1
         if not self.is_reached:
             if self.has_joined:
                 self._unheard_ticks += 1
             if is_admitted:  # The feed is waiting for its first report.
                 self._stalled_ticks += 1 / patience
         elif self.is_started:
-            self._unheard_ticks = self._unheard_ticks + 1 if self.heard < ack_mark else 0
-            self._stalled_ticks = self._stalled_ticks + 1 / patience if self.received < ack_mark else 0
+            if self.heard < ack_mark:
+                self._unheard_ticks += 1
+            else:
+                self._unheard_ticks = 0
+            if self.received < ack_mark:
+                self._stalled_ticks += 1 / patience
+            else:
+                self._stalled_ticks = 0
+
+        # An open offer delays nobody, so only its expiry applies.
         if not is_admitted:
             if self._unheard_ticks > tuning.MAX_OFFER_TICKS:
                 self.fail(Failure.UNREACHED)

@@ -42,6 +42,7 @@ class Merger:
 
     def __init__(self, member: int) -> None:
         self._member = (member,)
+        """Its ID in the form in which `MEMBER.iter_unpack` yields those of a FENCE."""
         self.ready: list[Message] = []
         self._direct: deque[Message] = deque()
         self._fed: deque[Message] = deque()
@@ -49,6 +50,7 @@ class Merger:
         self.direct_bytes = 0
         self.fed_bytes = 0
         self._permits = 0
+        """The GO frames that no FENCE has used yet."""
 
     @property
     def waiting(self) -> list[Message]:
@@ -65,6 +67,7 @@ class Merger:
     def add_fed(self, frames: list[Message]) -> None:
         """Add frames from the feed. Raises ProtocolError if too much is waiting."""
         self.fed += len(frames)
+        # Usually nothing is waiting and there is no fence, so the frames need no buffering.
         if not (self._direct or self._fed):
             for frame in frames:
                 if frame[0] == _FENCE:
@@ -108,7 +111,7 @@ class Merger:
                 self.ready.append(frame)
             elif self._member in MEMBER.iter_unpack(frame[1:]):
                 if not self._permits:
-                    break
+                    break  # This FENCE waits for a GO on the connection.
                 self._permits -= 1
             self.fed_bytes -= _cost(fed.popleft())
         return len(fed) < before

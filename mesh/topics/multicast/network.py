@@ -24,6 +24,7 @@ def _parse(host: str) -> IPv4Address | IPv6Address | None:
         address = ip_address(host.strip("[]").partition("%")[0])
     except ValueError:
         return None
+    # A dual-stack socket reports an IPv4 address as `::ffff:a.b.c.d`.
     return getattr(address, "ipv4_mapped", None) or address
 
 
@@ -45,7 +46,8 @@ def shared_link(pipe: Pipe, interfaces: Sequence[Interface]) -> Interface | None
     own = _parse(local)
     zone = local.partition("%")[2]
     peer = peer_host(pipe)
-    if own is None or any(interface.address == peer for interface in interfaces):
+    is_on_this_machine = any(interface.address == peer for interface in interfaces)
+    if own is None or is_on_this_machine:
         return None
     for interface in interfaces:
         is_local = _parse(interface.address) == own and zone in ("", interface.name, str(interface.index))
@@ -141,7 +143,12 @@ class SendingSockets:
         old = self.current
         self.current = self._open(group)
         self.group = group
-        if old.is_busy and not old.is_blocked:
+        if old.is_blocked:
+            # It would later call `_adapt_buffer` and `on_drained`, which concern `current`. Closing it drops the
+            # datagrams that the kernel has not taken, but the members are leaving that group, and get them as repairs.
+            old.close()
+        elif old.is_busy:
+            # The kernel still holds its datagrams, and only an open socket shows that they keep the link busy.
             self._former.append(old)
         else:
             old.close()

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 _HEADER: Final = DATAGRAM.size
 _FLAGS_AT: Final = _HEADER - 1
 _LOW_BYTES: Final = bytes(range(256)) * 2
+"""The lowest bytes of consecutive datagram numbers. They are repeated, so that a slice can wrap around."""
 _REPORT_STEP: Final = MAX_AHEAD // 4
 """A member that catches up reports after this many datagrams, even if it was not asked."""
 _MAX_EPOCHS: Final = 4096
@@ -111,9 +112,12 @@ class FeedReceiver:
         """The number after the last that was seen."""
         self._gaps: list[tuple[int, int]] = []
         self._ack_mark = 0
+        """The publisher has asked for a report of the datagrams before this number."""
         self._reported = 0
+        """The value of `_received` in the last report."""
         self._completed = 0
         self._published = 0
+        """The feed's message counts: up to the last frame that has arrived, and of all that are known to exist."""
         self._report_due: Status | None = Status.OK
 
     @property
@@ -159,6 +163,7 @@ class FeedReceiver:
 
     def stop_listening(self) -> None:
         """Discard all unverified data, because the publisher will send the rest of the feed."""
+        # The unverified data shows how many messages are missing, which matters if the rest never arrives.
         if self.is_listening and self._next:
             self._published = self._completed + self.count_missing()
         self.is_listening = False
@@ -232,6 +237,7 @@ class FeedReceiver:
         self._stored = {}
         if not self._heard:
             return
+        # Gaps are not recorded before the start, so the early datagrams are handled again to find them.
         heard = self._heard
         self._heard = first
         for number in sorted(early):
@@ -245,6 +251,7 @@ class FeedReceiver:
         first, frames = decode_rest(rest)
         if first > self._merger.fed:
             raise ProtocolError("the rest of a feed has a gap")
+        # The rest begins after the last report that the publisher has read, so some frames may have arrived already.
         frames = frames[self._merger.fed - first :]
         self._completed += sum(map(_messages_in, frames))
         self._merger.add_fed(frames)
@@ -298,6 +305,7 @@ class FeedReceiver:
         if not (_HEADER < len(datagram) <= self._size and self.is_listening):
             return
         feed, number, flags = DATAGRAM.unpack_from(datagram)
+        # Before the first KEY, it is not known how far the feed has got.
         max_number = self._received + MAX_AHEAD if self._next else MAX_NUMBER
         if feed != self.feed or number > max_number:
             return
@@ -325,7 +333,7 @@ class FeedReceiver:
             return
         current_epoch, _, opener = self._epochs[-1]
         if epoch != current_epoch:
-            return
+            return  # A heartbeat is proved with the keys of its own epoch.
         if opener is None or opener.is_count_proven(published, datagram[end:]):
             self._published = published
 
@@ -360,6 +368,7 @@ class FeedReceiver:
     def _append(self, datagram: bytes) -> None:
         pieces = self._pieces
         flags = datagram[_FLAGS_AT]
+        # The publisher marks exactly the first piece of each record, and sends no longer records.
         expected_flag = 0 if pieces else FIRST
         if flags & FIRST != expected_flag or len(pieces) >= MAX_PIECES:
             self.leave(Status.FORGED)
@@ -385,7 +394,7 @@ class FeedReceiver:
         while records and self._merger.fed_bytes < tuning.MAX_MERGING_BYTES:
             first, end, record = records[0]
             if (epoch := self._epoch_of(first, record)) is None:
-                return
+                return  # Its KEY travels on the connection, and so may arrive later.
             records.popleft()
             content = epoch.open(first, record)
             if content is None or (frames := self._decode(content)) is None:

@@ -62,12 +62,15 @@ class Sealer:
     @property
     def wants_rotation(self) -> bool:
         """Whether the other kind of proof would suit the recent records better."""
-        return self._prefers_macs != (self._signer is None)
+        uses_macs = self._signer is None
+        return self._prefers_macs != uses_macs
 
     @property
     def _prefers_macs(self) -> bool:
-        if not MAX_MACS < self._members <= MAX_MACS_IF_LARGE:
-            return self._members <= MAX_MACS
+        if self._members <= MAX_MACS:
+            return True
+        if self._members > MAX_MACS_IF_LARGE:
+            return False
         share = _MAC_SHARE_TO_STOP if self._signer is None else _MAC_SHARE_TO_START
         return _MAC_SIZE * self._members <= share * self._record_size
 

@@ -42,6 +42,9 @@ if TYPE_CHECKING:
 
 _MIN_CUT_RECORD = MAX_PIECES * 3 // 4
 """The fewest datagrams to which a record is cut in order to fit into the window."""
+_SPARE_DATAGRAMS = 3
+"""Added to the estimated length of a record, for rounding, headers and the proof."""
+_MAX_EPOCH = 0xFFFF
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
 _HEADER_ENDS = [bytes((low, 0)) for low in range(256)] * 2
@@ -171,6 +174,7 @@ class FeedSender:
             self._send_urgent(member, bytes((Kind.MUTE,)))
             self.output.extend(_rest_for(member, rest))
             self.output.append(Output(member, bytes((Kind.STOP,)), is_urgent=False))
+        # Members that have not started get only the frames from their own first one on.
         if not self._started:
             self.queue.discard(self._newcomer_frame)
         self._release()
@@ -254,6 +258,7 @@ class FeedSender:
 
     def write(self, frame: Message, messages: int, now: float) -> None:
         """Queue a frame with this many messages for all admitted members."""
+        # This frame must follow what these members' connections have got since the previous one.
         if self._fenced:
             self.output.extend(Output(member, bytes((Kind.GO,)), is_urgent=False) for member in self._fenced)
             ids = b"".join(wire.MEMBER.pack(member.id) for member in self._fenced)
@@ -331,7 +336,7 @@ class FeedSender:
         """The number after the last datagram that the next record may need."""
         queue = self.queue
         remaining = max(0, queue.size - queue.offset) + _MAX_FRAMING * len(queue)
-        end = self._next + min(MAX_PIECES, remaining // self.size + 3)
+        end = self._next + min(MAX_PIECES, remaining // self.size + _SPARE_DATAGRAMS)
         # A small record in flight would otherwise leave half of the smallest window unused.
         if self._next + _MIN_CUT_RECORD <= self._limit < end:
             return self._limit
@@ -344,10 +349,11 @@ class FeedSender:
         """
         window = self._window
         unasked = self._next - self._marks[-1]
+        # With more than a window queued, ask only when the next record would no longer fit.
         if self.is_current and self.queue.size > window * self.size:
             return unasked > window - MAX_PIECES
         if completed and completed[-1].size > tuning.LONG_FRAME_WINDOWS * window * self.size:
-            return True
+            return True  # The next long frame then starts with a whole window.
         step = min(window * 3 // 4, window - MAX_PIECES) if self.is_current else window // 2
         return unasked >= step or self._ticks >= self._ask_at
 
@@ -362,7 +368,7 @@ class FeedSender:
             newcomer = self._waiting.popleft()
             newcomer.start(self._next)
             started.append(newcomer)
-        self._epoch = ((int.from_bytes(self._epoch) + 1) & 0xFFFF).to_bytes(EPOCH_SIZE)
+        self._epoch = ((int.from_bytes(self._epoch) + 1) & _MAX_EPOCH).to_bytes(EPOCH_SIZE)
         self._key_end = self._next + tuning.KEY_DATAGRAMS
         self._key_ticks = self._ticks + tuning.KEY_TICKS
         head = wire.KEY.pack(Kind.KEY, self._epoch, self._next, self.queue.completed)
@@ -380,6 +386,7 @@ class FeedSender:
         room = pieces * piece - EPOCH_SIZE - RECORD.size
         if sealer is not None:
             room -= sealer.overhead
+        # The record ends before a newcomer's first frame, which begins a new epoch.
         parts, entries = queue.take(room, self._newcomer_frame)
         content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
         if sealer is None:
@@ -489,7 +496,7 @@ class FeedSender:
         """
         full = self._members_without_room() if self.queue else set()
         if len(full) == len(self._started):
-            return set()
+            return set()  # The feed could not continue without any one of them either.
         if not is_link_busy:
             return set(full)
         # Only reports count. A member that has just started has not heard the datagrams before its first one.
@@ -505,6 +512,7 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
         return pack(feed, first, FIRST | last_flags) + record
     count = (len(record) + piece - 1) // piece
     # Packing each header would cost more than copying its piece. Apart from one carry, only their ends differ.
+    # So each datagram has three parts: the shared start of its header, the last two bytes of that, and its piece.
     head = pack(feed, first, FIRST)
     last = pack(feed, first + count - 1, last_flags)
     low = first & 255

@@ -17,20 +17,25 @@ from .member import Failure, Member
 from .sender import FeedSender
 from .wire import Report
 
+_VERSION_WITHOUT_MOVE = b"1"
+
 
 def can_be_offered(subscriber: TopicSubscriber) -> bool:
-    """Return whether a subscriber can be offered a feed. An offer may overtake at most one STOP frame."""
+    """Return whether a subscriber can be offered a feed."""
     if subscriber.feed_slot is not None or subscriber.backlog.is_behind or subscriber.pipe is None:
         return False
     if subscriber.lanes is not None and subscriber.lanes.shared is not None:
-        return False
+        return False  # The rest of its previous feed is still in its shared lane.
+    # A subscriber tracks only one previous feed, so an offer may overtake at most one STOP frame.
     return subscriber.pipe.outbox.count(bytes((Kind.STOP,))) <= 1
 
 
 def can_move(pipe: Pipe | None) -> bool:
     """Return whether the subscriber on a connection understands MOVE."""
-    properties = None if pipe is None else pipe.properties
-    return properties is not None and properties.metadata.get(MULTICAST_PROPERTY, b"1") != b"1"
+    if pipe is None or pipe.properties is None:
+        return False
+    version = pipe.properties.metadata.get(MULTICAST_PROPERTY, _VERSION_WITHOUT_MOVE)
+    return version != _VERSION_WITHOUT_MOVE
 
 
 class Feed(Protocol):
@@ -109,7 +114,8 @@ class FeedSlot:
 
     def _count_urgent(self, frame: Message) -> None:
         """End the membership if repairs pile up, because the limits of the connection's queue do not cover them."""
-        if self.pipe.sent >= self.subscriber.urgent_until:
+        has_sent_earlier_ones = self.pipe.sent >= self.subscriber.urgent_until
+        if has_sent_earlier_ones:
             self._urgent_bytes = 0
         self._urgent_bytes += message_size(frame)
         if self._urgent_bytes > tuning.MAX_URGENT_BYTES:
