@@ -68,7 +68,9 @@ def _plain_header(dtype: Any, shape: tuple[int, ...]) -> bytes:
     name = dtype.str.encode()
     if prod(shape) * dtype.itemsize >= _MIN_PADDED and dtype.alignment > 1 and dtype.kind in "iufc":
         # A name of 8 bytes aligns the elements in a message of their own, which saves each receiver a copy.
-        name = name[:2] + name[2:].zfill(6)
+        order_and_kind = name[:2]
+        item_size = name[2:]
+        name = order_and_kind + item_size.zfill(6)
     return struct.pack(f"!B{len(name)}sB{len(shape)}Q", len(name), name, len(shape), *shape)
 
 
@@ -87,6 +89,7 @@ def to_extension(value: Any) -> object:
         return msgspec.msgpack.Ext(_ARRAY, headers[1] + value.tobytes())
     import numpy
 
+    # Times and durations stay arrays, because `item` may turn them into bare integers.
     if isinstance(value, numpy.generic) and value.dtype.kind not in "mM":
         plain = value.item()
         if isinstance(plain, (bool, int, float, str, bytes)):
@@ -120,7 +123,7 @@ def from_extension(code: int, data: memoryview) -> Any:
     if code == _ARRAY and (known := _small_layouts.get(len(data))) is not None:
         header, make, shape, dtype = known
         elements = data.tobytes().removeprefix(header)
-        if len(elements) < len(data):
+        if len(elements) < len(data):  # The header has matched.
             array = make(elements, dtype)
             return array if len(shape) == 1 else array.reshape(shape)
     return _read_extension(code, data)
@@ -130,7 +133,7 @@ def _read_extension(code: int, data: memoryview) -> Any:
     if code == _ARRAY:
         name_length = data[0]
         dimensions = data[1 + name_length]
-        end = 2 + name_length + 8 * dimensions
+        end = 2 + name_length + 8 * dimensions  # The two counts have a byte each, and a dimension has 8.
         header = data[:end].tobytes()
         make, shape, dtype = _plain_layout(header, len(data) - end)
         if len(data) <= _ALWAYS_COPIED:
@@ -200,5 +203,9 @@ def is_instance(value: Any, kind: Any) -> bool:
     """Like `isinstance`, but a type such as `NDArray[numpy.float32]` also checks the elements."""
     if not isinstance(value, origin_of(kind)):
         return False
-    elements = [arg for part in get_args(kind)[1:] for arg in get_args(part) if hasattr(arg, "dtype")]
-    return not elements or issubclass(value.dtype.type, elements[0])
+    # `NDArray[T]` is `ndarray[shape, dtype[T]]`.
+    for dtype_annotation in get_args(kind)[1:]:
+        for element_type in get_args(dtype_annotation):
+            if hasattr(element_type, "dtype"):
+                return issubclass(value.dtype.type, element_type)
+    return True

@@ -15,6 +15,7 @@ from .message import StoredMessage, TopicMessage
 _MAX_CLOCK_ERROR = 10**9
 """A value that is dated more nanoseconds than this ahead is from the future."""
 _BELOW_ALL = 1 << 62
+"""Subtracting this gives a rank below all real times that still fits into SQLite's 64-bit integers."""
 
 
 def rank(sent: int, arrival: int = 0) -> int:
@@ -37,8 +38,13 @@ def rank_in_sql(sent: str, arrival: str) -> str:
 def current_rows(rows: Iterable[StoredMessage]) -> list[StoredMessage]:
     """Return the current value of each topic among messages that are in order of arrival."""
     last_of_each_publisher = {(row.topic, row.uuid): (arrival, row) for arrival, row in enumerate(rows)}
-    by_rank = sorted(last_of_each_publisher.values(), key=lambda last: rank(last[1].sent, last[0]))
-    by_topic = {row.topic: row for _, row in by_rank}
+
+    def rank_of(entry: tuple[int, StoredMessage]) -> int:
+        arrival, row = entry
+        return rank(row.sent, arrival)
+
+    by_rank = sorted(last_of_each_publisher.values(), key=rank_of)
+    by_topic = {row.topic: row for _, row in by_rank}  # The highest rank comes last, and replaces the others.
     return [*by_topic.values()]
 
 

@@ -11,10 +11,13 @@ from covey.transports.zmtp.frames import FrameDecoder, Message, encode_individua
 from ..headers import MAX_FRAME_SIZE
 from .wire import WITH_LONG_NUMBER, Kind, published_in
 
+_MAX_OVERHEAD = 1 << 17
+"""Room for what a message has besides its data, such as a topic of 64 KiB and its properties."""
+
 
 def new_decoder() -> FrameDecoder:
     """Return a decoder for the frames of a feed, with the limits of a connection."""
-    return FrameDecoder(_refuse_command, MAX_FRAME_SIZE + (1 << 17), skips=True)
+    return FrameDecoder(_refuse_command, MAX_FRAME_SIZE + _MAX_OVERHEAD, skips=True)
 
 
 def _refuse_command(_body: bytes, _messages: list[Message]) -> None:
@@ -39,7 +42,8 @@ def decode_rest(rest: Message) -> tuple[int, list[Message]]:
         decoder.feed(part, frames, sys.maxsize)
     if not decoder.is_between_messages:
         raise ProtocolError("a REST frame is truncated")
-    return WITH_LONG_NUMBER.unpack(rest[0])[1], frames
+    _, first = WITH_LONG_NUMBER.unpack(rest[0])
+    return first, frames
 
 
 def as_missed(frame: Message, *, has_numbers: bool = False) -> Message:
@@ -62,7 +66,8 @@ def rest_as_missed(rest: Message, *, has_numbers: bool = False) -> tuple[Message
 def messages_in(frame: Message) -> int:
     """Return the number of published messages in a frame of a connection, which may be a REST frame."""
     if isinstance(frame, list) and kind_of(frame) == Kind.REST:
-        return sum(published_in(inner)[1] for inner in decode_rest(frame)[1])
+        _, frames = decode_rest(frame)
+        return sum(count for _, count in map(published_in, frames))
     return published_in(frame)[1]
 
 

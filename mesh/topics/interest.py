@@ -78,7 +78,9 @@ _decode_interest = msgspec.msgpack.Decoder(Interest).decode
 
 def read_interest(content: bytes) -> Interest:
     """Decode the content of an INTEREST frame. Raises ProtocolError if it is invalid or too long."""
-    if len(content) >= MAX_INTEREST_BYTES:
+    if (
+        len(content) >= MAX_INTEREST_BYTES
+    ):  # The limit includes the frame's first byte, which `content` lacks.
         raise ProtocolError(f"an interest has at most {MAX_INTEREST_BYTES} bytes")
     try:
         return _decode_interest(content)
@@ -136,5 +138,6 @@ class RetryTimers:
 
     def _expire(self, uuid: UUID, number: int, delay: float) -> None:
         now = asyncio.get_running_loop().time()
+        # The next timer is set first, so that the function can cancel it with `stop`.
         self._schedule(uuid, number + 1, min(2 * delay, _MAX_RETRY_DELAY), now)
         self._retry(uuid, number)

@@ -26,6 +26,7 @@ MAX_SIZE: Final = 32 << 20
 MAX_ITEMS: Final = 1 << 21
 """Maximum number of numbers, strings and containers in one value. Each becomes a Python object, however few bytes
 encode it."""
+_MAX_REASON_LENGTH: Final = 200
 
 # These tables are keyed by MessagePack's type byte.
 _FIXED_BODY: Final = {
@@ -119,6 +120,7 @@ def to_builtins(encoding: int, data: bytes, max_array: int | None = MAX_ITEMS) -
     Raises:
         InvalidValue: the data is invalid, has more than `MAX_ITEMS` items, or too many control characters.
     """
+    # Each item takes at least one byte, so shorter data cannot have too many. Nor can escaping add `MAX_SIZE` to it.
     if len(data) > MAX_ITEMS:
         _check_size(encoding, data)
     value = decode_value(encoding, data)
@@ -139,7 +141,8 @@ def _to_json(builtins: Callable[[], object]) -> bytes:
             return text
         reason = f"it would have more than {MAX_SIZE} bytes"
     except (InvalidValue, ValueError, RecursionError, MemoryError) as error:
-        quoted = ascii(str(error)[:200])
+        # The error may quote the value, so it is shortened and escaped.
+        quoted = ascii(str(error)[:_MAX_REASON_LENGTH])
         reason = quoted[1:-1]
     raise InvalidValue(f"no JSON form: {reason}")
 
@@ -149,6 +152,7 @@ def _convert(value: object, max_array: int | None) -> Any:
         return msgspec.to_builtins(value, enc_hook=_ArrayConverter(max_array), str_keys=True)
 
     try:
+        # msgspec refuses keys such as tuples. They are rare, so the value is copied only after it has failed.
         with suppress(TypeError):
             return attempt(value)
         return attempt(_with_string_keys(value))
@@ -165,6 +169,7 @@ class _ArrayConverter:
         self._budget = MAX_ITEMS
 
     def __call__(self, value: Any) -> object:
+        # numpy is optional, so its type is recognized without importing it.
         if type(value).__name__ != "ndarray":
             return str(value)
         items = array_items(value.shape, value.dtype)
@@ -206,6 +211,7 @@ def _check_size(encoding: int, data: bytes) -> None:
         items, overhead = _measure_msgpack(data)
     elif encoding != Encoding.BYTES:
         if encoding != Encoding.TEXT:
+            # Each element of an array or object follows one of these. Those inside strings only raise the estimate.
             items = data.count(b",") + data.count(b"[") + data.count(b"{")
         if _ESCAPE_GROWTH * len(data) > MAX_SIZE:
             overhead = _escape_overhead(data)

@@ -78,6 +78,7 @@ class LatestSubscription(Subscription[T]):
         for message in messages:
             last[message.topic] = message
             is_state = message.keep or message.stored
+            # A catch-up, a keeper or a stalled connection can bring an old value after another publisher's new one.
             if is_state and self.ledger.is_outdated(message):
                 self.skipped += 1
                 if message.missed:
@@ -107,7 +108,8 @@ class LatestSubscription(Subscription[T]):
     async def _take(self) -> list[TopicMessage[T]]:
         check_loop(self._loop)
         self._called_at = time.time()
-        if time.monotonic() > self._returned_at + _SLOW_READ_GAP:
+        is_slow_reader = time.monotonic() > self._returned_at + _SLOW_READ_GAP
+        if is_slow_reader:
             self._open()
             # The event loop may not have run since the last call.
             if not (self._waiting or self._taken or self._ended):

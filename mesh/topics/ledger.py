@@ -141,12 +141,16 @@ class Ledger:
         if position and not ignore_position:
             after = max(received_until, position)
         fresh = [message for message in messages if message.published > after]
-        superseded = sum(
-            position < message.published < received_until and not message.kept for message in messages
-        )
+
+        # The subscription lacks the messages after its position, but a newer one has reached it by another route.
+        superseded = 0
+        for message in messages:
+            if position < message.published < received_until and not message.kept:
+                superseded += 1
         was_overtaken = position < received_until and messages[0].published <= received_until
         if was_overtaken and (state := self._states.get(hash(messages[0].topic))) is not None:
             was_overtaken = not state.is_gap_known
+
         if fresh and fresh[-1].keep:
             self.note_kept(fresh[-1])
         return Replay(fresh, superseded, was_overtaken)
@@ -224,11 +228,13 @@ class Ledger:
 
     def substitute_times(self, publisher: UUID, position: int) -> list[int]:
         """Return the timestamps of a publisher's current values that came from keepers and are after a position."""
-        return [
-            state.published
-            for state in self._states.values()
-            if not state.is_kept and state.published > position and state.publisher == publisher
-        ]
+        times = []
+        for state in self._states.values():
+            if state.is_kept:
+                continue  # It came from the publisher itself.
+            if state.published > position and state.publisher == publisher:
+                times.append(state.published)
+        return times
 
     def _is_taken_over(self, state: _State, message: TopicMessage[Any]) -> bool:
         """Return whether the topic's value is kept by a live node other than the message's publisher."""
@@ -271,6 +277,7 @@ class Ledger:
         state = self._states.get(hash(message.topic))
         if state is None or state.current is None:
             return
+        # Last words replace the value of their own author or of a node that has gone, but not that of a live one.
         author = state.current.publisher.uuid
         if author == message.publisher.uuid or author not in self._present:
             self._drop_current(state)
@@ -361,7 +368,8 @@ class Ledger:
             return
         for key in [*self._states][:-1]:  # The newest value stays, however large it is.
             has_too_many = len(self._states) > _LEFT_AFTER_EVICTION * _MAX_TOPICS
-            if not has_too_many and self._bytes <= _LEFT_AFTER_EVICTION * _MAX_BYTES:
+            is_too_large = self._bytes > _LEFT_AFTER_EVICTION * _MAX_BYTES
+            if not has_too_many and not is_too_large:
                 break
             self._drop_current(self._states[key])
             if has_too_many:

@@ -36,15 +36,17 @@ class Losses(dict[tuple[str, UUID | None], int]):
 
     def limit(self, count: int, topic: str, publisher: UUID) -> None:
         """Report at most `count` of the losses of a topic and publisher."""
-        if count := min(count, self.pop((topic, publisher), 0)):
-            self[topic, publisher] = count
+        pending = self.pop((topic, publisher), 0)
+        remaining = min(count, pending)
+        if remaining:
+            self[topic, publisher] = remaining
 
     def report(self, messages: Messages) -> Messages:
         """Return the messages with pending losses added to the first one of each topic and publisher."""
         if isinstance(messages, MessageBlock):
             missed = self._take(messages.topic, messages.sender.uuid)
             return replace(messages, missed=messages.missed + missed)
-        messages = messages[:]
+        messages = messages[:]  # Other subscriptions share the list.
         for at, message in enumerate(messages):
             if missed := self._take(message.topic, message.sender.uuid):
                 messages[at] = replace(message, missed=message.missed + missed)
@@ -53,4 +55,5 @@ class Losses(dict[tuple[str, UUID | None], int]):
         return messages
 
     def _take(self, topic: str, publisher: UUID) -> int:
+        """Remove and return the losses that a message reports, including those of an unknown topic or publisher."""
         return self.pop((topic, publisher), 0) + self.pop(("", publisher), 0) + self.pop(_ANY, 0)

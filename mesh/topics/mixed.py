@@ -142,6 +142,7 @@ class MixedReader:
         if isinstance(info, inspect.StructType):
             if not isinstance(parts, list if info.array_like else dict):
                 return False
+            # A struct that is encoded as an array has its tag in the first item.
             tag = parts.get(info.tag_field) if isinstance(parts, dict) else next(iter(parts), None)
             return info.tag is None or tag is None or self._decode(tag, Any) == info.tag
         if isinstance(info, (inspect.DictType, *_RECORDS)):

@@ -108,6 +108,7 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool
     is_in_model = is_in_model or hasattr(kind, "model_fields")
     # A model's own `__init__` starts a new validation, which does not accept names in place of aliases.
     needs_aliases = needs_aliases or getattr(kind, "__pydantic_custom_init__", False)
+    # Each part of the value is paired with its dumped form, and then corrected in the same way.
     pairs: Iterable[tuple[Any, Any]] = ()
     if isinstance(value, (list, tuple, deque)) and isinstance(dumped, (list, tuple, deque)):
         if not PLAIN_TYPES.issuperset(map(type, value)):
@@ -119,7 +120,8 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool
     elif isinstance(dumped, dict) and (fields := _dumped_fields(kind)) is not None:
         pairs = [(getattr(value, name, None), dumped[name]) for name in fields if name in dumped]
         extra = getattr(value, "__pydantic_extra__", None) or {}
-        if len(dumped) < len(fields) + len(extra):
+        lacks_fields = len(dumped) < len(fields) + len(extra)
+        if lacks_fields:
             _add_subclass_fields(value, [*fields, *extra], dumped, is_in_model=is_in_model)
         if not is_in_model:
             derived = [name for name in derived_fields(kind) if name not in dumped]
@@ -167,11 +169,12 @@ def derived_fields(kind: Any) -> tuple[str, ...]:
     if not hasattr(kind, "__dataclass_fields__"):
         return ()
     dataclasses = import_module("dataclasses")
-    return tuple(
-        field.name
-        for field in dataclasses.fields(kind)
-        if not field.init and field.default is field.default_factory is dataclasses.MISSING
-    )
+    names = []
+    for field in dataclasses.fields(kind):
+        lacks_default = field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
+        if lacks_default and not field.init:
+            names.append(field.name)
+    return tuple(names)
 
 
 def has_own_format(kind: Any, name: str) -> bool:
@@ -183,8 +186,10 @@ def has_own_format(kind: Any, name: str) -> bool:
     if "val_json_bytes" in getattr(kind, "__pydantic_config__", {}):
         return True
     validators = [decorator.info for decorator in kind.__pydantic_decorators__.field_validators.values()]
-    if any(name in validator.fields and validator.mode != "after" for validator in validators):
-        return True
+    for validator in validators:
+        sees_raw_input = validator.mode != "after"
+        if sees_raw_input and name in validator.fields:
+            return True
     return _parses_input(field.rebuild_annotation())
 
 
@@ -291,11 +296,13 @@ def replace_dataclasses(value: Any, convert: Callable[[Any], object]) -> Any:
     if all(map(is_, parts, replaced)):
         return value
     if isinstance(value, dict):
+        # Like `parts`, `replaced` has all keys, followed by all values.
         keys = [key if new is key else Key(new) for key, new in zip(value, replaced, strict=False)]
         return dict(zip(keys, replaced[len(keys) :], strict=True))
     if not names:
         return replaced
     changed = import_module("copy").copy(value)
+    # The class may be frozen.
     assign = force_setattr if isinstance(value, Struct) else object.__setattr__
     for name, part in zip(names, replaced, strict=True):
         assign(changed, name, part)

@@ -21,7 +21,9 @@ _PATTERN_OVERHEAD = 500
 _STAR_OVERHEAD = 500
 """Bytes of memory for each of its wildcards."""
 _MAX_KEYS = 8
+"""Maximum number of a pattern's `keys`, `end_keys` and `literals`. They only narrow a search, so a few suffice."""
 _MAX_TAIL_BYTES = 256
+"""The length to which `_tails` cuts its results, whose total size would otherwise be quadratic in the topic's."""
 _MAX_WARNED = 1000
 _Level = Callable[[bytes], bool]
 P = TypeVar("P", bound=Hashable)
@@ -69,20 +71,25 @@ class TopicPattern:
         self.prefix = encoded
         self.size = _PATTERN_OVERHEAD + 2 * len(encoded) + _STAR_OVERHEAD * encoded.count(b"*")
         self._levels: list[_Level | None] = []
+        """The check for each level, or None for `**`. A pattern without wildcards has none."""
         limit = MAX_TOPIC_BYTES if is_plain else MAX_PATTERN_BYTES
         if len(encoded) > limit:
             raise OptionError("pattern", f"must have at most {limit} bytes; got {len(encoded)}")
         if is_plain:
             return
+
         self.keys = _before_stars(level_keys(encoded))
         self.end_keys = _before_stars(key for key in end_keys(encoded) if b"*" in key)
         literal, *others = encoded.split(b"*")
         texts = [other.strip(b"/") for other in others]
         self.literals = tuple(filter(None, texts))[-_MAX_KEYS:]
-        # `robot/**` also matches `robot`.
-        self.prefix = literal[:-1] if encoded[len(literal) :].startswith(b"**") and literal else literal
+        self.prefix = literal
+        if encoded[len(literal) :].startswith(b"**"):
+            self.prefix = literal[:-1]  # `robot/**` also matches `robot`, without the slash.
+
         for level in encoded.split(b"/"):
             if level == b"**":
+                # Several in a row match the same topics as one.
                 if not self._levels or self._levels[-1] is not None:
                     self._levels.append(None)
             elif b"**" in level:
@@ -266,6 +273,7 @@ def _match(pattern: Sequence[_Level | None], topic: Sequence[bytes]) -> bool:
             position = star_position
         else:
             return False
+    # The topic has ended, and only `**` can match no level.
     return all(level is None for level in pattern[at:])
 
 

@@ -104,6 +104,7 @@ class PieceStore:
         try:
             body = b"".join(pieces)
         except MemoryError:
+            # Only a frame with a separate head still names its topic, for which the message can count as missed.
             if not head:
                 raise
             body = SKIPPED

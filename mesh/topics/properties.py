@@ -120,6 +120,7 @@ def encode_properties(properties: Mapping[str, str] | None) -> bytes:
     except ValueError as error:
         raise TypeError(f"properties: {error}") from error
     size = len(encoded)
+    # The reserved properties do not count towards the application's limit, as long as receivers accept the total.
     if _MAX_SIZE < size <= _MAX_TOTAL_SIZE:
         size = len(msgspec.msgpack.encode(_without_reserved(properties)))
     if size > _MAX_SIZE:

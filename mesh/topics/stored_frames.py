@@ -21,8 +21,12 @@ if TYPE_CHECKING:
     from .message import StoredMessage
 
 _ID = Struct("!I")
+"""The number of the subscription."""
 _STORED = Struct("!16sB")
+"""The publisher's UUID, and the length of its name."""
+_MAX_NAME_BYTES = 255
 _SENT = Struct("!Q")
+"""The time of publication by the keeper's clock."""
 
 
 def stored_frame(number: int, message: StoredMessage, *, is_legacy: bool) -> Message:
@@ -32,7 +36,7 @@ def stored_frame(number: int, message: StoredMessage, *, is_legacy: bool) -> Mes
     if is_legacy:
         encoding, data, *_ = split(encoding, data)
     topic = message.topic.encode()
-    name = message.name.encode()[:255]
+    name = message.name.encode()[:_MAX_NAME_BYTES]
     origin = _STORED.pack(message.uuid.bytes, len(name)) + name + _SENT.pack(message.sent)
     head = HEAD.pack(Kind.MESSAGE, len(topic)) + topic + STAMP.pack(message.published, encoding)
     return bytes((Kind.STORED,)) + _ID.pack(number) + origin + head + data
@@ -40,10 +44,12 @@ def stored_frame(number: int, message: StoredMessage, *, is_legacy: bool) -> Mes
 
 def read_stored(frame: bytes, at: int) -> tuple[Peer, int, bytes]:
     """Decode a STORED frame from offset `at` into the publisher, the time by the keeper's clock, and the message."""
-    uuid, length = _STORED.unpack_from(frame, at)
-    at += _STORED.size + length
-    (sent,) = _SENT.unpack_from(frame, at)
-    return _peer(uuid, frame[at - length : at].decode()), sent, frame[at + _SENT.size :]
+    uuid, name_length = _STORED.unpack_from(frame, at)
+    name_at = at + _STORED.size
+    sent_at = name_at + name_length
+    (sent,) = _SENT.unpack_from(frame, sent_at)
+    publisher = _peer(uuid, frame[name_at:sent_at].decode())
+    return publisher, sent, frame[sent_at + _SENT.size :]
 
 
 class _Row(msgspec.Struct, array_like=True, gc=False):

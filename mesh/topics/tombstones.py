@@ -107,13 +107,19 @@ class TombstoneLog:
             end = _LENGTH.size + int.from_bytes(topic[: _LENGTH.size])
             proof = topic[_LENGTH.size : end]
             topic = topic[end:]
+
         known = self._held.get((publisher, topic))
         if known is not None and known.until >= until:
-            return None
+            return None  # The one that is held deletes at least as much.
         if self._signatures is not None:
             key = self._signatures.signer_of(publisher, proof, _PURPOSE, head + topic)
-            if key is None or not may_receive(Peer(publisher, "", sender.endpoint, public_key=key), topic):
+            if key is None:
                 return None
+            # The sender may only be forwarding it, so its author's permissions count.
+            author = Peer(publisher, "", sender.endpoint, public_key=key)
+            if not may_receive(author, topic):
+                return None
+
         topic.decode()  # If we forwarded invalid UTF-8, the receivers would disconnect us.
         tombstone = Tombstone(publisher, topic, until, frame)
         self._hold(tombstone)

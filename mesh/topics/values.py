@@ -133,7 +133,7 @@ def find_codec(kind: type) -> _Codec:
         codec = MSGPACK, _encode_model
     elif is_protobuf(kind):
         codec = Encoding.BYTES.value, dump_protobuf
-    if len(CODECS) < _CACHE_SIZE:
+    if len(CODECS) < _CACHE_SIZE:  # A program may create classes without end.
         CODECS[kind] = codec
     return codec
 
@@ -176,7 +176,7 @@ def decode_value(encoding: int, data: bytes, kind: Any = Any) -> Any:
 def _decode_any(data: bytes, kind: Any) -> Any:
     """Decode data of unknown encoding with the first encoding that yields the expected type."""
     if kind is bytes:
-        return data
+        return data  # As JSON, a string would be decoded from base64.
     try:
         return decode_value(Encoding.JSON, data, kind)
     except InvalidValue:

@@ -209,7 +209,9 @@ SUBSCRIBE = Struct("!IBQI")
 """The fields after the kind in these frames."""
 
 
-_UINT64: Final = "L" if array("L").itemsize == 8 else "Q"
+_TIME_SIZE: Final = 8
+"""The bytes of each timestamp in a block."""
+_UINT64: Final = "L" if array("L").itemsize == _TIME_SIZE else "Q"
 """The array type for timestamps. Python converts to "L" in less than half the time, where that has 8 bytes."""
 
 
@@ -252,20 +254,20 @@ class Block(msgspec.Struct, frozen=True, gc=False):
 
     def part(self, first: int, end: int) -> Block:
         """Return the messages from index `first` up to but excluding `end`."""
-        times_at = self.times_at + 8 * first
+        times_at = self.times_at + _TIME_SIZE * first
         contents_at = self.contents_at + self.size * first
         return Block(self.frame, self.encoding, self.begin, self.size, end - first, times_at, contents_at)
 
     @property
     def last_time(self) -> int:
         """The timestamp of the last message."""
-        end = self.times_at + 8 * self.count
-        return self.begin + int.from_bytes(self.frame[end - 8 : end])
+        end = self.times_at + _TIME_SIZE * self.count
+        return self.begin + int.from_bytes(self.frame[end - _TIME_SIZE : end])
 
     def times(self) -> Iterator[int]:
         """Return the timestamps of the messages."""
         column = array(_UINT64)
-        column.frombytes(self.frame[self.times_at : self.times_at + 8 * self.count])
+        column.frombytes(self.frame[self.times_at : self.times_at + _TIME_SIZE * self.count])
         if sys.byteorder == "little":
             column.byteswap()
         return map(add, column, repeat(self.begin)) if self.begin else iter(column)
@@ -282,7 +284,10 @@ class Block(msgspec.Struct, frozen=True, gc=False):
 def size_in_block(frame: bytes | memoryview) -> int:
     """Return the size of each message in a BLOCK frame; 0 for another frame."""
     kind, length = HEAD.unpack_from(frame)
-    size: int = BLOCK.unpack_from(frame, HEAD.size + length)[2] if kind == Kind.BLOCK else 0
+    if kind != Kind.BLOCK:
+        return 0
+    fields: tuple[int, int, int] = BLOCK.unpack_from(frame, HEAD.size + length)
+    _, _, size = fields
     return size
 
 
@@ -294,10 +299,10 @@ def read_block(frame: bytes | memoryview, end: int) -> Block:
     """
     encoding, begin, size = BLOCK.unpack_from(frame, end)
     times_at = end + BLOCK.size
-    count, surplus = divmod(len(frame) - times_at, size + 8)
+    count, surplus = divmod(len(frame) - times_at, size + _TIME_SIZE)
     if not count or surplus:
         raise ValueError(f"a block of {len(frame)} bytes does not match messages of {size}")
-    return Block(frame, encoding, begin, size, count, times_at, times_at + 8 * count)
+    return Block(frame, encoding, begin, size, count, times_at, times_at + _TIME_SIZE * count)
 
 
 def published_in(frame: Message) -> tuple[bytes, int]:
