@@ -27,6 +27,8 @@ _GROWTH: Final = 1.5
 _LINGER_MAX: Final = 1.0
 _HISTORY_LIFETIME: Final = 2.0
 """Seconds after which the earlier repairs of a packet no longer count; longer than `_LINGER_MAX`."""
+_PARITY_BATCH: Final = 8
+"""Number of parity packets computed at a time. For a large group, each takes a sizable part of a millisecond."""
 
 
 class RepairQueue:
@@ -45,7 +47,7 @@ class RepairQueue:
         return len(self._pending)
 
     def request(self, sequence: int, now: float) -> bool:
-        """Queue `sequence`; return False if it is queued or was just sent."""
+        """Queue `sequence`; return False if it is already queued or was just sent, or if the queue is full."""
         if sequence in self._pending or len(self._pending) >= _MAX_PENDING:
             return False
         recent = self._recent.get(sequence)
@@ -72,7 +74,8 @@ class RepairQueue:
                 linger = min(pause * _GROWTH, _LINGER_MAX)
         recent[sequence] = (now, linger)
         while (oldest := next(iter(recent))) != sequence:
-            has_expired = recent[oldest][0] + _HISTORY_LIFETIME <= now
+            repaired_at, _ = recent[oldest]
+            has_expired = repaired_at + _HISTORY_LIFETIME <= now
             if not has_expired and len(recent) <= _MAX_PENDING:
                 break
             del recent[oldest]
@@ -115,12 +118,24 @@ class ParityQueue:
         return len(self._pending)
 
     def request(self, group: int, count: int, now: float, seen: int | None = None) -> bool:
-        """Queue `count` parity packets of `group` after the first `seen`; return False if they are queued or sent."""
+        """Queue `count` parity packets of `group` after the first `seen`.
+
+        Return False if none is added: they are already queued or sent, the group is paused, or the queue is full.
+        """
         known = self._pending.get(group) or self._groups.get(group)
         if known is None:
-            known = _RequestedGroup(self._first, self._first, self._first + self._size, self._linger, now)
+            known = _RequestedGroup(
+                sent=self._first,
+                wanted=self._first,
+                limit=self._first + self._size,
+                linger=self._linger,
+                opened_at=now,
+            )
         wanted = self._total(known, count, now, seen)
-        if wanted > known.limit and now >= known.opened_at + known.linger:
+        # `size` parity packets can replace the whole group, so more are sent only after a pause. Each pause is longer
+        # than the last, which limits what forged requests can cause.
+        has_pause_ended = now >= known.opened_at + known.linger
+        if wanted > known.limit and has_pause_ended:
             known.limit = known.sent + self._size
             known.linger = min(known.linger * _GROWTH, _LINGER_MAX)
             known.opened_at = now
@@ -139,8 +154,8 @@ class ParityQueue:
         if seen is not None and known.sent < self._spare:
             return min(seen, known.sent) + count
         # The requester does not report a count, or all indices have been used.
-        fresh = known.sent_last if known.sent_at + self._linger > now else 0
-        return known.sent - fresh + count
+        in_flight = known.sent_last if known.sent_at + self._linger > now else 0
+        return known.sent - in_flight + count
 
     def take(self, now: float) -> tuple[int, list[int]] | None:
         """Remove and return the next group and the indices of its parity packets to send, from 0; or return None."""
@@ -160,10 +175,6 @@ class ParityQueue:
         if len(self._groups) > _MAX_GROUPS:
             del self._groups[next(iter(self._groups))]
         return group, indices
-
-
-_PARITY_BATCH = 8
-"""Number of parity packets computed at a time. For a large group, each takes a sizable part of a millisecond."""
 
 
 class Repairer:
@@ -189,7 +200,7 @@ class Repairer:
         self.requested = 0
         self.repairs = 0
         self.byte_count = 0
-        self.parity = 0
+        self.parity_sent = 0
         self.unrepairable = 0
 
     def request(self, sequences: Sequence[int], now: float) -> bool:
@@ -214,17 +225,18 @@ class Repairer:
         """
         if self._parity is None or not self._parity.on_demand:
             return
-        low = self._group_size - 1
+        low_bits = self._group_size - 1
         for wire, seen_count in zip_longest(sequences, seen[: len(sequences)]):
-            count = (wire & low) + 1
+            count = (wire & low_bits) + 1
             self.requested += count
-            group = unwrap(wire & ~low & c.SEQUENCE_MASK, self._window.lead)
+            group = unwrap(wire & ~low_bits & c.SEQUENCE_MASK, self._window.lead)
             if self._holds(group):
                 self._parity_queue.request(group, count, now, seen_count)
             elif group < self._window.trail:
                 self.unrepairable += count
 
     def _holds(self, group: int) -> bool:
+        """Whether the window has all data packets of a group, which are needed to compute its parity."""
         return self._window.trail <= group and group + self._group_size - 1 <= self._window.lead
 
     def data_sent(self, first: int, last: int) -> None:
@@ -270,6 +282,7 @@ class Repairer:
         return packets
 
     def _prepare(self, now: float) -> None:
+        """Make the next packets ready: a batch of parity if any is due, and otherwise retransmissions."""
         parity = self._parity_to_make or self._next_parity(now)
         if parity is not None:
             kind, group, indices = parity
@@ -301,13 +314,16 @@ class Repairer:
             self._parity_packet(kind, group, index, tsdu, varying=varying)
             for index, tsdu in zip(indices, parity, strict=True)
         )
-        self.parity += len(parity)
+        self.parity_sent += len(parity)
 
     def _parity_packet(self, kind: int, group: int, index: int, tsdu: bytes, *, varying: bool) -> bytes:
         session = self._session
         flags = c.OPTIONS_PARITY | (c.OPTIONS_VAR_PKTLEN if varying else 0)
-        run, low = divmod(index, self._group_size)
+        # The low bits of the sequence number can hold only indices below the group's size. OPT_PARITY_GRP carries
+        # the quotient, and is omitted if that is 0.
+        run, index_in_run = divmod(index, self._group_size)
+        sequence = (group + index_in_run) & c.SEQUENCE_MASK
         options = (ParityGroup(run).to_option(),) if run else ()
         header = PacketHeader(session.source_port, session.destination_port, kind, session.gsi, flags)
         trail = self._window.trail & c.SEQUENCE_MASK
-        return encode_packet(header, Data((group + low) & c.SEQUENCE_MASK, trail, tsdu, options))
+        return encode_packet(header, Data(sequence, trail, tsdu, options))

@@ -346,7 +346,7 @@ class Sender:
             confirmations=self._confirmations,
             repairs=repairer.repairs,
             repair_octets=repairer.byte_count,
-            parity=repairer.parity,
+            parity=repairer.parity_sent,
             unrepairable=repairer.unrepairable,
             spms=self._spms,
             window_packets=window.lead - window.trail + 1,

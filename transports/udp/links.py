@@ -39,11 +39,17 @@ MAX_DATAGRAM: Final = 8192
 MAX_BODY: Final = 65_507
 """Maximum size in bytes of a DGRAM message: the limit of UDP over IPv4."""
 _MAX_READS_PER_ITERATION: Final = 256
+"""Reads after which a link yields to the event loop, so that a flood cannot starve other tasks."""
 _MAX_MESSAGES_PER_ITERATION: Final = 4096
+"""The same limit in messages, because one read may return a whole run of datagrams (UDP_GRO)."""
 _MAX_CALLS_PER_ITERATION: Final = 64
+"""Sends after which a RADIO yields to the event loop, because the kernel may never make it wait."""
 _MAX_SEGMENTS: Final = 64
+"""Maximum datagrams in a run. Older versions of Linux refuse more (UDP_MAX_SEGMENTS)."""
 _MAX_SEND_SIZE: Final = 65_000
-_HEADERS: Final = 48  # IPv6 and UDP
+"""Maximum bytes in a run. The kernel takes it as one packet, which must fit in 64 KiB with its headers."""
+_HEADERS: Final = 48
+"""Bytes of the IPv6 and UDP headers, which count towards `multicast_maxtpdu`."""
 
 
 class UdpReader(BaseGroupLink):
@@ -183,8 +189,9 @@ class UdpDgramLink(UdpReader):
 
     def _read_datagram(self, datagram: bytes, source: Any) -> Message | None:
         host, port = source[:2]
-        if len(source) == 4 and source[3] and "%" not in host:
-            host = f"{host}%{source[3]}"  # A link-local address needs its interface, for replies.
+        scope_id = source[3] if len(source) == 4 else 0  # Only an IPv6 address has four fields.
+        if scope_id and "%" not in host:
+            host = f"{host}%{scope_id}"  # A link-local address needs its interface, for replies.
         address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         return [address.encode(), datagram]
 
@@ -217,7 +224,8 @@ class UdpRadioLink(BaseGroupLink):
         self._sender = open_sender(endpoint, address, options, self._continue_sending)
         self._loop = asyncio.get_running_loop()
         self._sent = 0
-        self._is_blocked = False
+        self._is_waiting = False
+        """Whether sending waits for `_continue_sending`, because the kernel is full or the link has yielded."""
 
     def start(self) -> None:
         """Notify the owner that it may send."""
@@ -236,14 +244,15 @@ class UdpRadioLink(BaseGroupLink):
     def transmit(self, outbox: deque[Message]) -> None:
         """Send until `outbox` is empty, the kernel accepts no more, or it is time to yield to the event loop."""
         for _ in range(_MAX_CALLS_PER_ITERATION):
-            if self._is_blocked or self._closed or not outbox:
+            if self._is_waiting or self._closed or not outbox:
                 return
             run = self._take_run(outbox)
             self._sent += len(run)
-            if not self._sender.send(b"".join(run), len(run[0])):
-                self._is_blocked = True
-        if outbox and not self._is_blocked:
-            self._is_blocked = True
+            is_accepted = self._sender.send(b"".join(run), len(run[0]))
+            if not is_accepted:
+                self._is_waiting = True
+        if outbox and not self._is_waiting:
+            self._is_waiting = True
             self._loop.call_soon(self._continue_sending)
 
     def _take_run(self, outbox: deque[Message]) -> list[bytes]:
@@ -254,6 +263,7 @@ class UdpRadioLink(BaseGroupLink):
         limit = min(_MAX_SEGMENTS, _MAX_SEND_SIZE // size) if size <= self._max_size_in_run else 1
         while outbox and len(run) < limit:
             group, body = outbox[0]
+            # A datagram begins with one byte for the length of the group's name.
             if 1 + len(group) + len(body) != size:  # type: ignore[arg-type]
                 break
             outbox.popleft()
@@ -261,11 +271,12 @@ class UdpRadioLink(BaseGroupLink):
         return run
 
     def _continue_sending(self) -> None:
-        self._is_blocked = False
+        self._is_waiting = False
         if not self._closed:
             self._owner.link_drained(self)
 
     def statistics(self) -> UdpStatistics:
         """Return a snapshot of the counters."""
         refused = self._sender.refused
-        return UdpStatistics(self._sent - refused - self._sender.waiting, refused)
+        sent = self._sent - refused - self._sender.waiting
+        return UdpStatistics(sent, refused)
