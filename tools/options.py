@@ -28,6 +28,7 @@ __all__ = [
     "json_option",
     "mesh_argument",
     "mesh_options",
+    "ports_option",
     "wait_option",
 ]
 
@@ -45,10 +46,10 @@ _SECTIONS: Final = {
     "Discovery": ("discover", "seeds", "gossip_bind", "gossip_connect", "relay", "etcd"),
 }
 """The options that `mesh_options` adds, grouped by their heading in the help."""
-Command = Callable[..., Any]
-
-
 _SHOWS_ALL: Final = "covey.help_all"
+"""The key in `Context.meta` by which --help-all asks `MeshCommand.format_options` for the full help."""
+
+Command = Callable[..., Any]
 
 
 def _show_full_help(ctx: click.Context, _parameter: click.Parameter, requested: bool) -> None:  # noqa: FBT001
@@ -76,17 +77,22 @@ class MeshCommand(click.Command):
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the command's own options, and then the shared ones."""
-        shared = {name: title for title, names in _SECTIONS.items() for name in names}
+        title_of = {name: title for title, names in _SECTIONS.items() for name in names}
         sections: dict[str, list[tuple[str, str]]] = {title: [] for title in ("Options", *_SECTIONS)}
         for parameter in self.get_params(ctx):
-            record = parameter.get_help_record(ctx) if isinstance(parameter, click.Option) else None
-            if record is not None:
-                sections[shared.get(parameter.name or "", "Options")].append(record)
+            if not isinstance(parameter, click.Option):
+                continue
+            record = parameter.get_help_record(ctx)
+            if record is None:
+                continue  # The option is hidden.
+            title = title_of.get(parameter.name or "", "Options")
+            sections[title].append(record)
         if not ctx.meta.get(_SHOWS_ALL):
-            summary = [
-                (title.lower(), ", ".join(usage.split()[0] for usage, _ in sections.pop(title)))
-                for title in _SECTIONS
-            ]
+            summary = []
+            for title in _SECTIONS:
+                records = sections.pop(title)
+                flags = [usage.split()[0] for usage, _ in records]
+                summary.append((title.lower(), ", ".join(flags)))
             sections["Shared options (see --help-all)"] = summary
         for title, records in sections.items():
             with formatter.section(title):
@@ -215,9 +221,16 @@ def mesh_options(command: Command) -> Command:
 
     @functools.wraps(command)
     def with_mesh_options(*args: Any, passphrases: Passphrases, **kwargs: Any) -> Any:
-        given = {key: kwargs.pop(key) for key in ("name", *VARIABLES) if key in kwargs}
+        given = {}
+        for key in ("name", *VARIABLES):
+            if key not in kwargs:
+                continue
+            value = kwargs.pop(key)
+            # click passes () for a repeatable option that is absent, which must not override its variable.
+            if value != ():
+                given[key] = value
         try:
-            options = read_options({key: value for key, value in given.items() if value != ()}, passphrases)
+            options = read_options(given, passphrases)
         except OptionError as error:
             if error.name != "trust":
                 raise
@@ -227,13 +240,14 @@ def mesh_options(command: Command) -> Command:
         return command(*args, options=options, **kwargs)
 
     decorated: Command = with_mesh_options
-    for add_option in reversed(_MESH_OPTIONS):
+    for add_option in reversed(_MESH_OPTIONS):  # click lists the option that was added last at the top.
         decorated = add_option(decorated)
     return decorated
 
 
 def _default_name(ctx: click.Context) -> str:
     """Return a name such as `cellar-record-1234`, which says what the node is."""
+    # A subcommand takes the name of its top-level command, whose parent is `covey` itself.
     while ctx.parent is not None and ctx.parent.parent is not None:
         ctx = ctx.parent
     command = f"-{ctx.info_name}" if ctx.parent is not None else ""

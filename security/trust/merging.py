@@ -36,26 +36,30 @@ class OtherCopy:
         theirs = max(self._lists, key=lambda revocations: revocations.number, default=current)
         updated = [member for member in self._members if self._ours.is_newer(member)]
         revoked = (_revoked_in(self._lists) | self._superseded()) - current.revoked
+        # A list supersedes only those with smaller numbers. Members that have such a rival would never take ours, so
+        # a new list must outnumber both, even if it revokes nothing more.
         has_rival_list = theirs.number >= current.number and theirs != current
         if not (updated or revoked or has_rival_list):
             return None
-        names = tuple(
-            member.name
-            for member in self._members
-            if key_id(member.curve_key) in revoked or member in updated
-        )
+        names = []
+        for member in self._members:
+            is_revoked = key_id(member.curve_key) in revoked
+            if is_revoked or member in updated:
+                names.append(member.name)
         certificates = tuple(member.encode() for member in updated)
-        return Entry("merged", now, names, certificates, revoked, max(theirs.number, current.number) + 1)
+        list_number = max(theirs.number, current.number) + 1
+        return Entry("merged", now, tuple(names), certificates, revoked, list_number)
 
     def _superseded(self) -> set[bytes]:
         """Return the ids of certificates, in either copy, that permit more than a newer one for the same key."""
         found = set()
         for theirs in self._members:
             ours = self._ours.current_certificate(theirs)
-            if ours is not None and ours != theirs:
-                older, newer = (ours, theirs) if theirs.replaces(ours) else (theirs, ours)
-                if permits_more(older, newer):
-                    found.add(certificate_id(older))
+            if ours is None or ours == theirs:
+                continue
+            older, newer = (ours, theirs) if theirs.replaces(ours) else (theirs, ours)
+            if permits_more(older, newer):
+                found.add(certificate_id(older))
         return found
 
     def notices(self, current: RevocationList) -> list[str]:
@@ -65,15 +69,19 @@ class OtherCopy:
         revoked = [member.name for member in self._ours.members() if key_id(member.curve_key) in ids]
         if len(revoked) < len(ids):
             revoked.append(f"{len(ids) - len(revoked)} unknown")
-        return [
-            f"left out the {action} of {', '.join(names)}: it was signed with a key that this authority has "
-            f"replaced, which someone else may have; if it was you, repeat it: {command}"
-            for names, action, command in (
-                (approved, "approval", "covey join approve"),
-                (revoked, "revocation", "covey authority revoke"),
+        skipped = (
+            ("approval", approved, "covey join approve"),
+            ("revocation", revoked, "covey authority revoke"),
+        )
+        notices = []
+        for action, names, command in skipped:
+            if not names:
+                continue
+            notices.append(
+                f"left out the {action} of {', '.join(names)}: it was signed with a key that this authority has "
+                f"replaced, which someone else may have; if it was you, repeat it: {command}"
             )
-            if names
-        ]
+        return notices
 
 
 def _revoked_in(lists: Iterable[RevocationList]) -> frozenset[bytes]:
