@@ -47,6 +47,7 @@ _MDNS_AFTER = 0.35
 _POLL_INTERVAL = 0.05
 """Seconds between checks for the changes that cause no event, while callers are delayed."""
 _SLOW_POLL_INTERVAL = 0.5
+"""The same while the wait has no end in sight, as for a server that does not answer."""
 
 
 class _Gap(Value):
@@ -72,7 +73,9 @@ class Completeness:
         self._loop = asyncio.get_running_loop()
         self._deadlines = DiscoveryDeadlines(connections, sources, settle, self._loop.time())
         self._entered_at = -inf
+        """When the last peer entered that had sent no census. It is reset once a census has been met."""
         self._services_due = -inf
+        """Until when the service lists of new peers are expected."""
         self._has_found_all = False
         """Set once only servers are left to wait for. Nodes that start later do not make discovery incomplete."""
         self._has_met_census = False
@@ -84,7 +87,9 @@ class Completeness:
         """Whether `wait_for_known` has ended although a neighbour had not answered."""
         self._unverified_since = inf
         self._was_outdated = False
+        """Whether this node has heard of a newer revocation list than its own while it looked for subscribers."""
         self._silent_servers = 0
+        """The number of servers that had not answered at the last check."""
         self._changed = asyncio.Event()
         self._census = connections.announcer.census
         self._census.on_census = self._wake
@@ -129,9 +134,11 @@ class Completeness:
             is_certain: whether to name only nodes and servers that are known to exist.
             includes_overdue: whether to include listed nodes that have stayed silent, although most of them are dead.
         """
-        reasons = [gap.reason for gap in self._check(self._loop.time()) if gap.is_certain or not is_certain]
-        if reasons:
-            return reasons
+        gaps = self._check(self._loop.time())
+        if is_certain:
+            gaps = [gap for gap in gaps if gap.is_certain]
+        if gaps:
+            return [gap.reason for gap in gaps]
         if self._has_given_up and self.missing_members.has_unverified():
             return ["a node on the link has not answered"]
         # On a slow path, a connection can outlast all waits.
@@ -183,13 +190,16 @@ class Completeness:
         """
         with suppress(TimeoutError):
             async with timers.timeout(timeout):
-                is_running = self._has_found_all or self._loop.time() > self._deadlines.started_at + _MAX_WAIT
+                is_old = self._loop.time() > self._deadlines.started_at + _MAX_WAIT
+                was_past_startup = self._has_found_all or is_old
                 await self._wait(is_strict=False, until=until)
-                if is_running:
-                    # A peer that has just started is probably about to publish or serve.
-                    if (left := self._entered_at + self._quiet_period - self._loop.time()) > 0:
-                        await asyncio.sleep(left)
-                    await self._connections.arrivals.wait()
+                if not was_past_startup:
+                    return
+                # A peer that has just started is probably about to publish or serve.
+                left = self._entered_at + self._quiet_period - self._loop.time()
+                if left > 0:
+                    await asyncio.sleep(left)
+                await self._connections.arrivals.wait()
 
     async def wait_for_anybody(self, *, until: Callable[[], bool] = lambda: False) -> None:
         """Like `wait`, but allow for a slow link before giving up on a seed or a neighbour."""
@@ -273,8 +283,11 @@ class Completeness:
         while not self._is_closed:
             await poll_sockets()  # An announcement may have arrived already.
             now = self._loop.time()
-            limits = (gap.expires if is_strict else gap.wait_until for gap in self._check(now))
-            ends = [limit for limit in limits if limit > now]
+            ends = []
+            for gap in self._check(now):
+                end = gap.expires if is_strict else gap.wait_until
+                if end > now:
+                    ends.append(end)
             if not ends or until():
                 return
             pause = _POLL_INTERVAL if min(ends) < inf else _SLOW_POLL_INTERVAL
@@ -327,12 +340,15 @@ class Completeness:
         """Return the current gaps, and ask again where that may close one."""
         expects_list = self._connections.arrivals.expects_seeds
         silent = self._sources.unanswered()
-        if expects_list or len(silent) < self._silent_servers:
+        has_new_answer = len(silent) < self._silent_servers
+        if expects_list or has_new_answer:
+            # A server's list may name further nodes, so the search begins again.
             self._has_found_all = False
             self._deadlines.listed_at = now
         self._silent_servers = len(silent)
+        # A server keeps discovery incomplete until it answers, but delays `wait` only while a list is expected.
         limit = now + _MAX_WAIT if expects_list else -inf
-        servers = [_Gap(reason, limit, inf, is_certain=True) for reason in silent]
+        servers = [_Gap(reason, wait_until=limit, expires=inf, is_certain=True) for reason in silent]
         if expects_list and not silent:
             servers.append(_Gap("a discovery backend has not reported yet", limit, limit))
         if self._has_found_all:
@@ -340,7 +356,8 @@ class Completeness:
         gaps = [*self._neighbour_gaps(now), *self._arrival_gaps(now)]
         if not gaps and not expects_list:
             self._has_found_all = True
-            if self._census.senders and now < self._deadlines.started_at + _MAX_WAIT:
+            is_in_time = now < self._deadlines.started_at + _MAX_WAIT
+            if self._census.senders and is_in_time:
                 self._has_met_census = True
                 self._entered_at = -inf
             if not self._sources.is_pending:  # A slow seed has yet to send its census.
@@ -374,8 +391,10 @@ class Completeness:
             expires = max(wait_until, start + age)
             if now < expires:
                 yield _Gap("the node has only just started", wait_until, expires)
-        elif now < quiet_at and (silent := sorted(self._sources.links - self._census.links)):
-            yield _Gap(f"no member has answered on {', '.join(silent)}", quiet_at, quiet_at)
+        elif now < quiet_at:
+            silent_links = sorted(self._sources.links - self._census.links)
+            if silent_links:
+                yield _Gap(f"no member has answered on {', '.join(silent_links)}", quiet_at, quiet_at)
 
     def _mdns_gaps(self, now: float, limit: float, *, lacks_members: bool) -> Iterator[_Gap]:
         """Yield a gap during the first round of mDNS, and hasten that, unless other backends have sufficed."""
@@ -398,7 +417,8 @@ class Completeness:
         limit = self._deadlines.arrivals()
         if arrivals and not arrivals.expects_seeds and now < limit:
             yield _Gap(_describe_unreached(len(arrivals.expected())), limit, limit)
-        if now < (end := min(self._services_due, limit + timeouts.SERVICES.seconds)):
+        end = min(self._services_due, limit + timeouts.SERVICES.seconds)
+        if now < end:
             yield _Gap("a new peer has not listed its services", end, end)
 
 

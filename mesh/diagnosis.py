@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from .trust_mode import Trust
 
 _log = logging.getLogger(__name__)
+REFUSED = "refuses connections; its program has ended, or a firewall blocks its port"
+"""The result of `why_unreached` for a closed port."""
 _LISTEN_AFTER = 0.5
 """Seconds after startup before datagrams from other meshes are collected; most nodes have peers by then."""
 _MAX_BACKOFF = 60.0
@@ -31,6 +33,8 @@ _REFUSED_GRACE = 75.0
 """Seconds before a node that refuses connections is reported; its announcements outlive it by a minute."""
 _MAX_LOGGED = 256
 """Maximum number of logged explanations, because members may announce any number of nodes."""
+_MAX_NAMED = 3
+"""Maximum number of unreachable nodes that one explanation names."""
 _MAX_DATAGRAMS = 256
 """Number of recent datagrams kept for diagnosis."""
 _RECENT_WINDOW = 2.5
@@ -68,19 +72,17 @@ class Diagnosis:
         self._seen_at: dict[str, float] = {}
         """When each endpoint was first found unreachable."""
         self._foreign_datagrams: deque[tuple[float, Datagram, Place]] | None = None
+        """Recent datagrams with their arrival times and sources; None until collecting begins."""
         self._logged: set[str] = set()
         self._overflows = {table.protocol: table.overflows for table in neighbour_tables()}
         """How often each neighbour table had been full when this node started."""
-        self._timers: list[asyncio.TimerHandle] = []
         self._start()
 
     def _start(self) -> None:
         self._backoff = self._log_after
         loop = asyncio.get_running_loop()
-        self._timers = [
-            loop.call_later(_LISTEN_AFTER, self._listen),
-            loop.call_later(self._log_after, self._report),
-        ]
+        self._listen_timer = loop.call_later(_LISTEN_AFTER, self._listen)
+        self._report_timer = loop.call_later(self._log_after, self._report)
 
     def peer_exited(self) -> None:
         """Restart the diagnosis if the last peer has just exited."""
@@ -91,8 +93,8 @@ class Diagnosis:
 
     def stop(self) -> None:
         """Stop collecting and explaining."""
-        for timer in self._timers:
-            timer.cancel()
+        self._listen_timer.cancel()
+        self._report_timer.cancel()
 
     def overheard(self, datagram: Datagram, source: Place) -> None:
         """Handle a datagram that reached the discovery port."""
@@ -109,7 +111,7 @@ class Diagnosis:
         return self._foreign_meshes()
 
     def _failed_connections(self) -> str:
-        first_few = [*self._unreached().items()][:3]
+        first_few = [*self._unreached().items()][:_MAX_NAMED]
         return "; ".join(f"{endpoint} {reason}" for endpoint, reason in first_few)
 
     def _listen(self) -> None:
@@ -123,12 +125,13 @@ class Diagnosis:
             if not self._has_peers() and (reason := self.explain()):
                 self._log_once(reason, f"no other node found: {reason}")
         self._backoff = min(2 * self._backoff, _MAX_BACKOFF)
-        self._timers[1] = asyncio.get_running_loop().call_later(self._backoff, self._report)
+        self._report_timer = asyncio.get_running_loop().call_later(self._backoff, self._report)
 
     def _report_full_tables(self) -> None:
         """Warn of a neighbour table that has overflowed. Linux drops most such datagrams without an error."""
         for table in neighbour_tables():
-            if table.overflows > self._overflows.get(table.protocol, table.overflows):
+            overflows_at_start = self._overflows.get(table.protocol, table.overflows)
+            if table.overflows > overflows_at_start:
                 remedy = larger_table_remedy(table.protocol, table.limit)
                 text = f"this machine's neighbour table is full at {table.limit} entries, so packets are lost"
                 self._log_once(table.protocol, f"{text}; {remedy}")
@@ -161,9 +164,10 @@ class Diagnosis:
             return str(error) if self._interfaces else explain_loopback_only()
         except OSError as error:  # The process has no free descriptors.
             return f"the network interfaces cannot be read: {descriptor_shortage(error) or error.strerror}"
+        for interface in used:
+            if interface.has(Flag.RUNNING) or interface.has(Flag.LOOPBACK):
+                return ""
         names = dict.fromkeys(interface.name for interface in used)
-        if any(interface.has(Flag.RUNNING | Flag.LOOPBACK) for interface in used):
-            return ""
         return f"{' and '.join(names)} has no link; check the cable, the switch or the Wi-Fi"
 
     def _refusals(self) -> str:
@@ -183,16 +187,13 @@ class Diagnosis:
 
         trust = self._trust
         heard = NearbyNodes(trust.beacons() if trust is not None else None)
-        newest = self._foreign_datagrams[-1][0]
+        newest_at, _, _ = self._foreign_datagrams[-1]
         for at, datagram, source in self._foreign_datagrams:
-            if at > newest - _RECENT_WINDOW:
+            if at > newest_at - _RECENT_WINDOW:
                 heard.record(datagram, source)
         has_keys = trust is not None and trust.has_long_term_keys
         found = foreign_nodes(heard.nodes, self._mesh, is_open=trust is None, has_keys=has_keys)
         return "; ".join(f"{text}; {remedy}" for text, remedy in found)
-
-
-REFUSED = "refuses connections; its program has ended, or a firewall blocks its port"
 
 
 def why_unreached(endpoint: str, failure: OSError | None, *, has_hub: bool) -> str:
