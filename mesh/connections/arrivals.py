@@ -44,6 +44,7 @@ class Arrivals:
         self._changed = asyncio.Event()
 
     def __bool__(self) -> bool:
+        # The latest progress comes last, so a search from the end usually stops at once if any node is expected.
         return any(map(self._is_expected, reversed(self._progress_at)))
 
     @property
@@ -66,16 +67,26 @@ class Arrivals:
         for key in list(self._progress_at):
             if self._is_expected(key):
                 expected.append(key)
-            elif key not in self._seeds:  # A seed's time grows once its round trip is known.
-                self._overdue_at[key] = self._deadline(key)
-                del self._progress_at[key]
+            else:
+                self._mark_overdue(key)
         return expected
 
     def count_overdue(self) -> int:
-        """Return how many nodes have just run out of time, without entering or turning out to be unreachable."""
-        self.expected()
+        """Return how many nodes ran out of time in the last `_OVERDUE_MEMORY` seconds.
+
+        Nodes that have since entered, or turned out to be unreachable, do not count.
+        """
+        for key in list(self._progress_at):
+            if not self._is_expected(key):
+                self._mark_overdue(key)
         since = self._loop.time() - _OVERDUE_MEMORY
         return sum(at > since for at in self._overdue_at.values())
+
+    def _mark_overdue(self, key: UUID) -> None:
+        if key in self._seeds:
+            return  # A seed's time grows once its round trip is known.
+        self._overdue_at[key] = self._deadline(key)
+        del self._progress_at[key]
 
     def announced(self, uuid: UUID) -> None:
         """Expect a covey node on its first announcement only, so that attempts to find a lost node delay no caller."""

@@ -46,8 +46,9 @@ _LOOKUP_INTERVAL = 1.0
 _POLL_INTERVAL = 0.3
 """Seconds until a dial-back is considered again, after it was held back, refused or not answered."""
 _SLOW_DIAL = 1.5
+"""Seconds of dialing after which the round trip is measured again."""
 _TIMING_INTERVAL = 4.0
-"""Seconds of dialing after which the round trip is measured again, and between further measurements."""
+"""Seconds between further measurements during the same dial."""
 _QUIET_PATH: dict[str, Any] = {"tcp_keepalive_idle": 3, "tcp_keepalive_cnt": 2}
 """Saves idle packets on the usual kind of connection, a direct one for topics. A dead path shows as soon. Rarer probes
 would need a longer `tcp_maxrt`, which a request just before the verdict would double to more than 10 s."""
@@ -120,8 +121,10 @@ class Dialer:
             async with timers.timeout(timeout) as limit:
                 on_notified = partial(_lift, limit, notified)
                 sock, _ = await client.call(uuid, Target.MAILBOX, others, on_notified)
-        except OSError as error:
-            return isinstance(error, ConnectionAbortedError)
+        except ConnectionAbortedError:
+            return True  # It is registered, but does not answer.
+        except OSError:
+            return False
         sock.close()
         return True
 
@@ -170,7 +173,9 @@ class Dialer:
         finally:
             if early_lookup is not None:
                 early_lookup.cancel()
-        return await self._watch_at_hub(record, at_port, interim) if is_registered else found
+        if not is_registered:
+            return Evidence.REFUSED
+        return await self._watch_at_hub(record, at_port, interim)
 
     async def _look_up(self, record: PeerRecord) -> bool:
         """Return whether a hub knows a peer, unless this node leaves that question to others."""
@@ -192,10 +197,13 @@ class Dialer:
             interim(Evidence.ACCEPTS)
         while record.is_evasive:
             await asyncio.sleep(_LOOKUP_INTERVAL)
-            if (found := await at_port()) is not Evidence.REFUSED:
+            found = await at_port()
+            if found is not Evidence.REFUSED:
                 return found
             due = self.driver.clock() + self._lookup_timeout(record)
-            if await self.is_at_hub(record.uuid, asks_peers=self._dialing.plan_probe(record).asks_peers):
+            plan = self._dialing.plan_probe(record)
+            is_registered = await self.is_at_hub(record.uuid, asks_peers=plan.asks_peers)
+            if is_registered:
                 self._dialing.found_at_hub(record)
             elif record.is_evasive and self._dialing.is_lookup_conclusive(due):
                 return Evidence.REFUSED
@@ -230,7 +238,7 @@ class Dialer:
                 ends_at = clock() + timeout
                 await asyncio.wait((asking,), timeout=timeout)
                 if asking.done():
-                    asking.result()
+                    asking.result()  # This raises OSError if the dial-back has failed.
                     return Evidence.GREETS
                 is_unconfirmed = self._are_notices_confirmed and not record.silence.is_open
                 if is_unconfirmed and self._dialing.plan_probe(record).is_silent:
@@ -318,6 +326,7 @@ class _PeerTransport(TcpTransport):
     async def _connect(
         self, endpoint: str, options: StreamOptions, delay: float, failed: asyncio.Event
     ) -> tuple[socket.socket, tuple[bool, Hub | None]]:
+        """Connect directly, after `delay` seconds. Return the socket, and the route as (is direct, hub)."""
         if delay:
             await asyncio.sleep(delay)
         sock = None
@@ -338,6 +347,7 @@ class _PeerTransport(TcpTransport):
     async def _dial_back(
         self, head_start: float, direct_failed: asyncio.Event
     ) -> tuple[socket.socket, tuple[bool, Hub | None]]:
+        """Ask for a dial-back, once the direct route has failed or had its head start. Return as `_connect` does."""
         if head_start:
             await timers.wait_event(direct_failed, head_start)
         failure: OSError | None = None

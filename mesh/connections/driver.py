@@ -109,7 +109,8 @@ class PeerDriver(MembershipHost, ABC):
             del tasks[key]
 
         tasks = self._background.setdefault(kind, {})
-        if key not in tasks and len(tasks) < limit:
+        has_room = len(tasks) < limit
+        if has_room and key not in tasks:
             tasks[key] = asyncio.create_task(run(), name=kind)
 
     # -- actions, events and time
@@ -123,10 +124,12 @@ class PeerDriver(MembershipHost, ABC):
                 if not action:
                     break
                 try:
-                    if not self.membership.perform(action):
+                    is_done = self.membership.perform(action)
+                    if not is_done:
                         self._perform(action)
                 except Exception as error:
                     note("an action for a peer", error)
+                    # Any other action happens only once, so without it the two nodes have to start again.
                     is_repeated = isinstance(action, SendPing | SendIndirectProbe | Probe | SendReport)
                     if not is_repeated:
                         table.departures.abandon(action.uuid)
@@ -186,6 +189,7 @@ class PeerDriver(MembershipHost, ABC):
         with contained("actions for peers"):
             self.process_actions()
         if self.timer.handle is None:
+            # An error may have kept the timer from being set. The delay keeps a lasting one from spinning the loop.
             self.timer.set(max(self._next_timeout(), now + self.config.timings.late))
 
     # -- hubs
@@ -266,6 +270,7 @@ class PeerDriver(MembershipHost, ABC):
                 report(await port_failure(place, timeout, owner, timed))
             self.flush()
 
+        # With a unique key, no check is skipped as a duplicate.
         self._spawn("the check of a port", key=object(), work=check)
 
     def has_relays(self, besides: UUID | None = None) -> bool:

@@ -53,6 +53,7 @@ _ARRIVAL_POLL_INTERVAL = 0.05
 _MAX_LOOKUPS = 32
 """Maximum concurrent lookups at hubs; the other nodes wait for their next retry."""
 _MAX_DIAL_BACKS = 64
+"""Maximum concurrent connection attempts that peers have asked for by datagram; further requests are ignored."""
 
 
 class Connections(PeerDriver):
@@ -178,8 +179,11 @@ class Connections(PeerDriver):
         """Adopt a peer's connection that was accepted before `open`, or that came through a hub."""
         from .port_owner import answer_owner_query
 
-        if not self.is_open and answer_owner_query(sock, self.config.uuid):
-            return
+        if not self.is_open:
+            # A query for the port's owner is no reason to load the connection machinery.
+            was_query = answer_owner_query(sock, self.config.uuid)
+            if was_query:
+                return
         listener = self.open().listener
         if target == MAILBOX:
             listener.router.adopt(sock, address)
@@ -190,8 +194,9 @@ class Connections(PeerDriver):
         """Return why nodes that were announced cannot be reached, by endpoint."""
         if not self.is_open:
             return {}
+        has_hub = self.has_relays()
         return {
-            record.endpoint: why_unreached(record.endpoint, record.path.failure, has_hub=self.has_relays())
+            record.endpoint: why_unreached(record.endpoint, record.path.failure, has_hub=has_hub)
             for record in self.membership.dialing.unreached()
         }
 
@@ -274,10 +279,13 @@ class Connections(PeerDriver):
         """Whether a connection to a peer was relayed by a hub that has exited."""
         if not self.is_open:
             return False
-        relayed = (record.path for record in self.table.peers.values() if record.path.relays)
-        hubs = {relay.uuid for path in relayed for relay in path.relays.values() if relay.uuid is not None}
-        hubs.discard(self.table.own)
-        return any(hub not in self.table for hub in hubs)
+        for record in self.table.peers.values():
+            for relay in record.path.relays.values():
+                if relay.uuid is None or relay.uuid == self.table.own:
+                    continue
+                if relay.uuid not in self.table:
+                    return True
+        return False
 
     def as_events(self) -> list[Event]:
         """Return the current peers as synthetic events, for late readers."""
@@ -305,8 +313,9 @@ class Connections(PeerDriver):
         if HEADER_SILENCE in advertisement.headers:
             # The interface goes down between two access points, which is when the time is needed.
             current.setdefault(HEADER_SILENCE, advertisement.headers[HEADER_SILENCE])
-        if headers | current != advertisement.headers:
-            self.announce(headers=headers | current)
+        headers |= current
+        if headers != advertisement.headers:
+            self.announce(headers=headers)
 
     def announce_subscribing(self, *, subscribes: bool) -> None:
         """State whether this node subscribes to any topic, in announcements and over connections."""

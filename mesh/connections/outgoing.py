@@ -275,8 +275,13 @@ class OutgoingConnection:
     def undelivered(self) -> int:
         """Number of the application's whispers and shouts that were not sent yet."""
         in_dealer = islice(reversed(self._sent), self._count_in_dealer())
-        queue = chain(in_dealer, islice(self._queue, self._retransmissions, None))
-        return sum(len(frames) > 1 and is_application_message(frames[1:2]) for frames in queue)
+        never_sent = islice(self._queue, self._retransmissions, None)
+        count = 0
+        for frames in chain(in_dealer, never_sent):
+            content = frames[1:2]  # The first frame is the ZRE command.
+            if content and is_application_message(content):
+                count += 1
+        return count
 
     def _count_in_dealer(self) -> int:
         """Return how many messages wait in the DEALER of an established connection, which may be closing."""
@@ -316,7 +321,7 @@ class OutgoingConnection:
         """
         self._task = asyncio.current_task()
         self._warning_timer.reset()
-        if self._dealer is not None:
+        if self._dealer is not None:  # An earlier run has failed, and its DEALER may have held messages.
             self.redial(self.endpoint)
         try:
             while not self._closed:
@@ -350,6 +355,7 @@ class OutgoingConnection:
             if self._is_up:
                 self._lingering = dealer
                 unsent = await dealer.close(int(1000 * self._linger))
+                # What the DEALER could not send returns to the queue, where `undelivered` counts it.
                 for _ in range(min(unsent, len(self._sent))):
                     self._queue.appendleft(self._sent.pop())
                 self._lingering = None
@@ -502,6 +508,7 @@ class OutgoingConnections:
             if self._running:
                 await asyncio.wait(self._running)
         finally:
-            if unsent := sum(connection.undelivered for connection in connections.values()):
+            unsent = sum(connection.undelivered for connection in connections.values())
+            if unsent:
                 self.undelivered += unsent
                 _log.warning("whispers and shouts that were not sent before this node left: %d", unsent)

@@ -18,6 +18,7 @@ from covey.errors import EndpointError
 from covey.transports.lookup import lookup
 
 _HEAD = MAGIC + b"\x08\x00\x08"
+"""The header of IDENTIFY: kind 8, and a content length of 8 bytes for the digest of a uuid."""
 _YES = b"\x01"
 _NO = b"\x02"
 
@@ -45,5 +46,6 @@ def answer_owner_query(sock: socket.socket, own: UUID) -> bool:
     if len(query) < len(expected) or not query.startswith(_HEAD):
         return False
     with sock, suppress(OSError):
-        sock.send(_YES if sock.recv(len(expected)) == expected else _NO)
+        query = sock.recv(len(expected))  # So far, it has only been peeked at.
+        sock.send(_YES if query == expected else _NO)
     return True

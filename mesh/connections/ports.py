@@ -58,14 +58,15 @@ class Ports:
         self._acceptors: list[Acceptor] = []
         try:
             self.mailbox = self.range.bind(partial(_listen_for_mailbox, addresses), parity=0)
-            is_full = self.mailbox[0].getsockname()[1] not in self.range
+            # The mailbox gets a port outside the range only if none is free there, so a second search is pointless.
+            is_full = _port_of(self.mailbox[0]) not in self.range
             topics_range = ANY_PORT if is_full else self.range
             self.topics = topics_range.bind(partial(_listen_together, addresses))
         except OSError as error:
             self.close()
             raise _resource_error(addresses, error) from error
-        self.port: int = self.mailbox[0].getsockname()[1]
-        self.topics_port: int = self.topics[0].getsockname()[1]
+        self.port = _port_of(self.mailbox[0])
+        self.topics_port = _port_of(self.topics[0])
 
     @property
     def endpoint(self) -> str:
@@ -116,7 +117,8 @@ class Ports:
             else:
                 from covey.endpoint import TcpAddress
 
-                adopt(sock, is_for_topics, str(TcpAddress(where[0], where[1])))
+                host, port = where[:2]
+                adopt(sock, is_for_topics, str(TcpAddress(host, port)))
 
         delay = _HANDOVER_DELAY if len(self._pending) < _MAX_PENDING else 0.0
         self._pending[sock] = loop.call_later(delay, hand_over)
@@ -145,9 +147,12 @@ class Ports:
             return False  # It may be back in a moment.
         if not found or not self.addresses:
             return False
-        self.addresses[:] = found
-        added = [self._add_address(one) for one in found if one not in self._bound_addresses]
-        return any(added)
+        self.addresses[:] = found  # `OwnAddresses` shares this list.
+        has_added = False
+        for address in found:
+            if address not in self._bound_addresses:
+                has_added |= self._add_address(address)
+        return has_added
 
     def _add_address(self, address: str) -> bool:
         try:
@@ -166,6 +171,11 @@ class Ports:
             sock.close()
         self.mailbox = []
         self.topics = []
+
+
+def _port_of(sock: socket.socket) -> int:
+    port: int = sock.getsockname()[1]
+    return port
 
 
 def _is_closed(sock: socket.socket) -> bool:
@@ -208,7 +218,7 @@ def _listen_together(addresses: Sequence[str], port: int, may_reuse: bool) -> li
         try:
             sock = _listen_at(address, port, may_reuse=may_reuse or is_optional)
             bound.append(sock)
-            port = sock.getsockname()[1]
+            port = _port_of(sock)  # If the system has chosen it, the other addresses need the same one.
         except OSError as error:
             if is_optional and error.errno != errno.EADDRINUSE:
                 continue  # This machine has no IPv6.

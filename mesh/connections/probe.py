@@ -40,6 +40,7 @@ _MAX_CONCURRENT = 256
 _ATTEMPTS = 5
 """Connection attempts per probe, because the kernel takes a second to retransmit a lost SYN."""
 _MAX_REPEATS = 2
+"""Further timeouts for which a probe keeps its first attempt open, because a path may have become slow."""
 _HELD = 60.0
 """Seconds to wait for a greeting on an accepted connection before the next probe."""
 _RECHECKS = (0.01, 0.05, 0.2, 0.5)
@@ -82,7 +83,10 @@ async def probe(
         with closing(_Attempts(family, where)) as attempts:
             found = await attempts.make(timeout)
             for _ in range(_MAX_REPEATS):
-                if found is not Evidence.SILENT or not is_repeated():
+                if found is not Evidence.SILENT:
+                    break
+                goes_on = is_repeated()
+                if not goes_on:
                     break
                 found = await attempts.make(timeout)
             if isinstance(found, Evidence):
@@ -91,7 +95,7 @@ async def probe(
             result = await _wait_for_greeting(found)
             while result is Evidence.ACCEPTS and is_renewed():
                 result = await _wait_for_greeting(found)
-        if result is not None:
+        if result is not None:  # Otherwise it was closed without a greeting, and the port is tried again.
             return result
     return Evidence.ACCEPTS
 
@@ -164,10 +168,12 @@ class _Attempts:
 
     def _ended(self, sock: socket.socket, error: int | None) -> None:
         """Take an attempt's result. Errors other than a refusal are ignored, because the next attempt may succeed."""
-        if error != 0:
+        is_connected = error == 0
+        if not is_connected:
             self._close(sock)
-        if error in (0, errno.ECONNREFUSED) and self._found is None:
-            self._found = Evidence.REFUSED if error else sock
+        is_conclusive = is_connected or error == errno.ECONNREFUSED
+        if is_conclusive and self._found is None:
+            self._found = sock if is_connected else Evidence.REFUSED
             self._finished.set()
 
     def _close(self, sock: socket.socket) -> None:
@@ -222,7 +228,8 @@ class Prober:
         if uuid in self._accepted:  # Otherwise it would overrule the final result, which came in between.
             self._report(uuid, Evidence.ACCEPTS)
 
-    def _is_renewed(self, uuid: UUID) -> bool:
+    def _take_renewal(self, uuid: UUID) -> bool:
+        """Return whether another probe of a peer has been requested, and begin a new period."""
         is_renewed = uuid in self._renewed
         self._renewed.discard(uuid)
         return is_renewed
@@ -233,17 +240,22 @@ class Prober:
         is_reported = False
 
         def is_repeated() -> bool:
+            """Report a timeout; return whether the receiver has reacted by requesting another probe."""
             nonlocal is_reported
             self._renewed.discard(uuid)
             self._accepted.discard(uuid)
             self._report(uuid, Evidence.SILENT)
-            is_reported = not self._is_renewed(uuid)
-            return not is_reported
+            is_renewed = self._take_renewal(uuid)
+            is_reported = not is_renewed  # The probe then ends with this result, which must not count twice.
+            return is_renewed
 
         async def probe_port() -> Evidence:
             accepted = partial(interim, Evidence.ACCEPTS)
-            result = await probe(endpoint, timeout, accepted, partial(self._is_renewed, uuid), is_repeated)
-            is_taken = result is Evidence.GREETS and await has_other_owner(endpoint, uuid, 2 * timeout)
+            result = await probe(endpoint, timeout, accepted, partial(self._take_renewal, uuid), is_repeated)
+            if result is not Evidence.GREETS:
+                return result
+            # Any node sends the same greeting, including one that has taken over the port of a dead peer.
+            is_taken = await has_other_owner(endpoint, uuid, 2 * timeout)
             return Evidence.REFUSED if is_taken else result
 
         with contained("a probe of a peer"):

@@ -70,6 +70,7 @@ class ZreIo:
         self._listener = listener
         self._topics = topics
         self._has_backlog = False
+        """Whether messages wait in the ROUTER's queue. New ones are then queued too, so that they stay in order."""
         core = ZreCore(own, config.timings, self._table, driver.membership.own_groups)
         self.core = core
         if config.trust is not None:
@@ -88,7 +89,8 @@ class ZreIo:
         listener.router.shares_port = MAGIC, self._accept_relay_message
 
     def _accept_relay_message(self, sock: socket.socket) -> None:
-        if not answer_owner_query(sock, self._table.own):
+        was_query = answer_owner_query(sock, self._table.own)
+        if not was_query:
             self._driver.answers.accept(sock)
 
     async def read_mailbox(self) -> None:
@@ -122,8 +124,10 @@ class ZreIo:
 
     def perform(self, action: Action) -> None:
         """Open, close or write to an outgoing connection."""
-        if isinstance(action, Redial) and self._replace_stuck(action):
-            return
+        if isinstance(action, Redial):
+            is_replaced = self._replace_stuck(action)
+            if is_replaced:
+                return
         if isinstance(action, Connect) and action.uuid not in self._table:
             self._driver.arrivals.announced(action.uuid)
         self.outgoing.perform(action)
@@ -179,7 +183,8 @@ class ZreIo:
         """Replace the connections to a peer that take the direct path if it has failed, and a hub otherwise."""
         uuid = record.uuid
         path = record.path
-        if (Target.TOPICS in path.relays) != path.is_indirect:
+        are_topics_relayed = Target.TOPICS in path.relays
+        if are_topics_relayed != path.is_indirect:
             self._topics.reconnect_peer(uuid)
         if path.is_indirect:
             self.outgoing.perform(Redial(uuid, record.endpoint))
