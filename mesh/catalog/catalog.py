@@ -47,6 +47,7 @@ _LOSSES = frozenset({"expired", "link lost", "not responding", "messages lost", 
 _EXPULSIONS = frozenset(get_args(ExpulsionReason))
 _STILL_STARTING = "the node is still discovering its peers"
 _SHARED_NAME = "%d machines are named %s (%s), so DNS and Ansible use that name for none of them; rename them"
+_MAX_LOGGED_ADDRESSES = 8
 _OWN_ROUTE = Route(is_heard=True, is_local=True)
 
 _Home = tuple[str, str, bytes | None]
@@ -81,10 +82,13 @@ class Catalog:
         self._bus = bus
         self._loop = asyncio.get_running_loop()
         self._is_settled = False
+        """Whether the first wait for discovery has ended."""
         self._is_overdue = False
+        """Whether discovery was still being waited for `_PATIENCE` seconds after that."""
         self._has_warned = False
         self._is_closed = False
         self._stale: set[UUID] = set()
+        """The nodes whose instances `_update` has to derive again."""
         self._entries: dict[UUID, NodeEntries] = {}
         """The nodes that represent a machine or offer ports."""
         self._homes: dict[UUID, _Home] = {}
@@ -159,7 +163,7 @@ class Catalog:
         self, name: str, tags: str | Iterable[str], count: int, timeout: float | None, *, unhealthy: bool
     ) -> list[Instance]:
         """Implement `Node.find`."""
-        name = name and wire.checked_name(name)
+        name = _checked_query(name)
         tags = checked_tags(tags)
         deadline = None if timeout is None else self._loop.time() + timeout
         while True:
@@ -176,8 +180,11 @@ class Catalog:
                 if self.can_answer(is_empty=not usable):
                     self._discovery.warn_of_missing()
                     return result
-            if not await self._wait_change_until(name, deadline):
-                reasons = [f"{len(usable)} of {count} are healthy"] if len(usable) < count else []
+            had_time = await self._wait_change_until(name, deadline)
+            if not had_time:
+                reasons = []
+                if len(usable) < count:
+                    reasons.append(f"{len(usable)} of {count} are healthy")
                 reasons += self._discovery.missing()
                 raise TimeoutError("; ".join(reasons) or _STILL_STARTING)
 
@@ -193,7 +200,8 @@ class Catalog:
             is_probing = any(instance.node in fresh or instance.reason == CHECKING for instance in found)
             if not is_probing:
                 return found
-            if not await self._wait_change_until(name, deadline):
+            had_time = await self._wait_change_until(name, deadline)
+            if not had_time:
                 return found
 
     async def _wait_change_until(self, name: str, deadline: float | None) -> bool:
@@ -207,7 +215,7 @@ class Catalog:
 
     def follow(self, name: str, tags: str | Iterable[str]) -> InstanceWatch:
         """Implement `Node.follow`."""
-        return InstanceWatch(self, name and wire.checked_name(name), checked_tags(tags))
+        return InstanceWatch(self, _checked_query(name), checked_tags(tags))
 
     async def wait_until_known(
         self, name: str | None, tags: Collection[str], timeout: float
@@ -218,8 +226,10 @@ class Catalog:
         read = partial(index.ports, tags) if name is None else partial(index.named, name, tags, lost=True)
         while True:
             found = await self._probed(name or "", read, deadline)
-            is_known = self.can_answer(is_empty=not healthy(found))
-            if is_known or not await self._wait_change_until(name or "", deadline):
+            if self.can_answer(is_empty=not healthy(found)):
+                return found
+            had_time = await self._wait_change_until(name or "", deadline)
+            if not had_time:
                 return found
 
     def ports(self) -> list[Instance]:
@@ -287,11 +297,13 @@ class Catalog:
                 self._store(uuid, self._instances_of(uuid))
 
     def _store(self, uuid: UUID, instances: Collection[Instance]) -> None:
-        if changed := self.index.update(uuid, instances):
-            self.version += 1
-            if "" in changed:  # Machines are listed under the empty name.
-                self._have_machines_changed = True
-            self._wake(changed)
+        changed = self.index.update(uuid, instances)
+        if not changed:
+            return
+        self.version += 1
+        if "" in changed:  # Machines are listed under the empty name.
+            self._have_machines_changed = True
+        self._wake(changed)
 
     def _path_changed(self, uuid: UUID) -> None:
         self._refresh(uuid)
@@ -307,20 +319,24 @@ class Catalog:
         self.index.expire(self._loop.time())
         self._paths.repeat()
         for uuid, entries in self._entries.items():
-            if uuid in records and route_to(self._connections, records[uuid], self.networks) != entries.route:
+            if uuid not in records:
+                continue  # It is this node, or has exited.
+            route = route_to(self._connections, records[uuid], self.networks)
+            if route != entries.route:
                 self._refresh(uuid)
         self.warn_of_shared_names()
 
     def warn_of_shared_names(self) -> None:
         """Log each name that several machines have begun to use."""
-        if self._have_machines_changed:
-            known = self._shared_names
-            self._have_machines_changed = False
-            shared = shared_names(self.index.named(""))
-            self._shared_names = shared
-            for name in shared.keys() - known:
-                addresses = ", ".join(shared[name][:8])
-                _log.warning(_SHARED_NAME, len(shared[name]), name, addresses)
+        if not self._have_machines_changed:
+            return
+        self._have_machines_changed = False
+        known = self._shared_names
+        shared = shared_names(self.index.named(""))
+        self._shared_names = shared
+        for name in shared.keys() - known:
+            addresses = ", ".join(shared[name][:_MAX_LOGGED_ADDRESSES])
+            _log.warning(_SHARED_NAME, len(shared[name]), name, addresses)
 
     # -- from nodes to instances
 
@@ -351,7 +367,8 @@ class Catalog:
         machine, permissions, key = self._identify(peer, details)
         tags = tags_of(peer, permissions)
         home = None if details is None else (details.id, details.host, key)
-        shared = self._share_tags(uuid, home, tags if HEADER_HOST in peer.headers else ())
+        stands_for_machine = HEADER_HOST in peer.headers
+        shared = self._share_tags(uuid, home, tags if stands_for_machine else ())
         return entries.instances(peer, machine, permissions, {*tags, *shared}, self.networks)
 
     def _share_tags(self, uuid: UUID, home: _Home | None, tags: tuple[str, ...]) -> set[str]:
@@ -369,6 +386,7 @@ class Catalog:
             if not self._machine_tags[place]:
                 del self._machine_tags[place]
             elif has_changed:
+                # The instances of the machine's other nodes carry its tags too.
                 for other in self._machine_tags[place].keys() - {uuid}:
                     self._refresh(other)
         if home is None:
@@ -430,6 +448,11 @@ class InstanceWatch:
                     return found
                 await catalog.wait_change(self._name)
         raise StopAsyncIteration
+
+
+def _checked_query(name: str) -> str:
+    """Validate and return the name in a query. It may be empty, which asks for the machines."""
+    return wire.checked_name(name) if name else name
 
 
 def _chosen_name(peer: Peer, details: wire.Details | None) -> str:

@@ -26,6 +26,7 @@ _NAMED = ("listens", "tcp", "none")
 _MAX_OUTPUT = 64 << 10
 """Maximum bytes kept from a program's output, or read from an HTTP response."""
 _BODY_TIMEOUT = 0.1
+"""Seconds for which the rest of an HTTP response is read after its status line."""
 _SNAPSHOT_AGE = 0.05
 """Seconds for which checks share one list of the listening ports."""
 _MAX_WEB_SERVERS = 4096
@@ -93,6 +94,7 @@ class Checker:
             return _without_listener(listening[port], hosts, port), output
         if listening:
             return _without_listener(listening.get(port, ()), hosts, port), ""
+        # Without a list of listeners, "listens" falls back to connecting, as "tcp" does.
         path = check if check.startswith("/") else ""
         results = await asyncio.gather(*(self._try(TcpAddress(host, port), path, timeout) for host in hosts))
         return {host: result for host, result in zip(hosts, results, strict=True) if result is not None}, ""
@@ -118,9 +120,11 @@ class Checker:
         # nginx and Go answer plain HTTP on an HTTPS port with status 400.
         may_need_tls = status == _BAD_REQUEST and not uses_tls
         is_in_doubt = not status or may_need_tls
-        if is_in_doubt and (other := await _get(target, path, uses_tls=not uses_tls)):
-            status = other
-            self._uses_tls[key] = not uses_tls
+        if is_in_doubt:
+            other_status = await _get(target, path, uses_tls=not uses_tls)
+            if other_status:
+                status = other_status
+                self._uses_tls[key] = not uses_tls
         if not 200 <= status < 300:
             answer = f"status {status}" if status else "no HTTP response"
             raise CheckFailed(f"GET {path} got {answer}")
@@ -138,7 +142,7 @@ class Checker:
             self._snapshot = loop.run_in_executor(None, listening_addresses)
             self._snapshot_at = loop.time()
         try:
-            return await asyncio.shield(self._snapshot)
+            return await asyncio.shield(self._snapshot)  # Other checks may be waiting for it too.
         except OSError:
             return {}
 
@@ -180,7 +184,8 @@ async def _get(target: TcpAddress, path: str, *, uses_tls: bool) -> int:
             await writer.start_tls(_tls_context())
         headers = f"Host: {target}\r\nUser-Agent: covey health check\r\nConnection: close\r\n"
         writer.write(f"GET {path} HTTP/1.1\r\n{headers}\r\n".encode())
-        if (status := _STATUS_LINE.match(await reader.readline())) is None:
+        status = _STATUS_LINE.match(await reader.readline())
+        if status is None:
             return 0
         with suppress(OSError, EOFError):  # Closing with unread data would make the server log a reset.
             async with timers.timeout(_BODY_TIMEOUT):
@@ -211,7 +216,8 @@ async def _output_of(program: Sequence[str]) -> str:
             assert process.stdout is not None
             assert process.stderr is not None
             (output, end), (_, errors) = await asyncio.gather(_read(process.stdout), _read(process.stderr))
-            if status := await process.wait():
+            status = await process.wait()
+            if status:
                 reason = f"{program[0]} {exit_text(status)}"
                 if last_line := _last_line(errors) or _last_line(end):
                     reason += f": {last_line}"

@@ -17,9 +17,10 @@ from .wire import Details, is_loopback
 CHECKING = "this machine is still checking whether it can reach the address"
 BEHIND_NAT = "its node is behind NAT or a relay; `covey offer --address` can name a forwarded port"
 _ON_LINK, _IN_TUNNEL, _ROUTE_OF_MESH, _ROUTED, _TRANSLATED = range(5)
+"""The ranks of addresses, the best first."""
 
 Verdict = Callable[[str], bool | None]
-"""Returns whether an address answers; None until that is known."""
+"""Returns whether an address answers; None until that is known. Asking starts probes of that address."""
 
 
 class Route(Value):
@@ -72,10 +73,16 @@ def choose(
     for host in sorted(ranks, key=lambda host: ranks[host]):
         if route.is_heard_at(host) and host in hosts:
             usable.append(host)
-        elif any(_is_same_family(host, other) for other in usable):
-            if ranks[host] <= _IN_TUNNEL and answers(host):
+            continue
+        has_better = any(_is_same_family(host, other) for other in usable)
+        is_near = ranks[host] <= _IN_TUNNEL
+        if has_better and not is_near:
+            continue  # It would not be listed, so it is not probed.
+        verdict = answers(host)
+        if has_better:
+            if verdict:
                 spare.append(host)
-        elif verdict := answers(host):
+        elif verdict:
             usable.append(host)
         elif verdict is None:
             is_pending = True
@@ -107,7 +114,8 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
         return Choice((host,))
     address = ip_address(host)
     networks = [ip_interface(entry).network for entry in (*details.addresses, *details.inner)]
-    if _is_behind_nat(details, route) and any(address in network for network in networks):
+    is_in_its_network = any(address in network for network in networks)
+    if is_in_its_network and _is_behind_nat(details, route):
         return Choice(reason=BEHIND_NAT)
     # A link-local address of a distant node is some other device here, such as a cloud's metadata service.
     may_be_probed = route.is_on_link or not address.is_link_local

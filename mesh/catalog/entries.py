@@ -23,6 +23,9 @@ from .paths import Paths
 
 _INTERNAL_GROUPS = ("$covey/", SEALED_GROUP_PREFIX)
 _MAX_PROBED_PORTS = 6 if CONNECTS_UNNOTICED else 2
+"""Maximum offered ports that a probe of one address tries; fewer on systems where their programs notice it."""
+_MAX_MACHINE_ID = 32
+"""Characters that are kept of the id that a node states for its machine."""
 _NO_DETAILS = wire.PortDetails()
 _ALL_HOSTS = -1
 """The bit mask that selects every address of a node."""
@@ -76,6 +79,7 @@ class NodeEntries:
         self._paths = paths
         self._text = ""
         self._heard_at = ""
+        """The address from which the node's packets came at the last update; empty if none did."""
         self._once_used: set[str] = set()
         """Addresses that have worked. If they stop answering, their ports are down, not hidden."""
 
@@ -89,16 +93,19 @@ class NodeEntries:
         self, peer: Peer, machine: str, permissions: Permissions, tags: Collection[str], networks: Networks
     ) -> list[Instance]:
         """Return the machine of the node, if it represents one, and its ports."""
-        offers = [
-            (service, offered)
-            for service in peer.services
-            if (offered := _decode(service)) is not None and permissions.allow(Action.OFFER, service)
-        ]
+        offers = []
+        for service in peer.services:
+            offered = _decode(service)
+            if offered is None:
+                continue  # It is not an offered port.
+            if permissions.allow(Action.OFFER, service):
+                offers.append((service, offered))
         if HEADER_HOST in peer.headers:
+            # A machine is listed like a port, with the empty name and port 0.
             offers.append(("", wire.OfferedPort("", 0, is_up=True)))
         live_state: State = "up" if peer.liveness is Liveness.ALIVE else "silent"
         shared_tags = tuple(sorted(tags))
-        machine_id = self.details.id[:32] if self.details else ""
+        machine_id = self.details.id[:_MAX_MACHINE_ID] if self.details else ""
         instances = []
         used = set[str]()
         for offered, extra, hosts, choice in self._choose_all(peer, offers, networks):
@@ -120,10 +127,19 @@ class NodeEntries:
             used.update(addresses)
             own_tags = list(filter(permissions.may_shout_to, offered.tags))
             all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else shared_tags
-            where = machine, (addresses or hosts)[0], offered.port
-            instances.append(
-                Instance(offered.name, *where, state, all_tags, peer.uuid, addresses, reason, machine_id)
+            instance = Instance(
+                name=offered.name,
+                machine=machine,
+                address=addresses[0] if addresses else hosts[0],
+                port=offered.port,
+                state=state,
+                tags=all_tags,
+                node=peer.uuid,
+                addresses=addresses,
+                reason=reason,
+                machine_id=machine_id,
             )
+            instances.append(instance)
         self._once_used = used
         return instances
 
@@ -171,10 +187,11 @@ class NodeEntries:
 
 
 def _hosts_at(place: int | str, hosts: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the addresses that a bit mask selects, or the given address."""
+    """Return the given address, or those that a bit mask selects; all if it selects none."""
     if isinstance(place, str):
         return (place,)
-    return tuple(host for bit, host in enumerate(hosts) if place >> bit & 1) or hosts
+    selected = tuple(host for bit, host in enumerate(hosts) if place & (1 << bit))
+    return selected or hosts
 
 
 def _guess(peer: Peer, route: Route, given: str) -> tuple[tuple[str], Choice] | None:

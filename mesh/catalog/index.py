@@ -69,11 +69,18 @@ class InstanceIndex:
     def remember_lost(self, node: UUID, now: float, *, has_vanished: bool = True) -> None:
         """Keep listing ports of a node as lost after `update` has removed them: all, or only those that failed."""
         for instance in self._by_node.get(node, ()):
-            is_lost = instance.state == "lost" or (has_vanished and instance.state != "hidden")
-            if instance.port and is_lost and not self._is_also_offered(instance):
-                reason = instance.reason if instance.state == "lost" else "its node vanished"
-                lost = replace(instance, state="lost", tags=instance.tags[:_MAX_LOST_TAGS], reason=reason)
-                self._lost[instance.name, instance.address, instance.port] = lost, now + KEEP_LOST
+            if not instance.port:
+                continue  # It is a machine.
+            if instance.state == "lost":
+                reason = instance.reason
+            elif has_vanished and instance.state != "hidden":
+                reason = "its node vanished"
+            else:
+                continue
+            if self._is_also_offered(instance):
+                continue  # Another node still reports the state of this port.
+            lost = replace(instance, state="lost", tags=instance.tags[:_MAX_LOST_TAGS], reason=reason)
+            self._lost[instance.name, instance.address, instance.port] = lost, now + KEEP_LOST
 
     def _is_also_offered(self, instance: Instance) -> bool:
         endpoint = instance.address, instance.port
@@ -94,12 +101,13 @@ class InstanceIndex:
         """Return the instances of a name that have all the tags, sorted by machine, address and port."""
         live = self._by_name.get(name, ())
         if lost:
-            found = _merged([*live, *(entry for entry, _ in self._lost.values() if entry.name == name)])
+            remembered = [entry for entry, _ in self._lost.values() if entry.name == name]
+            found = _merged([*live, *remembered])
         elif live and name in self._merged:
             found = self._merged[name]
         else:
             found = _merged(instance for instance in live if instance.state != "lost")
-            if found:
+            if found:  # Otherwise queries for unknown names would grow the cache without limit.
                 self._merged[name] = found
         if not tags:
             return found.copy()
@@ -125,7 +133,8 @@ def _merged(instances: Iterable[Instance]) -> list[Instance]:
             found.append(reports[0])
         else:
             found.append(reduce(_joined, sorted(reports, key=_precedence)))
-    if not found or found[0].port:
+    are_machines = bool(found) and not found[0].port
+    if not are_machines:
         return found
     machines = []
     for _, namesakes in groupby(found, attrgetter("machine")):
@@ -142,9 +151,11 @@ def _machines(namesakes: Iterable[Instance]) -> list[Instance]:
     machines: list[Instance] = []
     positions: dict[str, int] = {}
     for entry in sorted(namesakes, key=lambda instance: _RANKS[instance.state]):
+        # Entries are the same machine if they share its id or an address. Earlier releases state no id.
         marks = (entry.machine_id, *entry.addresses) if entry.machine_id else entry.addresses
-        position = next((positions[mark] for mark in marks if mark in positions), len(machines))
-        if position == len(machines):
+        position = next((positions[mark] for mark in marks if mark in positions), None)
+        if position is None:
+            position = len(machines)
             machines.append(entry)
         else:
             machines[position] = _joined(machines[position], entry)
@@ -153,6 +164,7 @@ def _machines(namesakes: Iterable[Instance]) -> list[Instance]:
 
 
 def _joined(first: Instance, other: Instance) -> Instance:
+    """Merge two reports, of which `first` is at least as healthy. The other one counts only if its state is equal."""
     if first.state != other.state:
         return first
     addresses = tuple(dict.fromkeys((*first.addresses, *other.addresses)))

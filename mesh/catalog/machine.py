@@ -86,7 +86,10 @@ def scan_networks(pins: Sequence[str], *, may_block: bool) -> Networks:
         network = ip_network((row.address, row.prefix_length), strict=False)
         is_inner = skipped not in ("", TUNNEL)
         own = LocalAddress(row.address, network, row.name, skipped == TUNNEL, is_inner, is_stated)
-        rank = is_inner, row.address in temporary, row.family, own.is_tunnel, row.address != default
+        is_temporary = row.address in temporary
+        is_default = row.address == default
+        # The lowest rank is the best, so False sorts before True, and IPv4 before IPv6.
+        rank = is_inner, is_temporary, row.family, own.is_tunnel, not is_default
         if own.host != "::1" or "::1" in pins:
             ranked.append((rank, own))
     ranked.sort(key=lambda entry: entry[0])
@@ -202,7 +205,7 @@ class OwnMachine:
                 await wait_event(changed, _POLL_INTERVAL)
                 if changed.is_set() or loop.time() >= scan_at:
                     changed.clear()
-                    scan_at = 0.0
+                    scan_at = 0.0  # If the scan fails, the next poll repeats it.
                     with suppress(OSError):  # The process has no free descriptors.
                         networks = await asyncio.to_thread(
                             scan_networks, self._config.interfaces, may_block=True
@@ -213,10 +216,14 @@ class OwnMachine:
                 self._poll()
 
     def _poll(self) -> None:
+        """Announce a change of the host name, or of whether the seeds see this machine without NAT."""
         name = _host_name() if self._follows_name else self._name
         seen = [place.rpartition(":")[0].strip("[]") for place in self._connections.seen_at]
         seen = [host for host in seen if not wire.is_loopback(host)]
-        is_direct = all(host in self.hosts for host in seen) if seen else self._is_direct
+        if seen:
+            is_direct = all(host in self.hosts for host in seen)
+        else:
+            is_direct = self._is_direct  # Without a seed on another machine, there is no new evidence.
         if (name, is_direct) != (self._name, self._is_direct):
             self._name = name
             self._is_direct = is_direct

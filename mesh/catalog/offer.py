@@ -169,10 +169,13 @@ class Offer:
         self._passing: tuple[str, ...] = ()
         """The addresses at which the port is up, or last was."""
         self._checked_version = 0
+        """The `OwnMachine.version` at the start of the last check."""
         self._reported_problem = ""
+        """The problem that was last logged, and that is announced. Rate limiting may keep it behind `problem`."""
         self._new_reasons = TokenBucket(*_REASON_LIMIT)
         self._has_failed = False
         self._announced: tuple[object, ...] = ()
+        """The state at the last announcement; empty to force the next one."""
         self._serving: Serving | None = None
         self._task: asyncio.Task[None] | None = None
         self._was_entered = False
@@ -268,7 +271,9 @@ class Offer:
             interval = self._settings.check_interval
             due = clock() // interval * interval + interval
             while (left := due - clock()) > 0:
-                if interval != self._settings.check_interval or self._checked_version != machine.version:
+                has_new_interval = interval != self._settings.check_interval
+                has_new_addresses = self._checked_version != machine.version
+                if has_new_interval or has_new_addresses:
                     break
                 # Sleep in steps, so that a new interval or address applies soon.
                 await asyncio.sleep(min(left, CHECK_INTERVAL))
@@ -292,7 +297,8 @@ class Offer:
             settings.check_timeout,
             is_local=hosts[0] in offers.machine.hosts,
         )
-        if self._settings.check_tags and len(failures) < len(hosts):
+        has_passed_somewhere = len(failures) < len(hosts)
+        if self._settings.check_tags and has_passed_somewhere:
             try:
                 self._reported_tags = self._tags_in(output)
             except CheckFailed as failure:
@@ -327,7 +333,8 @@ class Offer:
             return
         is_new_state = was_healthy != self.is_healthy or self._has_failed
         # A program may print something new each time, such as the time of day.
-        if is_new_state or self._new_reasons.take(time.monotonic()):
+        may_report = is_new_state or self._new_reasons.take(time.monotonic())
+        if may_report:
             self._reported_problem = problem
             settings = self._settings
             state = f"down: {problem}" if problem else "up"
@@ -369,7 +376,7 @@ class Offer:
                 if is_new and offers.machine.permissions.allow(Action.OFFER, named):
                     service = named
         elif len(passing) == len(hosts):
-            return service, details
+            return service, details  # Without a mask, readers use all addresses.
         mask = sum(1 << hosts.index(host) for host in passing)
         return service, replace(details, at=mask)
 

@@ -30,6 +30,8 @@ _INTERVAL = 5.0
 _MAX_INTERVAL = 60.0
 """The same for addresses that have never answered, and for offered ports on systems where their programs notice a
 probe."""
+_MAX_DOUBLINGS = 8
+"""How often the delay before the next probe doubles while an address does not answer."""
 _MAX_RATE = 5.0
 """Repeated probes per second; with more addresses, the interval grows."""
 _MAX_CONCURRENT = 64
@@ -40,6 +42,8 @@ _MAX_BUDGETS = 4096
 
 @dataclass(eq=False, slots=True)
 class _Path:
+    """One address of a node. `Paths.answers` explains the ports and the verdict."""
+
     mailbox: int
     ports: Sequence[int]
     verdict: bool | None
@@ -87,13 +91,14 @@ class Paths:
             verdict = True if was_in_use else None
             path = _Path(mailbox, ports, verdict, has_answered=was_in_use)
             paths[host] = path
-            if self._start(node, host, path):
+            has_started = self._start(node, host, path)
+            if has_started:
                 self._fresh[path] = node
                 self._loop.call_later(_ROUND_TRIP, self._settle, node, path)
         elif (path.mailbox, path.ports) != (mailbox, ports):
             path.mailbox = mailbox
             path.ports = ports
-            if path.verdict is False and path.task is None:
+            if path.verdict is False and path.task is None:  # One of the new ports may answer.
                 self._start(node, host, path)
         return path.verdict
 
@@ -110,8 +115,10 @@ class Paths:
     def repeat(self, *, at_once: bool = False) -> None:
         """Start the probes that are due, or all of them."""
         now = self._loop.time()
-        self._interval = max(_INTERVAL, sum(map(len, self._paths.values())) / _MAX_RATE)
+        path_count = sum(map(len, self._paths.values()))
+        self._interval = max(_INTERVAL, path_count / _MAX_RATE)
         for node, paths in self._paths.items():
+            # The node's budget may not cover all of them, so the most overdue come first.
             for host, path in sorted(paths.items(), key=lambda entry: entry[1].due):
                 is_due = at_once or path.due <= now
                 if is_due and path.task is None:
@@ -128,7 +135,7 @@ class Paths:
         now = self._loop.time()
         budget = self._budgets.get(node) or TokenBucket(*_BUDGET)
         self._budgets[node] = budget
-        path.due = min(path.due, now)
+        path.due = min(path.due, now)  # Without budget, it stays due.
         if budget.take(now):
             path.task = self._tasks.create_task(self._probe(node, host, path), name="a probe of an address")
         return path.task is not None
@@ -149,7 +156,7 @@ class Paths:
                 delay = _INTERVAL
             else:
                 path.verdict = bool(port)
-                path.failures = 0 if port else min(path.failures + 1, 8)
+                path.failures = 0 if port else min(path.failures + 1, _MAX_DOUBLINGS)
                 path.has_answered |= path.verdict
                 path.port = port
                 goes_unnoticed = CONNECTS_UNNOTICED or port not in ports
@@ -170,9 +177,15 @@ class Paths:
 
 async def _answering_port(node: UUID, host: str, path: _Path) -> int:
     """Return a port whose answer shows that the address works; 0 if there is none."""
-    if path.port and path.port in (path.mailbox, *path.ports) and await _connect(host, path.port):
-        return path.port
-    if path.mailbox and (is_open := await _connect(host, path.mailbox)) is not None:
+    # While the port that answered last time still does, one connection is enough.
+    has_known_port = path.port != 0 and path.port in (path.mailbox, *path.ports)
+    if has_known_port:
+        still_answers = await _connect(host, path.port)
+        if still_answers:
+            return path.port
+
+    is_open = await _connect(host, path.mailbox) if path.mailbox else None
+    if is_open is not None:
         # Another machine here may have the same IPv4 address. A node with chosen interfaces has no IPv6 mailbox.
         endpoint = f"tcp://{TcpAddress(host, path.mailbox)}"
         if is_open:
@@ -180,12 +193,14 @@ async def _answering_port(node: UUID, host: str, path: _Path) -> int:
         else:
             is_other = ":" not in host
         return 0 if is_other else path.mailbox
-    # Any of the ports may be blocked too, or use UDP.
+
+    # The mailbox is blocked. Any of the offered ports may be blocked too, or use UDP, so all are tried at once.
     attempts = {asyncio.ensure_future(_connect(host, port)): port for port in path.ports}
     try:
         while attempts:
             done, _ = await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
-            if (first := done.pop()).result():
+            first = done.pop()
+            if first.result():
                 return attempts[first]
             del attempts[first]
         return 0

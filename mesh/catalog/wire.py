@@ -80,7 +80,8 @@ def encode(offered: OfferedPort) -> str:
     head = f"{PREFIX}{offered.name} {endpoint}"
     tags = [quote(tag, safe="=/:,@+") for tag in offered.tags]
     # Measure with "down", the longer state, so that a change of state never exceeds the limit.
-    if (excess := len(" ".join((head, "down", *tags))) - MAX_STRING) > 0:
+    excess = len(" ".join((head, "down", *tags))) - MAX_STRING
+    if excess > 0:
         raise OptionError(
             "tags", f"an offer's name, port and tags share {MAX_STRING} bytes; these are {excess} too many"
         )
@@ -93,10 +94,16 @@ def decode(service: str) -> OfferedPort | None:
         return None
     name, address, port, state, rest = match.groups("")
     tags = tuple(map(unquote, rest.split(" ")[1:]))
-    if name in RESERVED_NAMES or not 0 < int(port) < 65536 or not all(map(str.isprintable, tags)):
+    if name in RESERVED_NAMES:
         return None
-    if address and not (address := host_address(address)):
+    if not 0 < int(port) < 65536:
         return None
+    if not all(map(str.isprintable, tags)):
+        return None
+    if address:
+        address = host_address(address)
+        if not address:
+            return None
     return OfferedPort(name, int(port), state == "up", tags, address)
 
 
