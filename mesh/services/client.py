@@ -47,6 +47,7 @@ from .messages import (
     Offers,
     Request,
 )
+from .pieces import request_lane
 from .sender import Sender
 
 _ERRORS: dict[int, type[CallFailed]] = {
@@ -316,14 +317,15 @@ class Caller:
         chosen = peers[0] if len(peers) == 1 else peers[self.providers.next_turn(service) % len(peers)]
         if self._may_offer(chosen, service):
             return chosen
-        self.providers.snapshots.clear()
+        self.providers.snapshots.clear()  # It has lost its permission since the snapshot was taken.
         return self._choose(service, tried)
 
     def _untried(self, service: str, tried: Collection[UUID]) -> list[Peer]:
         """Return the providers that a call may still try; evasive ones only if there are no others."""
         untried = [peer for peer in self.candidates(service) if peer.uuid not in tried]
         alive = [peer for peer in untried if peer.liveness is Liveness.ALIVE]
-        if alive and len(alive) == len(self.providers.of(service)):
+        are_all_usable = len(alive) == len(self.providers.of(service))
+        if alive and are_all_usable:
             self.providers.snapshots[service] = alive
         return alive or untried
 
@@ -370,6 +372,7 @@ class Caller:
         return uuid.int not in self.sender.congested and not self.is_closed
 
     def _awaits_offers(self, uuid: UUID) -> bool:
+        """Count the time spent waiting for a provider's offers; return whether to keep waiting."""
         now = self._loop.time()
         waited, step_ends_at = self._offers_waits.setdefault(uuid, (0.0, now + _OFFERS_STEP))
         if now >= step_ends_at:
@@ -394,7 +397,9 @@ class Caller:
                 return
             if (now := self._loop.time()) >= deadline:
                 raise TimeoutError
-            pause = MAX_TIMEOUT if peer.uuid.int in self.providers.capacities else _OFFERS_STEP
+            # `notify` reports room in the queue, but the wait for offers advances only when it is polled.
+            has_offers = peer.uuid.int in self.providers.capacities
+            pause = MAX_TIMEOUT if has_offers else _OFFERS_STEP
             with suppress(TimeoutError):
                 async with timers.timeout_at(min(deadline, now + pause)):
                     await self._changed.wait()
@@ -424,6 +429,7 @@ class Caller:
         deadline = inf
         if timeout:
             clock = self._clocks.get(uuid.int)
+            # A deadline of minus infinity makes the provider return the call with a reading of its clock.
             deadline = -inf if clock is None else clock.deadline(timeout, boot_time())
         is_tracked = time_limit > 0
         request = Request(
@@ -446,19 +452,20 @@ class Caller:
 
     def cancel(self, call: OpenCall) -> None:
         """Notify a provider that a call was cancelled."""
-        if not self._discard_request(call):
+        was_incomplete = self._discard_request(call)
+        if not was_incomplete:  # A provider knows of a call only once it has the whole request.
             self.sender.send(call.peer.uuid, Forget(call.number))
 
     def recall(self, call: OpenCall) -> bool:
         """Ask for a call back if it has not started; return False if it is still being sent."""
-        if self.sender.is_splitting(call.peer.uuid, (call.number, False)):
+        if self.sender.is_splitting(call.peer.uuid, request_lane(call.number)):
             return False
         self.sender.send(call.peer.uuid, Forget(call.number, is_recall=True))
         return True
 
     def _discard_request(self, call: OpenCall) -> bool:
         """Stop sending a large request; return whether the provider has not got all of it."""
-        return self.sender.discard(call.peer.uuid, (call.number, False))
+        return self.sender.discard(call.peer.uuid, request_lane(call.number))
 
     def end(self, call: OpenCall) -> None:
         """Forget a call."""
@@ -521,7 +528,8 @@ class Caller:
             self.providers.withdrew_all(uuid)
             for call in self._calls(lambda call: call.peer.uuid == uuid):
                 # The provider has seen the calls up to that number, except those that are still being sent.
-                if self._discard_request(call) or call.number > number:
+                was_incomplete = self._discard_request(call)
+                if was_incomplete or call.number > number:
                     call.resolve(NotStarted(None))
             self.notify()
         else:
@@ -585,4 +593,6 @@ def _error_of(failure: Failure, call: OpenCall) -> Exception:
         return ServiceError(failure.reason, call.service, call.peer.name, code=failure.handler_code)
     error_type = _ERRORS.get(failure.code, CallFailed)
     error = error_type(failure.reason, call.service, call.peer.name)
-    return NotStarted(error) if failure.code == BUSY else error
+    if failure.code == BUSY:
+        return NotStarted(error)  # Another provider may have room.
+    return error

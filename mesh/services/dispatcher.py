@@ -241,6 +241,7 @@ class ServiceDispatcher:
             if isinstance(message, Piece):
                 raise ProtocolError("a piece contains another")
         except ProtocolError as error:
+            # The message is lost, so its call ends on both sides instead of waiting for it.
             failure = Failure(piece.number, CANCELLED, str(error))
             if piece.is_reply:
                 self.caller.handle_failure(peer, failure)
@@ -258,6 +259,6 @@ class ServiceDispatcher:
             self._connections.table.restate(record, record.groups, permitted)
         if offers.accepts_bundles:
             self._sender.use_bundles(peer.uuid)
-        if offers.clock is not None:
+        if offers.clock is not None:  # Pieces have no flag of their own; see `Offers.clock`.
             self._sender.use_pieces(peer.uuid)
         self.caller.handle_offers(peer, offers)

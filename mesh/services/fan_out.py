@@ -103,7 +103,8 @@ class Answers(Generic[R]):
                 self._calls = {asyncio.create_task(self._result(peer), name="a call") for peer in peers}
         while self._calls:
             done, _ = await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
-            if unread := done & self._calls:
+            unread = done & self._calls  # Another task may have read some, or closed the iteration.
+            if unread:
                 call = unread.pop()
                 self._calls.remove(call)
                 return call.result()

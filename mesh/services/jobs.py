@@ -276,6 +276,7 @@ class Jobs(Generic[J, R]):
         self._ramp_up_until = inf
         self._is_started = False
         self._is_paused = False
+        """Whether no jobs are sent, because more results are unread than the available workers have slots."""
         self._is_closed = False
 
     # -- for the application
@@ -453,7 +454,8 @@ class Jobs(Generic[J, R]):
             self._review_at = now + _REVIEW_INTERVAL
             self._recall_waiting(available, now)
             self._measure_stall()
-        if self._timeout is not None and self._stalled_for > max(_LONG_SILENCE, self._timeout):
+        start_limit = inf if self._timeout is None else max(_LONG_SILENCE, self._timeout)
+        if self._stalled_for > start_limit:
             self._fail_waiting(now)
         due = min(self._review_at, self._warn_at)
         if len(available) < len(self._workers):
@@ -506,7 +508,9 @@ class Jobs(Generic[J, R]):
 
     def _is_ramping_up(self, now: float) -> bool:
         """Whether jobs are held back, as the worker that connects first would otherwise get all of a short list."""
-        return now < self._ramp_up_until and not all(worker.has_reported for worker in self._workers.values())
+        if now >= self._ramp_up_until:
+            return False
+        return not all(worker.has_reported for worker in self._workers.values())
 
     def _update_workers(self, now: float) -> None:
         had_workers = bool(self._workers)
@@ -550,7 +554,8 @@ class Jobs(Generic[J, R]):
         name = worker.peer.name
         is_overdue = self._timeout is not None and seconds > self._timeout
         if is_overdue and self._max_attempts == 1:
-            for attempt in [other for other in worker.running if other.awaits_start]:
+            unstarted = [attempt for attempt in worker.running if attempt.awaits_start]
+            for attempt in unstarted:
                 reason = f"its provider was silent for {seconds:.0f} s and did not start the job"
                 self._finish(attempt.job, worker.name, error=CallTimeout(reason, self._service, name))
         if worker.running and not worker.has_warned:
@@ -566,12 +571,14 @@ class Jobs(Generic[J, R]):
         """Ask for the jobs back that may be waiting at one worker while another has had room."""
         for worker in self._workers.values():
             others = [other for other in available if other is not worker]
+            # Another worker has room now, or last had some when it was given a job.
             if _free_slots(others):
                 room_at = now
             else:
                 room_at = max((other.assigned_at for other in others), default=-inf)
             knows_recalls = self._caller.sender.accepts_bundles(worker.peer.uuid)
-            for attempt in sorted(worker.running, key=lambda attempt: -attempt.number):
+            newest_first = sorted(worker.running, key=lambda attempt: attempt.number, reverse=True)
+            for attempt in newest_first:
                 if attempt.timer is not None:
                     continue  # It has started.
                 if not knows_recalls and not attempt.is_tracked:
@@ -594,6 +601,7 @@ class Jobs(Generic[J, R]):
             self._schedule()
 
     def _measure_stall(self) -> None:
+        """Update `_stalled_for`. A handler whose job already has a result does not count as running."""
         is_running = any(
             attempt.timer is not None and attempt.job in self._open for attempt in self._attempts
         )
@@ -620,6 +628,7 @@ class Jobs(Generic[J, R]):
         job = self._take_job(worker)
         if job is None:
             return False
+        # The timeout runs from the start of the handler, which only a worker that states a capacity can report.
         is_tracked = self._timeout is not None and worker.offered is not None
         attempt = _Attempt(
             self,
@@ -643,7 +652,8 @@ class Jobs(Generic[J, R]):
         elif is_tracked:
             # The job fails if its worker is silent for too long, and must not start when the worker is back.
             time_limit = min(self._timeout, MAX_TIMEOUT)
-            self._caller.send(attempt, job.content, job.encoding, max(_LONG_SILENCE, time_limit), time_limit)
+            arrival_limit = max(_LONG_SILENCE, time_limit)
+            self._caller.send(attempt, job.content, job.encoding, arrival_limit, time_limit)
         else:
             self._start_timer(attempt)  # This worker will not report the start.
             self._caller.send(attempt, job.content, job.encoding)
@@ -697,7 +707,7 @@ class Jobs(Generic[J, R]):
             job.attempts.remove(attempt)
             worker.stuck.add(attempt)
         if attempt.is_replaced:
-            self._dequeue(job)
+            self._dequeue(job)  # It was requeued, and must not run again once it has a result.
         error = CallTimeout(f"no answer within {self._timeout:g} s", self._service, worker.peer.name)
         self._fail_at(worker, job, error)
         if attempt.is_tracked:
@@ -799,6 +809,7 @@ class Jobs(Generic[J, R]):
         self._caller.cancel(attempt)
 
     def _vacate(self, attempt: _Attempt) -> None:
+        """Free the slot of an attempt, and stop its timer. Its answer is still accepted."""
         if attempt.timer is not None:
             attempt.timer.cancel()
             attempt.timer = None
@@ -806,6 +817,7 @@ class Jobs(Generic[J, R]):
         attempt.worker.stuck.discard(attempt)
 
     def _release(self, attempt: _Attempt) -> None:
+        """Forget an attempt, without notifying its worker."""
         self._vacate(attempt)
         self._attempts.pop(attempt, None)
         if attempt in attempt.job.attempts:

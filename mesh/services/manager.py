@@ -64,7 +64,7 @@ class Services:
             raise TypeError(f"handler must be a function that takes a Call, not {type(handler).__name__}")
         if limit < 1:
             raise OptionError("limit", f"must be at least 1; got {limit}")
-        if not drain >= 0:
+        if not drain >= 0:  # Unlike `drain < 0`, this also rejects NaN.
             raise OptionError("drain", f"must be 0 seconds or more; got {drain}")
         return self._dispatcher.serve(name, handler, limit, thread=thread, drain=drain)
 
@@ -85,6 +85,7 @@ class Services:
         code, request = encode_content(data, encoding)
         encoded_properties = encode_properties(properties) if properties else b""
         if peer is None and service in self._caller.providers.snapshots:
+            # A snapshot shows that providers are known, so the call need not wait for discovery.
             return self._caller.call(
                 service, request, None, timeout, code, encoded_properties, self._wait_for
             )
@@ -179,13 +180,15 @@ class Services:
             return [] if known is None else [known]
 
         found = search()
-        if not (found and service in found[0].services):
+        is_offered = bool(found) and service in found[0].services
+        if not is_offered:
             await self._wait_for(lambda: any(service in one.services for one in search()), timeout, patience)
             found = search()
         if len(found) == 1:
             return found[0]
         config = self._connections.config
-        if not found and peer in (config.name, config.uuid, str(config.uuid), config.uuid.hex):
+        own_names = (config.name, config.uuid, str(config.uuid), config.uuid.hex)
+        if not found and peer in own_names:
             raise NoRoute(peer, f"that is this node, and {NOT_ITSELF}")
         reasons = []
         if isinstance(peer, str):
@@ -278,7 +281,8 @@ class Services:
             peers = self._connections.membership.peers()
             providers = set(self._dispatcher.providers(service))
             offering = [peer for peer in peers if peer in providers]
-            if not (chosen := recipients(peers, offering, groups, self._authority)):
+            chosen = recipients(peers, offering, groups, self._authority)
+            if not chosen:
                 raise self._caller.no_service(service)
             return chosen
 

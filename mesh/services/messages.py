@@ -315,7 +315,9 @@ def _encode_offers(offers: Offers) -> bytes:
     if offers.clock is not None:
         flags |= _HAS_CLOCK
         fields += _TIME.pack(offers.clock)
-    return head + bytes((flags,)) + fields if flags else head
+    if not flags:
+        return head
+    return head + bytes((flags,)) + fields
 
 
 def _encode_request(request: Request) -> bytes:
@@ -379,7 +381,8 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
         offset = head.number(4)
         return Piece(number, is_reply, serial, offset, data, head.take(head.left))
     if kind == _ACK:
-        return Ack(number)
+        return Ack(serial=number)
+    # The only kind that is left is a failure.
     code = head.number(1)
     short_reason = head.text()
     reason = data[:_MAX_REASON].decode("utf-8", "replace") or short_reason

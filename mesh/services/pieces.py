@@ -36,6 +36,16 @@ Lane: TypeAlias = tuple[int, bool]
 """The number of a call, and whether the messages come from its provider. The messages of a lane stay in order."""
 
 
+def request_lane(number: int) -> Lane:
+    """Return the lane of a call's request."""
+    return number, False
+
+
+def reply_lane(number: int) -> Lane:
+    """Return the lane of what a provider sends for a call."""
+    return number, True
+
+
 class _Transfer:
     """A message in a lane, of which `offset` bytes have been sent."""
 
@@ -81,7 +91,10 @@ class Splitter:
         return min(self.window.size // _PIECES_PER_WINDOW, _MAX_PIECE_SIZE)
 
     def may_bypass(self, size: int) -> bool:
-        """Whether a message may be sent whole and unacknowledged. Between two pieces, the size of one is allowed."""
+        """Return whether a message may be sent whole and unacknowledged, and if so, count it as sent.
+
+        Between two pieces, the size of one is allowed.
+        """
         if self.lanes or self._bypassed + size > self._piece_size:
             return False
         self._bypassed += size
@@ -103,7 +116,7 @@ class Splitter:
         if not transfers[0].offset:
             return None
         self._serial += 1
-        return Piece(*lane, self._serial, 0, b"", b"")
+        return Piece(*lane, self._serial, offset=0, data=b"", head=b"")
 
     def next_piece(self, now: float) -> Piece | None:
         """Return the next piece, if there is one and the window has room."""
@@ -116,7 +129,8 @@ class Splitter:
         if not self._goes_whole(transfer):
             data = data[start : start + self._piece_size]
         transfer.offset += len(data)
-        if transfer.offset and not start:
+        has_just_begun = start == 0 and transfer.offset > 0
+        if has_just_begun:
             self._unfinished += transfer.size + _OVERHEAD
         head = b""
         if transfer.offset == transfer.size:
@@ -139,7 +153,8 @@ class Splitter:
 
     def _choose(self) -> _Transfer:
         oldest = next(iter(self.lanes.values()))[0]
-        transfer = oldest if self._serial % 2 else self._by_size[0]
+        smallest = self._by_size[0]
+        transfer = oldest if self._serial % 2 else smallest
         if transfer.offset or self._unfinished + transfer.size + _OVERHEAD <= _MAX_UNFINISHED:
             return transfer
         # The receiver has no room for another incomplete message, so one of those must finish first.

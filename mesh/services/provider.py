@@ -47,6 +47,7 @@ from .messages import (
     Request,
     Started,
 )
+from .pieces import reply_lane
 from .runner import Execution, Outcome
 from .sender import Sender
 from .server import Call, Serving
@@ -266,7 +267,8 @@ class Provider:
             callers.update(self.sender.connected(within=_MAX_LINGER))  # Their first call may be on its way.
         if not callers:
             return
-        if unfinished := await self.sender.wait_sent(callers, self._drain_ends_at, DEFAULT_DRAIN):
+        unfinished = await self.sender.wait_sent(callers, self._drain_ends_at, DEFAULT_DRAIN)
+        if unfinished:
             _log.warning(
                 "this node leaves before its answers have reached %d of its callers; "
                 "to wait longer, raise drain= or --drain",
@@ -275,7 +277,7 @@ class Provider:
             return
         deadline = self._loop.time() + _MAX_LINGER
         if any(map(self.sender.has_sent_large, callers)):
-            deadline = max(deadline, self._drain_ends_at)
+            deadline = max(deadline, self._drain_ends_at)  # A large answer may still be in the kernel.
         with suppress(TimeoutError):
             async with timers.timeout_at(None if deadline == inf else deadline):
                 for _ in range(rounds):
@@ -326,7 +328,7 @@ class Provider:
         if client is None:
             client = _Client(uuid)
             self._clients[uuid.int] = client
-            if request.deadline is not None:
+            if request.deadline is not None:  # Pieces have no flag of their own; see `Request.deadline`.
                 self.sender.use_pieces(uuid)
         if number > client.last_number:  # A large request may arrive after later ones.
             client.last_number = number
@@ -376,7 +378,7 @@ class Provider:
         now = boot_time()
         expires_at = now + request.timeout
         deadline = request.deadline
-        if deadline is None:
+        if deadline is None:  # An older caller sends neither a deadline nor properties.
             return CallState(expires_at, expires_at)
         if deadline > expires_at + _CLOCK_TOLERANCE:
             self._send_clock(client, has_jumped=True)
@@ -404,7 +406,7 @@ class Provider:
             if call is not None and call in call.serving._runner.waiting:
                 self._abort(call, BUSY, "it was recalled")
             return
-        was_sending = self.sender.discard(uuid, (message.number, True))
+        was_sending = self.sender.discard(uuid, reply_lane(message.number))
         if call is not None:
             call.serving._runner.stop(call)
         elif was_sending:  # The caller of a tracked call waits for its end.
@@ -455,8 +457,10 @@ class Provider:
 
     def _abort(self, call: _Incoming, code: int, reason: str) -> None:
         """Fail a call at once, and stop its handler."""
-        if call.is_reported or call.client.calls.get(call.request.number) is not call:
+        if call.is_reported:
             return
+        if call.client.calls.get(call.request.number) is not call:
+            return  # It has ended meanwhile.
         call.is_reported = True
         serving = call.serving
         failure = Failure(call.request.number, code, reason)
@@ -535,4 +539,6 @@ def _was_called(serving: Serving) -> bool:
 def _median(durations: Collection[float]) -> float:
     """Return the median, or 0 if there is none. Importing `statistics` would slow down every `covey call`."""
     ordered = sorted(durations) or [0.0]
-    return (ordered[(len(ordered) - 1) // 2] + ordered[len(ordered) // 2]) / 2
+    lower = ordered[(len(ordered) - 1) // 2]
+    upper = ordered[len(ordered) // 2]
+    return (lower + upper) / 2

@@ -47,6 +47,7 @@ _FAST_HANDLER_TIME = 0.002
 _SHORT_CALL_TIME = 0.01
 """For calls that take fewer seconds than this, a round trip between two calls would dominate the throughput."""
 _MAX_PREFETCH = 15
+"""Maximum number of short calls by which the capacity exceeds the calls that can run at once."""
 _CALLS_PER_PREFETCH = 8
 """Prefetching grows slowly, so that a few short jobs do not attract all the long ones that follow."""
 _MAX_BLOCKING_TIME = 0.5
@@ -59,7 +60,8 @@ _EXPIRED = Failure(0, EXPIRED, "its timeout passed before it could start")
 _STREAM_ONLY = Failure(0, NOT_PERMITTED, "it streams its answers, so it must be read with `node.stream`")
 
 Outcome: TypeAlias = "tuple[int, bytes] | Failure | None"
-"""The encoding and data of an answer, a failure, or None if the call was stopped."""
+"""The encoding and data of an answer, a failure, or None if the call was stopped. A failure has the number 0, because
+only `Provider.reply` knows the number of the call."""
 
 
 def is_async(handler: Callable[..., object]) -> bool:
@@ -79,6 +81,7 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
         started_at: monotonic time at which the handler was called; None until then.
         resumed_at: monotonic time at which the handler last got control of the event loop; infinity for a thread.
         is_stopped: whether nobody waits for its answer any more.
+        work: the task that awaits what the handler has returned, and that object; None without such a task.
         writer: takes the items if the handler yields; None if the caller expects one answer.
         is_streaming: whether the handler yields.
     """
@@ -136,9 +139,11 @@ class Runner:
         self._is_concurrent = thread or self._is_lazy
         """False while the handler is assumed to do all its work in the event loop, one call at a time."""
         self._is_fast = False
+        """Whether the handler's last call in the event loop returned within `_FAST_HANDLER_TIME`."""
         self._has_warned = False
         self._is_starting = False
         self._is_yielding = False
+        """Whether a call is starting in an iteration of its own, which the other calls wait for."""
         self._short_calls = 0
         """Short calls since the last long one, up to the number that allows the most prefetching."""
         self._loop = asyncio.get_running_loop()
@@ -185,6 +190,7 @@ class Runner:
         elif execution.work is not None:
             task, awaitable = execution.work
             task.cancel()
+            # A task that is cancelled before its first step never enters `_await`, which would end the call.
             task.add_done_callback(lambda _: self._end_unstarted_task(execution, awaitable))
         if self._drained:
             self._report_drained(execution)
@@ -210,7 +216,7 @@ class Runner:
         """Cancel all calls, wait for their tasks, and release the timer and the idle threads."""
         self.stop_all()
         self._deadlines.close()
-        self._deadlines = Deadlines(self.stop)
+        self._deadlines = Deadlines(self.stop)  # Closing is final, but the service may be offered again.
         if self._threads is not None:
             self._threads.release()
         tasks = [execution.work[0] for execution in self.running if execution.work is not None]

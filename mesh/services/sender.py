@@ -139,7 +139,7 @@ class Sender:
             outbox.splitter = Splitter()
 
     def backlog(self, uuid: UUID) -> int:
-        """Return the number of messages that wait for room in a peer's send queue."""
+        """Return the number of messages that wait for room in a peer's send queue, or in its splitter if it is full."""
         outbox = self._outboxes.get(uuid.int)
         if outbox is None:
             return 0
@@ -201,7 +201,7 @@ class Sender:
             is_bulk = size > _BUNDLE_SIZE or isinstance(message, Items)
             if not is_bulk or splitter.may_bypass(size + _WHISPER_OVERHEAD):
                 return False
-        _, head, *data = encode(message)
+        _prefix, head, *data = encode(message)  # A failure with a short reason has no data frame.
         splitter.add(lane, head, data[0] if data else b"")
         self._send_pieces(outbox, splitter)
         return True
@@ -273,7 +273,7 @@ class Sender:
         """
         self.flush()
         splitters = [splitter for splitter in map(self._splitter_of, peers) if splitter is not None]
-        last_delivered = -1
+        last_delivered = -1  # The first round counts as progress, so `patience` also applies from the start.
         while unfinished := [uuid for uuid in peers if self._has_unsent(uuid)]:
             delivered = sum(splitter.window.delivered for splitter in splitters)
             if delivered > last_delivered:
@@ -310,6 +310,7 @@ class Sender:
     # -- whispers
 
     def _outbox(self, uuid: UUID) -> _Outbox:
+        """Return the outbox for a node. It is kept only for a peer, because only `exited` would remove it."""
         if (outbox := self._outboxes.get(uuid.int)) is None:
             outbox = _Outbox(uuid, self._loop.time())
             if uuid in self._connections.table and not self._is_closed:

@@ -76,6 +76,7 @@ class _Inbox:
             self._error = error
             return
         if self.call is None and not self._is_closed:
+            # The handler has returned instead of yielding, so its answer is the only item.
             self.items.append((answer.encoding, answer.data))
 
     def _handle_end(self, task: asyncio.Task[None]) -> None:
@@ -88,6 +89,7 @@ class _Inbox:
         self.call = call
         if self._is_closed or not message.data:
             return
+        # A provider stops only once its credit is used up, so the message that overdraws it is still valid.
         if self._credit <= 0:
             self._caller.cancel(call)
             call.resolve(CallFailed("its provider sent too many items", call.service, call.peer.name))
@@ -179,7 +181,11 @@ class AnswerStream(Generic[R]):
         inbox = self._inbox
         values = []
         with suppress(Exception):  # `__anext__` raises it when that item has its turn.
-            while inbox.items and inbox.read + len(inbox.items[0][1]) + ITEM_OVERHEAD < _CREDIT_STEP:
+            while inbox.items:
+                _, data = inbox.items[0]
+                would_return_credit = inbox.read + len(data) + ITEM_OVERHEAD >= _CREDIT_STEP
+                if would_return_credit:
+                    break
                 values.append(self._take())
         return values
 

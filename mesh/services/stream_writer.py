@@ -170,7 +170,7 @@ class ThreadItems:
                 self._run_credit -= len(item[1]) + ITEM_OVERHEAD
                 self._ready.append(item)
                 del item
-                if len(self._ready) == 1:
+                if len(self._ready) == 1:  # The reader waits only while the queue is empty.
                     post(self._loop, self._changed.set)
                 if count >= self._run_length or self._run_credit <= 0:
                     count = 0

@@ -85,7 +85,8 @@ def why_not_found(peers: Sequence[Peer], name: str, found: Sequence[Peer]) -> st
     """Return why `matching` did not find exactly one peer."""
     if found:
         names = sorted({peer.name for peer in found})
-        choices = names if len(names) == len(found) else [str(peer.uuid) for peer in found]
+        are_names_distinct = len(names) == len(found)
+        choices = names if are_names_distinct else [str(peer.uuid) for peer in found]
         return f"{len(found)} nodes have the name {name!r}; choose one of {', '.join(choices)}"
     close = closest(name, [peer.name for peer in peers])
     hint = f"; did you mean {close!r}?" if close else ""
@@ -93,4 +94,6 @@ def why_not_found(peers: Sequence[Peer], name: str, found: Sequence[Peer]) -> st
 
 
 def _is_id_of(uuid: UUID, text: str) -> bool:
-    return len(text) >= 32 and text in (str(uuid), uuid.hex)
+    if len(text) < 32:
+        return False  # Both forms have 32 digits, so most names are ruled out without formatting the uuid.
+    return text in (str(uuid), uuid.hex)
