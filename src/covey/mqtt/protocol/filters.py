@@ -244,5 +244,10 @@ class LevelTree(Generic[T]):
                 stack.append((level[wanted], depth + 1))
 
 
+def size_of_levels(name: str) -> int:
+    """Return the memory, in bytes, that the levels of a name take in a tree where no other name shares them."""
+    return sum(map(_level_size, name.split("/")))
+
+
 def _level_size(part: str) -> int:
     return _LEVEL_OVERHEAD + text_size(part)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from covey.security.trust.patterns import Patterns
 
-from ..protocol.filters import LevelTree
+from ..protocol.filters import LevelTree, size_of_levels
 from ..protocol.messages import Batch, text_size
 from ..protocol.packets import QUOTA, PacketRefused
 from .accounting import Accounts
@@ -87,17 +87,15 @@ class Router:
         if former is not None:
             subscription.memory = former.memory
         else:
-            # Tree levels are charged to the subscription that adds them, until they are removed.
             subscription.memory = _SUBSCRIPTION_OVERHEAD + 2 * text_size(name)
-            levels = 0 if subscribers else self._tree.growth(subscription.filter)
-            if session.memory + subscription.memory + levels > MAX_SESSION_BYTES:
+            if session.memory + _quota_of(subscription) > MAX_SESSION_BYTES:
                 raise PacketRefused(QUOTA, f"its subscriptions already take {MAX_SESSION_BYTES >> 20} MiB")
             is_new_group = bool(group) and (group, subscription.filter) not in self._groups
             group_memory = _group_size(name) if is_new_group else 0
             if self._group_bytes + group_memory > MAX_GROUP_BYTES:
                 raise PacketRefused(QUOTA, f"shared subscriptions already take {MAX_GROUP_BYTES >> 20} MiB")
-            self._accounts.reserve(subscription.memory + levels)
-            session.memory += subscription.memory + levels
+            self._accounts.reserve(subscription.memory + self._tree.growth(subscription.filter))
+            session.memory += _quota_of(subscription)
             if group:
                 self._group_bytes += group_memory
                 key = group, subscription.filter
@@ -125,8 +123,7 @@ class Router:
         if not subscribers:
             freed += self._tree.remove(subscription.filter)
         self._accounts.state_bytes -= freed
-        # The freed levels may have been charged to another session.
-        session.memory = max(0, session.memory - freed)
+        session.memory -= _quota_of(subscription)
         if group:
             shared = self._groups[group, subscription.filter]
             shared.members.remove(session)
@@ -253,6 +250,12 @@ class Router:
     def _clear_cache(self) -> None:
         self._cache.clear()
         self._cache_bytes = 0
+
+
+def _quota_of(subscription: Subscription) -> int:
+    """Return the bytes that a subscription counts towards the limit of its client."""
+    # Levels that other filters share count too, because this subscription keeps them alive when those are gone.
+    return subscription.memory + size_of_levels(subscription.filter)
 
 
 def _group_size(name: str) -> int:

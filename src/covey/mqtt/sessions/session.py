@@ -75,7 +75,7 @@ class Subscription:
         filter: the topic filter, without the prefix of a shared subscription.
         wants_retained: whether the client gets retained messages for it.
         since: when it was made, by `time.perf_counter`.
-        memory: the bytes charged for it.
+        memory: the bytes charged for it, without the levels of its filter.
     """
 
     __slots__ = ("filter", "memory", "options", "session", "since", "wants_retained")
