@@ -9,7 +9,7 @@ import pytest
 
 import covey
 from covey.mqtt.broker import ClientLimits
-from covey.mqtt.protocol.packets import field, packet
+from covey.mqtt.protocol.packets import DISCONNECT_CODES, field, packet
 from covey.mqtt.sessions import sessions
 from covey.mqtt.sessions.access import SecretPasswords, password_of
 from tests.waiting import until
@@ -91,6 +91,22 @@ async def test_a_will_is_published_for_a_lost_client_but_not_after_disconnect(se
     lost = await connect(port, "lost", will=("will/lost", b"lost", 1, True))
     lost.abort()
     assert await watcher.message() == ("will/lost", b"lost", False)
+
+
+@pytest.mark.integration
+async def test_only_a_normal_disconnect_discards_the_will(serve, connect):
+    port, _ = await serve()
+    watcher = await connect(port, "watcher")
+    await watcher.subscribe("will")
+    for reason in sorted(DISCONNECT_CODES):
+        client = await connect(port, "c", version=5, will=("will", bytes((reason,)), 0, False))
+        client.send(packet(0xE0, bytes((reason,))))
+        await client.ended()
+    watcher.publish("will", b"")
+    published = []
+    while payload := (await watcher.message())[1]:
+        published += payload
+    assert published == sorted(DISCONNECT_CODES - {0})
 
 
 @pytest.mark.integration

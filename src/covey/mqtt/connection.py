@@ -101,7 +101,7 @@ _V3_RETURN_CODES = {
 }
 """Maps MQTT 5 reason codes to the CONNACK return codes of MQTT 3.1.1."""
 _V3_SUBSCRIPTION_FAILED = 0x80
-_DISCONNECT_WITH_WILL = 4
+_NORMAL_DISCONNECTION = 0
 _KEEP_ALIVE_TOLERANCE = 1.5
 """MQTT ends a connection that has been silent for this many keepalive intervals."""
 _REQUIRED_FLAGS = {PUBREL: 2, SUBSCRIBE: 2, UNSUBSCRIBE: 2}
@@ -604,7 +604,8 @@ class ClientConnection(asyncio.Protocol):
                     PROTOCOL_ERROR, "it sets a session expiry in DISCONNECT, but had none in CONNECT"
                 )
             session.expiry = expiry
-        if reason != _DISCONNECT_WITH_WILL:
+        # A client that leaves because of an error keeps its will, like one that asks for that (3.1.2.5).
+        if reason == _NORMAL_DISCONNECTION:
             self._broker.sessions.finish_will(session, publishes=False)
         self.close()
 

@@ -186,7 +186,7 @@ class ClientSession:
         expiry: seconds for which the session outlives the connection.
         connected_at: Unix time of the latest CONNECT.
         outlet: the connection; None while there is none.
-        will: published if the connection ends without DISCONNECT.
+        will: published if the connection ends without a normal DISCONNECT.
         subscriptions: keyed by the filter as the client sent it.
         memory: bytes charged for its subscriptions.
         window: maximum QoS 1 and 2 messages in flight to the client.

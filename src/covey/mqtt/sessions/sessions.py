@@ -286,7 +286,7 @@ class Sessions:
             accounts.drop(session.discard(), "the queues of all clients are full", repr(session.client[:80]))
 
     def close(self) -> None:
-        """End all sessions, and publish the wills of clients that have not sent DISCONNECT."""
+        """End all sessions, and publish the wills of clients that have not sent a normal DISCONNECT."""
         for session in list(self):
             self._disconnect(session, SHUTTING_DOWN)
         for session in list(self):
