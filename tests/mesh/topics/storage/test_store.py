@@ -305,6 +305,33 @@ def test_a_file_whose_damage_shows_later_is_set_aside(tmp_path, caplog):
         assert f"a.db.damaged-{attempt}" in caplog.messages[-1]
 
 
+def test_reading_reports_that_a_damaged_file_could_not_be_replaced(tmp_path, monkeypatch):
+    def refuse(*_paths):
+        raise PermissionError
+
+    path = tmp_path / "a.db"
+    with opened(path) as store:
+        store.add([message("old", 1)])
+    with path.open("r+b") as file:
+        file.seek(4096)  # The table of publishers.
+        file.write(bytes(4096))
+    with opened(path) as store:
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "replace", refuse)
+            with pytest.raises(ResourceError):
+                store.add([message("new", 2, uuid=UUID(int=2))])
+        for read in (
+            lambda: stored(store),
+            lambda: stored(store, matches=lambda _topic: True),
+            lambda: newest(store),
+            lambda: store.has_only((b"",)),
+        ):
+            with pytest.raises(ResourceError):
+                read()
+        store.add([message("new", 3)])
+        assert stored(store, matches=lambda _topic: True) == [3]
+
+
 @pytest.mark.parametrize("first_is_ahead", [-1, 3600])
 def test_the_newest_of_several_publishers_is_served_and_stays_longest(tmp_path, first_is_ahead):
     """A message from the future was stored before the clock was set back."""
