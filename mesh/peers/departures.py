@@ -2,6 +2,7 @@
 
 A goodbye that may be forged, or may have overtaken the peer's last messages, counts only if the peer does not refute
 it in time. A connected peer refutes it by answering a PING, and any other by a datagram or an open port.
+TIPC's report that a service was withdrawn is verified in the same way, because it may have overtaken the goodbye.
 """
 
 from __future__ import annotations
@@ -89,6 +90,7 @@ class Departures:
                 self._out_of_reach(record, via, now)
             return False
 
+        is_withdrawn = via == "tipc"
         is_forgeable = via in _FORGEABLE and not is_protected
         is_certain = via != "mdns" and not is_forgeable
         state = ConnectionState.NONE if record is None else record.connection.state
@@ -98,12 +100,13 @@ class Departures:
             if via == "mdns" and state is not ConnectionState.LOST:
                 return False  # A record that was not renewed in time proves nothing.
             if _needs_verifying(record, via, is_forgeable=is_forgeable):
-                self.verify(uuid, now)
-                return is_certain
+                self.verify(uuid, now, is_withdrawn=is_withdrawn)
+                # The datagrams of a node that has certainly left are ignored, but its goodbye may still be among them.
+                return is_certain and not is_withdrawn
 
         if is_forgeable and state is ConnectionState.NONE:
             self._early[uuid] = None
-        self.left(uuid, now, "withdrawn" if via == "tipc" else "goodbye")
+        self.left(uuid, now, "withdrawn" if is_withdrawn else "goodbye")
         return is_certain
 
     def _out_of_reach(self, record: PeerRecord, via: str, now: float) -> None:
@@ -118,18 +121,21 @@ class Departures:
         if (record := self._records.get(uuid)) is not None:
             self._exit(record, reason)
 
-    def verify(self, uuid: UUID, now: float) -> None:
-        """Start verifying a goodbye, now or when the node enters."""
+    def verify(self, uuid: UUID, now: float, *, is_withdrawn: bool = False) -> None:
+        """Start verifying a goodbye or a withdrawal, now or when the node enters."""
         record = self._records.get(uuid)
         if record is None or not record.is_ready:
             self._early[uuid] = None
             return
         leaving = record.leaving
         if leaving.is_verifying:
+            if not is_withdrawn:
+                leaving.is_withdrawn = False  # A goodbye shows that the process was not killed.
             return
 
         _log.debug("%s (%s): its goodbye is being verified", uuid, record.name)
         leaving.said_at = now
+        leaving.is_withdrawn = is_withdrawn
         leaving.has_open_port = False
         if not record.is_connected:
             leaving.confirm_at = now + _TIMEOUT * self._interval(record)
@@ -172,7 +178,7 @@ class Departures:
         # The last messages of a connected peer may still be unread.
         is_gone = found is Evidence.REFUSED and not record.is_connected
         if is_gone and self.is_leaving(record, now):
-            self.left(record.uuid, now)
+            self._confirm(record, now)
             return True
 
         leaving = record.leaving
@@ -196,7 +202,7 @@ class Departures:
             leaving.confirm_at = min(leaving.confirm_at, now + self._timings.last_messages)
             self._detector.plan(record, leaving.confirm_at)
         else:
-            self.left(record.uuid, now)
+            self._confirm(record, now)
         return True
 
     def advance(self, record: PeerRecord, now: float) -> None:
@@ -207,13 +213,16 @@ class Departures:
                 leaving.confirm_at = now + self._timings.last_messages
                 return
             if not leaving.has_open_port:
-                self.left(record.uuid, now)
+                self._confirm(record, now)
                 return
             if now >= leaving.confirm_at + _OPEN_PORT_GRACE * self._interval(record):
                 self.answered(record)  # A port that stays open refutes the goodbye.
                 return
         if now >= leaving.reprobe_at and not leaving.refuting_ping:
             self._probe(record)
+
+    def _confirm(self, record: PeerRecord, now: float) -> None:
+        self.left(record.uuid, now, record.leaving.reason)
 
     def _may_retransmit(self, record: PeerRecord, now: float) -> bool:
         """Whether the last messages of a peer that has said goodbye may still arrive on its open connection."""
@@ -238,7 +247,7 @@ class Departures:
 
     def _probe(self, record: PeerRecord) -> None:
         record.leaving.reprobe_at = inf
-        if not record.is_left_to_hub:
+        if not record.is_left_to_hub and not record.is_on_tipc:
             self._actions.append(Probe(record.uuid, record.endpoint, _TIMEOUT * self._interval(record)))
 
     # -- failures
@@ -246,7 +255,7 @@ class Departures:
     def failed(self, record: PeerRecord, now: float) -> None:
         """Remove a node that the failure detector has given up."""
         if self.is_leaving(record, now):
-            self.left(record.uuid, now)
+            self._confirm(record, now)
         elif record.is_link_lost:
             self._exit(record, "link lost")
         else:
@@ -284,7 +293,7 @@ class Departures:
             has_proved_address = record.is_ready and record.path.is_direct
             if not (has_proved_address and is_proven):
                 return
-        self._exit(record, "goodbye" if self.is_leaving(record, now) else "replaced")
+        self._exit(record, record.leaving.reason if self.is_leaving(record, now) else "replaced")
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
         """Remove all nodes with a key that is no longer accepted."""
@@ -294,9 +303,11 @@ class Departures:
 
 def _needs_verifying(record: PeerRecord, via: str, *, is_forgeable: bool) -> bool:
     """Whether a peer's goodbye may be forged, or may have overtaken its last messages on its own connection."""
+    if via == "tipc":
+        return record.speaks_covey  # Only a goodbye tells an orderly exit from a crash.
     if not record.is_connected:
         return is_forgeable
     if record.is_broken:
-        return record.speaks_covey and via != "tipc"
+        return record.speaks_covey
     may_have_overtaken = via == "beacon" and record.speaks_covey
     return is_forgeable or may_have_overtaken

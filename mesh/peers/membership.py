@@ -184,7 +184,7 @@ class Membership(AnnouncementListener):
         announcer = self.announcer
         now = self._clock()
         place = announcer.direct_place(uuid)
-        ignored_for = self._timings.departed if reason == "goodbye" else 0.0
+        ignored_for = self._timings.departed if reason in ("goodbye", "withdrawn") else 0.0
         announcer.forget(uuid, now + ignored_for)
         if reason == "unpinned" and place is not None:
             # It can still read our broadcasts, and would list this node for ever. See `distrusted_by`.

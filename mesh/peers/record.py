@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from covey.discovery.sighting import Sighting
 
     from ..events import Event
+    from ..peer import ExitReason
     from .session import PeerSession
 
 MAX_ENDPOINTS = 4
@@ -121,6 +122,15 @@ class Leaving:
     reprobe_at = inf
     has_ended_topics = False
     """Whether it has said on its topics connection that it is leaving."""
+    is_withdrawn = False
+    """Whether only TIPC has reported its end, which it also does for a killed process."""
+
+    @property
+    def reason(self) -> ExitReason:
+        """Why the peer exits once its end is confirmed."""
+        if self.is_withdrawn and not self.has_ended_topics:
+            return "withdrawn"
+        return "goodbye"
 
     @property
     def is_verifying(self) -> bool:

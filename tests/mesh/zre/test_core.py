@@ -308,11 +308,32 @@ def test_an_unreachable_cluster_drops_the_peers_reached_through_it() -> None:
     assert a.names() == {"b"}
 
 
-def test_a_withdrawn_service_drops_its_peer_immediately() -> None:
+@pytest.mark.parametrize("breaks_first", [False, True])
+def test_a_killed_peer_exits_soon_after_its_service_is_withdrawn(breaks_first: bool) -> None:
     a, b, net = met()
+    net.dead.add(b.uuid)
+    if breaks_first:
+        net.settle()
     a.sighted(Sighting(b.uuid, "tipc", None), net.now)
     net.settle()
-    assert summarize(a.take()) == [("Exited", "b", "withdrawn")]
+    net.pass_time(0.5)
+    assert summarize(a.take())[-1] == ("Exited", "b", "withdrawn")
+
+
+@pytest.mark.parametrize("sign", ["GOODBYE", "beacon", "end of topics"])
+def test_a_withdrawal_that_overtakes_the_goodbye_is_no_failure(sign: str) -> None:
+    a, b, net = met()
+    a.sighted(Sighting(b.uuid, "tipc", None), net.now)
+    if sign == "GOODBYE":
+        b.core.say_goodbye()
+        net.settle()
+    elif sign == "beacon":
+        a.sighted(Sighting(b.uuid, "beacon", None), net.now)
+    else:
+        a.core.table.departures.topics_ended(b.uuid)
+    net.kill(b)
+    net.pass_time(2.0)
+    assert summarize(a.take()) == [("Exited", "b", "goodbye")]
 
 
 def test_goodbye_exits_at_once() -> None:

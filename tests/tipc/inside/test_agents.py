@@ -103,6 +103,7 @@ async def test_a_published_message_is_printed_by_the_other_agent(cluster: Cluste
         running(there, "sub", "temp/", "--count", "1", *mesh) as sub,
         running(here, "pub", "temp/kitchen", "21.5", "--wait", "30", *mesh) as pub,
     ):
-        assert await pub.wait() == 0
+        receipt, _ = await pub.communicate()
+        assert pub.returncode == 0, receipt
         assert (await sub.communicate())[0] == b"temp/kitchen 21.5\n"
         assert sub.returncode == 0

@@ -33,6 +33,18 @@ async def main():
 asyncio.run(main())
 """
 
+LEAVING = """
+import asyncio, sys
+import covey
+
+async def main():
+    async with covey.Node("there", mesh="lab", secret=covey.Secret.load(sys.argv[1])) as node:
+        await node.wait_subscribed("will")
+        await node.last_words("will", b"died")
+
+asyncio.run(main())
+"""
+
 
 @pytest.fixture
 def secret(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, covey.Secret]:
@@ -75,7 +87,24 @@ async def test_a_secret_mesh_forms_talks_and_notices_death(
             assert isinstance(whisper, Whisper)
             assert whisper.frames[0] == b"heard published here"
             process.kill()
-            assert (await event_of(events, Exited)).reason == "withdrawn"  # The kernel reports it at once.
+            assert (await event_of(events, Exited)).reason == "withdrawn"
+
+
+@pytest.mark.parametrize("has_ip", [False, True])
+async def test_an_orderly_exit_is_a_goodbye_and_publishes_no_last_words(secret, has_ip):
+    path, key = secret
+    with Cluster(addresses=has_ip) as cluster, cluster.nodes[0].entered():
+        async with covey.Node("here", mesh="lab", secret=key) as node, node.subscribe("will") as wills:
+            events = node.events()
+            process = cluster.nodes[1].spawn_python(LEAVING, path)
+            try:
+                assert (await event_of(events, Exited)).reason == "goodbye"
+            finally:
+                process.kill()
+                process.communicate()
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0.5):
+                    await anext(aiter(wills))
 
 
 @pytest.mark.usefixtures("here")
