@@ -262,6 +262,9 @@ async def test_draining_counts_a_subscriber_that_does_not_confirm_what_its_kerne
     publish_numbers(publisher, "t", 3, 100, WAITED)
     await publisher.drain(bool)
     assert publisher.lost_receivers == is_frozen
+    (subscriber,) = publisher.table.subscribers.values()
+    publisher.peer_lost(subscriber.uuid)
+    assert publisher.lost_receivers == is_frozen, "a death after the drain changes nothing"
 
 
 @pytest.mark.parametrize("size", [1000, 100_000])
