@@ -246,6 +246,10 @@ class Announcer:
         """Whether a node that does not receive our broadcasts has been met by UDP."""
         return any(node.is_off_link and node.place.relay is None for node in self._known.values())
 
+    def neighbour_places(self) -> list[Place]:
+        """Return the UDP addresses of the known nodes on this node's links."""
+        return [known.place for known in self._known.values() if not known.is_off_link]
+
     def off_link_places(self) -> list[Place]:
         """Return the UDP addresses of the nodes that do not receive our broadcasts.
 

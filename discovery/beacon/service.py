@@ -197,7 +197,9 @@ class BeaconService:
             self._watch = None
         if self._announcer is not None:
             self._announcer.attach(None, None)
-            if places := self._announcer.off_link_places():
+            overheard = filter(self._is_on_listen_route, self._announcer.neighbour_places())
+            # The goodbye beacons do not reach these nodes, which would take the exit for a crash.
+            if places := [*self._announcer.off_link_places(), *overheard]:
                 for datagram, place in product(self._core.goodbyes(), places):
                     self._sockets.answer(datagram, place)
         self._core.leave()
@@ -205,6 +207,11 @@ class BeaconService:
         for timer in self._timers:
             timer.cancel()
         self._sockets.close()
+
+    def _is_on_listen_route(self, place: Place) -> bool:
+        family = 6 if ":" in place.host else 4
+        interfaces = (route.interface for route in self._listen_routes)
+        return any(one.name == place.interface and one.family == family for one in interfaces)
 
     @property
     def interfaces(self) -> tuple[Interface, ...]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import sys
 from pathlib import Path
 
@@ -84,6 +85,23 @@ async def test_containers_meet_the_programs_of_their_own_host(remote: RemoteFact
     for one, peer in ((inner, outer), (outer, inner)):
         await one.ask("whisper", uuid=peer.uuid, frames=["there"])
         assert (await peer.wait_event("Whisper"))["frames"] == ["there"]
+
+
+@pytest.mark.parametrize("kind", ["container", "IPv6 only"])
+async def test_a_peer_that_our_beacons_do_not_reach_gets_a_goodbye(remote, lan, kind):
+    host, other = lan(2).hosts
+    if kind == "container":
+        other.remove_interface("eth0")
+        host.add_interface("docker0", "172.17.0.1/16", network="inner")
+        other.add_interface("eth0", "172.17.0.2/16", network="inner")
+    else:
+        other.shell("ip -4 addr flush dev eth0")
+    leaving = await remote("leaving", host, "mesh=lab", "discover=beacon")
+    staying = await remote("staying", other, "mesh=lab", "discover=beacon")
+    await staying.wait_event("Entered", name="leaving")
+    await leaving.wait_event("Entered", name="staying")
+    leaving.driver.program.send_signal(signal.SIGTERM)
+    assert (await staying.wait_event("Exited"))["reason"] == "goodbye"
 
 
 async def test_our_mdns_name_resolves_to_a_reachable_address(lan: LanFactory) -> None:
