@@ -76,9 +76,9 @@ class Diagnosis:
         self._logged: set[str] = set()
         self._overflows = {table.protocol: table.overflows for table in neighbour_tables()}
         """How often each neighbour table had been full when this node started."""
-        self._start()
 
-    def _start(self) -> None:
+    def start(self) -> None:
+        """Start the timers. The functions that this object was given must work from now on."""
         self._backoff = self._log_after
         loop = asyncio.get_running_loop()
         self._listen_timer = loop.call_later(_LISTEN_AFTER, self._listen)
@@ -89,7 +89,7 @@ class Diagnosis:
         if not self._has_peers():
             self._logged.add(self._network())  # The discovery backends already log network changes.
             self.stop()
-            self._start()
+            self.start()
 
     def stop(self) -> None:
         """Stop collecting and explaining."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import itertools
 import logging
@@ -12,6 +13,7 @@ from typing import Any
 import pytest
 
 from covey.mesh import Node, diagnosis
+from covey.mesh.media.manager import configured_media
 from covey.security.secret import Secret
 from covey.system.neighbours import NeighbourTable
 from tests.conftest import LanFactory
@@ -53,6 +55,7 @@ async def test_a_member_that_announces_thousands_of_nodes_fills_neither_log_nor_
 ) -> None:
     places = {f"tcp://10.0.{number >> 8}.{number & 255}:1": "does not answer" for number in range(5000)}
     diagnosed = diagnosis.Diagnosis("lab", (), None, lambda: True, tuple, lambda: places, log_after=0.0)
+    diagnosed.start()
     diagnosed._report()
     diagnosed.stop()
     assert len(caplog.records) == len(diagnosed._logged) == 256
@@ -107,7 +110,19 @@ async def test_a_neighbour_table_that_overflows_is_reported_once(monkeypatch, ca
         lambda: [NeighbourTable("ipv4", 1024, 1024, next(overflows)), NeighbourTable("ipv6", 1, 1024, 5)],
     )
     running = diagnosis.Diagnosis("lab", (), None, lambda: True, list, log_after=0.001)
+    running.start()
     await until(lambda: running._backoff > 0.004)
     running.stop()
     assert len(caplog.messages) == 1
     assert "net.ipv4.neigh.default.gc_thresh3" in caplog.text
+
+
+@pytest.mark.integration
+async def test_a_slow_start_does_not_run_the_diagnosis_early(loopback, monkeypatch, caplog):
+    async def slow_media(*arguments):
+        await asyncio.sleep(diagnosis._LISTEN_AFTER + 0.1)
+        return await configured_media(*arguments)
+
+    monkeypatch.setattr("covey.mesh.runtime.configured_media", slow_media)
+    async with Node(interface=loopback, secret=OURS):
+        assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
