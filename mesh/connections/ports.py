@@ -156,11 +156,14 @@ class Ports:
 
     def _add_address(self, address: str) -> bool:
         try:
-            self.mailbox.append(_listen_at(address, self.port))
-            self.topics.append(_listen_at(address, self.topics_port))
+            mailbox = _listen_at(address, self.port)
+            with closing_on_error(mailbox):  # Left open, it would make every later attempt fail.
+                topics = _listen_at(address, self.topics_port)
         except OSError as error:
             _log.warning("this node cannot listen at its new address: %s", _resource_error([address], error))
             return False
+        self.mailbox.append(mailbox)
+        self.topics.append(topics)
         self._bound_addresses.add(address)
         return True
 

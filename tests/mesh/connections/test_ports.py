@@ -81,14 +81,16 @@ async def test_a_new_address_of_an_interface_is_served_on_the_same_ports(
     ports.close()
 
 
-async def test_a_port_in_use_at_the_new_address_is_reported(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("taken", ["port", "topics_port"])
+async def test_a_port_in_use_at_the_new_address_is_reported_and_tried_again(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, taken: str
 ) -> None:
     ports = Ports(["127.0.0.1"])
     monkeypatch.setattr("covey.mesh.connections.ports.addresses_of", lambda _: ["127.0.0.2"])
-    with socket.create_server(("127.0.0.2", ports.port)):
+    with socket.create_server(("127.0.0.2", getattr(ports, taken))):
         assert not ports.update_addresses(["lan0"])
     assert "127.0.0.2" in caplog.text
+    assert ports.update_addresses(["lan0"])
     ports.close()
 
 
