@@ -22,7 +22,7 @@ debug level, in lines that start with the node's UUID.
 **Why it exits, and when it is tried again**::
 
     goodbye          it said so, and has not refuted that               never; it is ignored for 3 s
-    withdrawn        TIPC reports that its process has ended            never
+    withdrawn        TIPC reports its end, and no goodbye follows       never
     replaced         another node has its endpoint                      never
     revoked ...      its key is no longer accepted (`ExpulsionReason`)  never
     restarted        its HELLO cannot resume the session                at once, by that HELLO
