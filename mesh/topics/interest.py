@@ -78,9 +78,8 @@ _decode_interest = msgspec.msgpack.Decoder(Interest).decode
 
 def read_interest(content: bytes) -> Interest:
     """Decode the content of an INTEREST frame. Raises ProtocolError if it is invalid or too long."""
-    if (
-        len(content) >= MAX_INTEREST_BYTES
-    ):  # The limit includes the frame's first byte, which `content` lacks.
+    # The limit includes the frame's first byte, which `content` lacks.
+    if len(content) >= MAX_INTEREST_BYTES:
         raise ProtocolError(f"an interest has at most {MAX_INTEREST_BYTES} bytes")
     try:
         return _decode_interest(content)

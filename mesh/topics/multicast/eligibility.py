@@ -26,7 +26,8 @@ class _Candidate:
     """The multicast state of one subscriber.
 
     Attributes:
-        retry_at, retry_delay: when the backoff after its last failure ends, and its length; 0 if it has never failed.
+        retry_at: when the backoff after its last failure ends, in monotonic seconds.
+        retry_delay: the length of that backoff; 0 if it has never failed.
         keeps_up: whether its connection has delivered, within a review interval, what it had been given.
         was_admitted: whether it has ever been in a feed.
         logged: the reasons that were logged since it was last in a feed.
@@ -96,7 +97,7 @@ class Eligibility:
         for subscriber, link in links.items():
             candidate = self._candidates[subscriber]
             if now < candidate.retry_at:
-                continue  # Multicast has failed for it recently, and each attempt delays the others.
+                continue  # Multicast has failed for it recently, and another failure could delay the others.
             # The feed's own timeouts decide when an admitted member is too slow.
             if subscriber not in slow or _is_admitted(subscriber):
                 eligible[subscriber] = link

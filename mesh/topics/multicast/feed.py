@@ -422,9 +422,8 @@ class MulticastFeed:
             member.awaits_backlog = self.is_behind and not self.slots[member].is_drained
         can_send = self.state is State.SENDING and not self._sockets.current.is_blocked
         for member in self.sender.tick(elapsed, can_send=can_send, is_link_busy=is_link_busy):
-            if (
-                member in self.slots
-            ):  # Dismissing an earlier one writes frames, which can reveal a broken connection.
+            # Dismissing an earlier member writes frames, which can reveal that this one's connection has broken.
+            if member in self.slots:
                 self.dismiss(self.slots[member])
         self.send()
 

@@ -116,8 +116,9 @@ class FeedReceiver:
         self._reported = 0
         """The value of `_received` in the last report."""
         self._completed = 0
+        """The number of the feed's messages up to the last frame that has arrived."""
         self._published = 0
-        """The feed's message counts: up to the last frame that has arrived, and of all that are known to exist."""
+        """The number of its messages that are known to exist."""
         self._report_due: Status | None = Status.OK
 
     @property
@@ -368,7 +369,7 @@ class FeedReceiver:
     def _append(self, datagram: bytes) -> None:
         pieces = self._pieces
         flags = datagram[_FLAGS_AT]
-        # The publisher marks exactly the first piece of each record, and sends no longer records.
+        # The publisher marks exactly the first piece of each record, and no record exceeds `MAX_PIECES`.
         expected_flag = 0 if pieces else FIRST
         if flags & FIRST != expected_flag or len(pieces) >= MAX_PIECES:
             self.leave(Status.FORGED)

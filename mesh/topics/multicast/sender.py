@@ -496,7 +496,7 @@ class FeedSender:
         """
         full = self._members_without_room() if self.queue else set()
         if len(full) == len(self._started):
-            return set()  # The feed could not continue without any one of them either.
+            return set()  # All lack room, so none of them holds up another.
         if not is_link_busy:
             return set(full)
         # Only reports count. A member that has just started has not heard the datagrams before its first one.

@@ -47,7 +47,7 @@ _ENTRY_BYTES = 300
 """The memory that an entry takes in addition to its frame."""
 _PIECES_PER_WINDOW = 8
 _IDLE_PROBES_PER_WINDOW = 2
-"""Each piece is followed by a probe. While no frames wait, probes are less frequent."""
+"""While frames wait, a window has `_PIECES_PER_WINDOW` probes. Otherwise it has only this many."""
 _FLUSH_BYTES = 128 << 10
 """After this many bytes, the lanes find out whether the kernel takes more."""
 _MAX_CACHED_TOPICS = 10_000

@@ -34,6 +34,7 @@ _MAX_UNCOUNTED_HEAD = 200
 """A bundle has each topic's name once, but the frames that replace it repeat the name. Long ones count for each."""
 _head_of = attrgetter("head")
 _time_of = itemgetter(0)
+topic_of: Callable[[ReplayEntry], Topic] = itemgetter(1)
 _size_of = itemgetter(3)
 
 
@@ -45,12 +46,6 @@ class _Bundle(NamedTuple):
     frame: bytes
     size: int
     messages: int
-
-
-def topic_of(entry: ReplayEntry) -> Topic:
-    """Return the topic of an entry."""
-    _, topic, _, _, _ = entry
-    return topic
 
 
 class ReplayBuffer:
