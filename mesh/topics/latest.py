@@ -47,7 +47,9 @@ class LatestSubscription(Subscription[T]):
         self._newest: dict[str, TopicMessage[T]] = {}
         """By topic; the topic that has waited longest comes first."""
         self._arrived = 0
+        """The number of messages so far, which shows whether an iteration of the loop has brought any."""
         self._called_at = 0.0
+        """When the application last asked for a message. It is Unix time, for comparison with `TopicMessage.sent`."""
         self._returned_at = time.monotonic()
 
     def put_many(
@@ -74,9 +76,9 @@ class LatestSubscription(Subscription[T]):
     def _replace(self, messages: Messages) -> None:
         self._arrived += len(messages)
         newest = self._newest
-        last = {}
+        last_arrivals = {}
         for message in messages:
-            last[message.topic] = message
+            last_arrivals[message.topic] = message
             is_state = message.keep or message.stored
             # A catch-up, a keeper or a stalled connection can bring an old value after another publisher's new one.
             if is_state and self.ledger.is_outdated(message):
@@ -84,6 +86,7 @@ class LatestSubscription(Subscription[T]):
                 if message.missed:
                     self._lost_before_new.add(message.missed, message.topic, message.sender.uuid)
                 continue
+
             previous = newest.get(message.topic)
             if previous is not None:
                 self.skipped += 1
@@ -94,7 +97,8 @@ class LatestSubscription(Subscription[T]):
                 if older.missed:  # The losses that it would have reported must not vanish with it.
                     message = replace(message, missed=message.missed + older.missed)
             newest[message.topic] = message
-        for message in last.values():
+
+        for message in last_arrivals.values():
             self.ledger.note_conflated(message)
         while len(newest) > MESSAGES_LIMIT:
             del newest[next(iter(newest))]

@@ -108,6 +108,7 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool
     is_in_model = is_in_model or hasattr(kind, "model_fields")
     # A model's own `__init__` starts a new validation, which does not accept names in place of aliases.
     needs_aliases = needs_aliases or getattr(kind, "__pydantic_custom_init__", False)
+
     # Each part of the value is paired with its dumped form, and then corrected in the same way.
     pairs: Iterable[tuple[Any, Any]] = ()
     if isinstance(value, (list, tuple, deque)) and isinstance(dumped, (list, tuple, deque)):
@@ -119,6 +120,7 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool
         pairs = [(value.root, dumped)]
     elif isinstance(dumped, dict) and (fields := _dumped_fields(kind)) is not None:
         pairs = [(getattr(value, name, None), dumped[name]) for name in fields if name in dumped]
+
         extra = getattr(value, "__pydantic_extra__", None) or {}
         lacks_fields = len(dumped) < len(fields) + len(extra)
         if lacks_fields:
@@ -126,12 +128,19 @@ def _complete(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool
         if not is_in_model:
             derived = [name for name in derived_fields(kind) if name not in dumped]
             dumped.update({name: getattr(value, name, UNSET) for name in derived})
+
         # As in other dataclasses, msgspec's marker for an absent value omits the field.
         for key in [key for key, part in dumped.items() if part is UNSET]:
             del dumped[key]
+
         if needs_aliases:
-            aliases = field_aliases(kind).items()
-            dumped.update({alias: dumped.pop(name) for alias, name in aliases if name in dumped})
+            # One field's alias may be another's name, so all are removed before any is put back.
+            renamed = {}
+            for alias, name in field_aliases(kind).items():
+                if name in dumped:
+                    renamed[alias] = dumped.pop(name)
+            dumped.update(renamed)
+
     for part, dumped_part in pairs:
         if type(part) not in PLAIN_TYPES:
             _complete(part, dumped_part, is_in_model=is_in_model, needs_aliases=needs_aliases)

@@ -77,18 +77,25 @@ class Sealer:
     def rotate(self, members: int) -> list[bytes]:
         """Start an epoch with new keys, and return each member's."""
         self._members = members
-        shared = self._random_bytes(_KEY_SIZE)
-        self._aead = self._cipher.aead(shared)
-        macs = members if self._prefers_macs else 0
-        own = [self._random_bytes(_KEY_SIZE) for _ in range(macs)]
-        self._mac_keys = [self._cipher.aead(key) for key in own]
-        self._signer = None if self._prefers_macs else Signer(self._random_bytes(_KEY_SIZE))
-        proof_size = _MAC_SIZE * macs if macs else SIGNATURE_SIZE
+        shared_key = self._random_bytes(_KEY_SIZE)
+        self._aead = self._cipher.aead(shared_key)
+
+        uses_macs = self._prefers_macs
+        mac_count = members if uses_macs else 0
+        member_keys = [self._random_bytes(_KEY_SIZE) for _ in range(mac_count)]
+        self._mac_keys = [self._cipher.aead(key) for key in member_keys]
+        self._signer = None if uses_macs else Signer(self._random_bytes(_KEY_SIZE))
+        proof_size = _MAC_SIZE * mac_count if mac_count else SIGNATURE_SIZE
         self.overhead = _TAG_SIZE + proof_size
-        head = self._cipher.code, macs
+
+        code = self._cipher.code
         if self._signer is None:
-            return [_KEYS.pack(*head, slot, shared, key) for slot, key in enumerate(own)]
-        return [_KEYS.pack(*head, 0, shared, self._signer.public_bytes)] * members
+            # A member's slot is the position of its MAC in each proof.
+            return [
+                _KEYS.pack(code, mac_count, slot, shared_key, key) for slot, key in enumerate(member_keys)
+            ]
+        # All members check the same signature, so they get the same keys.
+        return [_KEYS.pack(code, mac_count, 0, shared_key, self._signer.public_bytes)] * members
 
     def seal(self, number: int, content: bytes, prefix: bytes = b"") -> bytes:
         """Seal the content of the record whose first datagram has this number, and put a plain prefix before it."""
