@@ -31,7 +31,7 @@ _MAX_INTERVAL = 60.0
 """The same for addresses that have never answered, and for offered ports on systems where their programs notice a
 probe."""
 _MAX_DOUBLINGS = 8
-"""How often the delay before the next probe doubles while an address does not answer."""
+"""Caps the exponent of the delay for an address that does not answer. The delay also stops at its interval."""
 _MAX_RATE = 5.0
 """Repeated probes per second; with more addresses, the interval grows."""
 _MAX_CONCURRENT = 64

@@ -571,7 +571,8 @@ class Jobs(Generic[J, R]):
         """Ask for the jobs back that may be waiting at one worker while another has had room."""
         for worker in self._workers.values():
             others = [other for other in available if other is not worker]
-            # Another worker has room now, or last had some when it was given a job.
+            # Only a job that has waited while another worker had room is worth moving. A worker that is full now last
+            # had room when it was given a job.
             if _free_slots(others):
                 room_at = now
             else:

@@ -132,8 +132,8 @@ class ParityQueue:
                 opened_at=now,
             )
         wanted = self._total(known, count, now, seen)
-        # `size` parity packets can replace the whole group, so more are sent only after a pause. Each pause is longer
-        # than the last, which limits what forged requests can cause.
+        # `size` parity packets can replace the whole group, so more are sent only after a pause. The pauses grow up to
+        # `_LINGER_MAX`, which limits what forged requests can cause.
         has_pause_ended = now >= known.opened_at + known.linger
         if wanted > known.limit and has_pause_ended:
             known.limit = known.sent + self._size

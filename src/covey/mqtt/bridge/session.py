@@ -293,9 +293,8 @@ class Session:
             return
         if topic in self._state.successors.pending:  # Another broker of the mesh may still adopt the value.
             return
-        # There is no message of this mesh to clear.
         if mark is None or mark.bridge not in self._state.members:
-            return
+            return  # There is no message of this mesh to clear.
         # A value from another broker stays valid when the bridge to that broker stops.
         is_obsolete = not mark.is_relayed or topic in self._withdrawn
         if is_obsolete:

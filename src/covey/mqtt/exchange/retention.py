@@ -438,9 +438,8 @@ class Retention:
             at = self.messages.known_at(topic)
             batch = known.batch if known else Batch(topic, [b""], 1, retain=True)
             seen = self._seen.get(hash(topic))
-            # Nothing shows that subscribers were left with an older message.
             if seen is None or seen.sent >= at:
-                continue
+                continue  # Nothing shows that subscribers were left with an older message.
             if seen.payload_hash != hash(batch.payloads[0]):
                 self._correct(batch, at)
         self._write()

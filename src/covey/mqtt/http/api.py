@@ -427,7 +427,8 @@ class WebApi:
         self._share_backlog()
         kept = deque(messages.take_all())
         excess = 0
-        if self._body_bytes > MAX_BODY_BYTES:  # Without room for a body, they must fit the stream's backlog.
+        # Without room for another body, the kept values must fit the stream's backlog.
+        if self._body_bytes > MAX_BODY_BYTES:
             excess = size_of([*kept]) - messages.max_bytes
         while excess > 0 and len(kept) > 1:
             excess -= len(kept.popleft().data)

@@ -114,7 +114,7 @@ class Batch:
         return bool(self.expires) and self.expires <= time.monotonic()
 
     def copy(self) -> Batch:
-        """Return a copy that no queue holds and no shared subscription has been served, to route or to change."""
+        """Return a copy to route again or to change. Its `holders` and `served` start afresh."""
         return self.with_payloads(self.payloads)
 
     def with_payloads(self, payloads: list[bytes]) -> Batch:

@@ -130,7 +130,8 @@ NEVER: Final = 0xFFFFFFFF
 class PacketRefused(Exception):
     """The other side violated the protocol or is not permitted to do something.
 
-    The connection ends, unless only a publication or a subscription is refused, which its acknowledgement reports.
+    The connection ends, unless only a publication or a subscription is refused. The acknowledgement then reports the
+    refusal, except for a publication with QoS 0 or before MQTT 5, whose client is not told.
 
     Attributes:
         reason: the MQTT 5 reason code.

@@ -83,7 +83,7 @@ def to_mesh(batch: Batch) -> dict[str, str] | None:
     texts = dict(users)
     has_repeated_names = len(texts) < len(users)
     if has_repeated_names or any(map(_is_reserved, texts)):
-        # A dict cannot hold these, so subscribers with MQTT get them from the encoded copy.
+        # The mesh cannot carry repeated or reserved names, so MQTT subscribers get them from the encoded copy.
         texts = {name: value for name, value in users if not _is_reserved(name)}
         texts[_ENCODED] = base64.b64encode(batch.properties).decode()
     for name, number in _NAMES.items():

@@ -15,7 +15,7 @@ from .accounting import Accounts
 from .session import ClientSession, Route, Subscription
 
 MAX_SESSION_BYTES = 192 << 20
-"""Memory limit for the subscriptions of one client: enough for more than 100,000 typical ones."""
+"""Memory limit for the subscriptions of one client: enough for about 120,000 filters of three levels."""
 MAX_GROUP_BYTES = 16 << 20
 """Memory limit for the names of all shared subscriptions, which every other broker gets as one list."""
 _SUBSCRIPTION_OVERHEAD = 700

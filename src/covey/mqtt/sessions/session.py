@@ -145,7 +145,7 @@ class _Delivery:
     def __init__(self, batch: Batch, first: int, ids: tuple[int, ...]) -> None:
         self.batch = batch
         self.first = first
-        self.qos = first >> 1 & 3  # This is `Pending.qos`, without a call for each delivery.
+        self.qos = first >> 1 & 3
         self.ids = ids
         self.memory = batch.memory
         self.next = 0
