@@ -763,7 +763,7 @@ class Jobs(Generic[J, R]):
         job = attempt.job
         pause = _POLL_INTERVAL
         if attempt.is_recalled:
-            pause = _PATIENCE
+            pause = _PATIENCE  # Its slot is free now, but a new job would only wait there too.
             job.patience = 2 * job.patience
         attempt.worker.paused_until = self._loop.time() + pause
         self._requeue(job)

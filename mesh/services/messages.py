@@ -93,8 +93,8 @@ _MAX_PROPERTIES = 0xFFFF
 _MAX_REASON = 65_536
 """Maximum length of a failure's reason in bytes; a longer one is truncated."""
 _ELLIPSIS: Final = "…".encode()
-_MAX_TIMEOUT = 0xFFFFFFFF
-MAX_TIMEOUT: Final = _MAX_TIMEOUT / 1000
+_MAX_MILLISECONDS = 0xFFFFFFFF
+MAX_TIMEOUT: Final = _MAX_MILLISECONDS / 1000
 """The longest timeout that a call can state, in seconds."""
 MAX_CAPACITY: Final = 0xFFFF
 _BUNDLE_HEAD = bytes((_BUNDLE,))
@@ -233,7 +233,7 @@ def _as_builtin(value: Any) -> str | float:
     return str.__str__(value) if isinstance(value, str) else float(value)
 
 
-_encode_bundle = msgspec.msgpack.Encoder(enc_hook=_as_builtin).encode
+_encode_array = msgspec.msgpack.Encoder(enc_hook=_as_builtin).encode
 _decode_bundle = msgspec.msgpack.Decoder(
     Annotated[list[Request | Answer | Forget | Started], msgspec.Meta(max_length=MAX_BUNDLED)]
 ).decode
@@ -242,7 +242,7 @@ _decode_items = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_
 
 def encode_bundle(messages: Sequence[ServiceMessage]) -> list[bytes]:
     """Return the frames of a whisper with several messages of `BUNDLED_TYPES`."""
-    return [SERVICE_PREFIX, _BUNDLE_HEAD + _encode_bundle(messages)]
+    return [SERVICE_PREFIX, _BUNDLE_HEAD + _encode_array(messages)]
 
 
 def decode_bundle(frames: Sequence[bytes]) -> Sequence[ServiceMessage] | None:
@@ -288,7 +288,7 @@ def encode(message: ServiceMessage) -> list[bytes]:
             return [SERVICE_PREFIX, _KIND_AND_ID.pack(_STARTED, number)]
         case Items(number=number, encodings=encodings, data=items):
             head = _ITEMS_HEAD.pack(_ITEMS, number, len(items)) + encodings
-            return [SERVICE_PREFIX, head, items[0] if len(items) == 1 else _encode_bundle(items)]
+            return [SERVICE_PREFIX, head, items[0] if len(items) == 1 else _encode_array(items)]
         case Credit(number=number, amount=amount):
             return [SERVICE_PREFIX, _CREDIT_HEAD.pack(_CREDIT, number, amount)]
         case Clock(reading=reading):
@@ -339,7 +339,7 @@ def _encode_request(request: Request) -> bytes:
 
 def _milliseconds(seconds: float) -> int:
     minimum = 1 if seconds > 0 else 0  # A timeout that is rounded to 0 would mean no limit.
-    return min(max(round(1000 * seconds), minimum), _MAX_TIMEOUT)
+    return min(max(round(1000 * seconds), minimum), _MAX_MILLISECONDS)
 
 
 def decode(frames: Sequence[bytes]) -> ServiceMessage:

@@ -141,11 +141,15 @@ class Session:
         self._arrivals = 0
         """Counts retained messages on new topics."""
         self._is_importing = False
+        """False during the first lookup, whose messages must not enter the mesh."""
         self._is_starting = True
+        """True until the retained messages from before this connection have arrived."""
         self._is_syncing = True
+        """False only while `_synchronize` waits for stale topics."""
         self._granted: list[str] = []
         """The inward filters that the broker has accepted."""
         self._was_refused = False
+        """Whether the broker has refused a subscription, so that `_retained` may be incomplete."""
 
     @property
     def is_synchronized(self) -> bool:
@@ -189,6 +193,7 @@ class Session:
     # -- retained messages
 
     async def _synchronize(self) -> None:
+        """Learn what the broker retains and reconcile it with the mesh; then do so for each topic that gets stale."""
         await self.client.wait_connected()
         self.check_broker()
         if not self.client.can_retain:
@@ -339,19 +344,23 @@ class Session:
         properties += mark.encode() + encode_property(USER, ("sender", sender))
         outgoing = Outgoing(topic, to_payload(message.encoding, message.data), retain, properties)
         if outgoing.size > self.client.max_packet:
-            state.losses.add(f"the broker accepts at most {self.client.max_packet} bytes", topic)
-        elif retain and state.suspects and state.suspects[_suspect_key(outgoing)] >= _MAX_DISCONNECTS:
-            # Every new connection would send this value again, and end in the same way.
-            state.losses.add("the broker ends the connection when it gets this value", topic)
-        else:
-            self.client.publish(outgoing)
-            if retain:
-                self._retained[topic] = mark
-                self._withdrawn.discard(topic)
+            self._drop(message, f"the broker accepts at most {self.client.max_packet} bytes", retain=retain)
             return
+        if retain and state.suspects and state.suspects[_suspect_key(outgoing)] >= _MAX_DISCONNECTS:
+            # Every new connection would send this value again, and end in the same way.
+            self._drop(message, "the broker ends the connection when it gets this value", retain=retain)
+            return
+        self.client.publish(outgoing)
+        if retain:
+            self._retained[topic] = mark
+            self._withdrawn.discard(topic)
+
+    def _drop(self, message: TopicMessage[Any], reason: str, *, retain: bool) -> None:
+        state = self._state
+        state.losses.add(reason, message.topic)
         if retain:  # The broker must not keep retaining the value that this one has replaced.
-            state.kept.forget(topic, message.sender.uuid, message.published)
-            state.mark_stale([topic])
+            state.kept.forget(message.topic, message.sender.uuid, message.published)
+            state.mark_stale([message.topic])
 
     def _mark(self, message: TopicMessage[Any]) -> Mark:
         node = self._state.node

@@ -68,28 +68,28 @@ class Exchange:
         Raises:
             PacketRefused: it is not permitted, or there is no room.
         """
-        name = request.filter
+        topic_filter = request.filter
         options = request.options
-        self._gate.check_subscription(session.guest, name)
-        self.services.check_room(name)
+        self._gate.check_subscription(session.guest, topic_filter)
+        self.services.check_room(topic_filter)
         is_new = request.name not in session.subscriptions
         # MQTT sends no retained messages to a shared subscription.
         wants_retained = request.asks_for_retained(is_new=is_new) and not options.group
-        subscription = Subscription(session, name, options, wants_retained=wants_retained)
+        subscription = Subscription(session, topic_filter, options, wants_retained=wants_retained)
         is_new_filter = self.router.add(request.name, subscription)
         self.feed.subscriptions_changed(session)
         if options.group and is_new:
             self._brokers.groups_changed()
-        if name.startswith(RESERVED):
+        if topic_filter.startswith(RESERVED):
             # Reserved topics never come from the mesh, so the feed does not follow them.
-            self.services.subscribers_changed(name)
+            self.services.subscribers_changed(topic_filter)
         else:
             gets_kept_values = False
             if is_new_filter:
-                gets_kept_values = self.feed.add(name)
+                gets_kept_values = self.feed.add(topic_filter)
             # A node subscription gets the kept values only once, so later subscribers need a lookup.
             if wants_retained and not gets_kept_values:
-                self.feed.look_up(name)
+                self.feed.look_up(topic_filter)
         return subscription if wants_retained else None
 
     def may_be_superseded(self, subscription: Subscription) -> bool:

@@ -103,26 +103,13 @@ class Sessions:
         Raises:
             PacketRefused: there is no room.
         """
-        session = self._by_key.get(session_key(guest, client))
-        if session is not None:
-            if session.guest.permissions != guest.permissions:
-                # Its subscriptions, queue and will were checked against the former permissions.
-                self._revoke(session)
-                session = None
-            else:
-                continues = session.is_persistent and not request.is_clean
-                self._take_over(session, publishes_will=not continues)
-                # If the client has a session here and at another broker, the one that it used last wins.
-                is_outdated = moved is not None and moved.connected_at > session.connected_at
-                if not continues or is_outdated:
-                    self.end(session)
-                    session = None
-        if session is not None and moved is not None:
-            self.end(moved)
+        session = self._resume(request, client, guest, moved)
         existed = session is not None or moved is not None
         if session is None:
             session = moved or ClientSession(client, guest, self._accounts)
             self._register(session)
+        elif moved is not None:
+            self.end(moved)  # The client has used the session here more recently.
         session.version = request.version
         session.window = request.window
         session.expiry = request.expiry
@@ -137,6 +124,26 @@ class Sessions:
                 self.detach(session)  # No connection follows, so the session must end or start to expire.
                 raise
         return session, existed
+
+    def _resume(
+        self, request: ConnectRequest, client: str, guest: Guest, moved: ClientSession | None
+    ) -> ClientSession | None:
+        """Return the client's session at this broker, without its connection; end it instead if it cannot continue."""
+        session = self._by_key.get(session_key(guest, client))
+        if session is None:
+            return None
+        if session.guest.permissions != guest.permissions:
+            # Its subscriptions, queue and will were checked against the former permissions.
+            self._revoke(session)
+            return None
+        continues = session.is_persistent and not request.is_clean
+        self._take_over(session, publishes_will=not continues)
+        # If the client has a session here and at another broker, the one that it used last wins.
+        is_outdated = moved is not None and moved.connected_at > session.connected_at
+        if not continues or is_outdated:
+            self.end(session)
+            return None
+        return session
 
     def _register(self, session: ClientSession) -> None:
         try:
