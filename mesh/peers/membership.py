@@ -42,8 +42,9 @@ _MAX_NOTIFIED = 256
 _TIMING_LIMIT = (0.1, 4.0)
 """Rate per second and burst of the pings that repeat a single slow round trip."""
 _TIMING_PAUSE = 4.0
-"""The pause between those pings doubles from 2 s, up to these seconds for a neighbour, and else for each peer."""
+"""The longest pause between those pings to a neighbour. For other peers, it is multiplied by the number of peers."""
 _MAX_TIMING_PAUSE = 32.0
+"""The longest such pause in a mesh of any size."""
 
 
 class Membership(AnnouncementListener):
@@ -184,7 +185,9 @@ class Membership(AnnouncementListener):
         announcer = self.announcer
         now = self._clock()
         place = announcer.direct_place(uuid)
-        ignored_for = self._timings.departed if reason in ("goodbye", "withdrawn") else 0.0
+        # Announcements that a node sent before it left must not bring it back.
+        has_left = reason in ("goodbye", "withdrawn")
+        ignored_for = self._timings.departed if has_left else 0.0
         announcer.forget(uuid, now + ignored_for)
         if reason == "unpinned" and place is not None:
             # It can still read our broadcasts, and would list this node for ever. See `distrusted_by`.
@@ -193,9 +196,12 @@ class Membership(AnnouncementListener):
         self.finder.retries.cancel_for_record(uuid)
 
         when = "when it is reported again, or contacts this node"
-        if reason in FINAL_REASONS or not record.path.sightings:
+        was_never_reported = not record.path.sightings
+        # Without a reason, it has never entered. One that has restarted returns by its own HELLO.
+        is_lost = reason not in (None, "restarted")
+        if reason in FINAL_REASONS or was_never_reported:
             self.finder.lost.forget(uuid)
-        elif reason not in (None, "restarted"):
+        elif is_lost:
             on_link = place if record.via == "beacon" else None
             when = self.finder.lost.add(record, on_link, now)
         elif reason is None and record.hello_size:
@@ -267,6 +273,7 @@ class Membership(AnnouncementListener):
             if is_reached:
                 record.path.change(Cause.PORT_OPEN)
 
+        # The steps above may have created the record or removed it, or may have left that to its HELLO.
         record = table.records.get(uuid)
         if record is not None:
             table.located(record, where)
@@ -370,11 +377,12 @@ class Membership(AnnouncementListener):
         is_neighbour = record.health.is_neighbour
         # A stale round trip delays a verdict, so the pause grows only as far as the number of peers requires.
         limit = _TIMING_PAUSE if is_neighbour else _TIMING_PAUSE * max(1, len(self.table.peers))
-        pause = min(2**count, limit, _MAX_TIMING_PAUSE)
+        backoff = 2**count
+        pause = min(backoff, limit, _MAX_TIMING_PAUSE)
         due = record.path.timing.timed_at + pause
         if (delay := self.announcer.rtt.delay(now)) > SLOW_RTT:
             # While most handshakes are slow, the overload has not passed, and pings would only prolong it.
-            due = max(due, now + delay + 2**count)
+            due = max(due, now + delay + backoff)
 
         is_confirmed = count > 1
         if now > due:
@@ -388,7 +396,10 @@ class Membership(AnnouncementListener):
             self._detector.ping([record], due)  # In a large mesh, it may not be heard for a minute.
 
     def _may_be_distant(self, record: PeerRecord, now: float) -> bool:
-        """Whether one slow round trip is worth another. A busy start leaves one for most peers, and then passes."""
+        """Whether one slow round trip is worth another; if so, take a token for it.
+
+        A busy start leaves a slow one for most peers, and then passes.
+        """
         has_passed = any(0 < one.path.timing.fastest < SLOW_RTT for one in self._detector.ring.neighbours)
         if has_passed and record.path.timing.timed_at <= self._overloaded_at:
             return False  # This node's own overload explains the sample.
