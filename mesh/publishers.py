@@ -28,11 +28,13 @@ class Publishers:
     def __init__(self, table: PeerTable) -> None:
         self._table = table
         self._topics: Topics | None = None
+        self._is_in_cluster = False
         self._watchers = 0
 
-    def start(self, topics: Topics) -> None:
-        """Connect to the current peers that publish."""
+    def start(self, topics: Topics, *, is_in_cluster: bool = False) -> None:
+        """Connect to the current peers that publish; `is_in_cluster` says whether this node can use TIPC."""
         self._topics = topics
+        self._is_in_cluster = is_in_cluster
         for record in list(self._table.peers.values()):
             self.connect(self._table.value(record))
 
@@ -43,7 +45,8 @@ class Publishers:
         record = self._table.records.get(peer.uuid)
         if record is not None and record.is_silent and not self._watchers:
             return
-        if (endpoint := topics_endpoint(peer)) is not None:
+        endpoint = topics_endpoint(peer, is_in_cluster=self._is_in_cluster)
+        if endpoint is not None:
             self._topics.peer_entered(peer, endpoint)
 
     def mark_publishing(self, uuid: UUID) -> None:
@@ -62,16 +65,18 @@ class Publishers:
                 self.connect(self._table.value(record))
 
 
-def topics_endpoint(peer: Peer) -> str | None:
+def topics_endpoint(peer: Peer, *, is_in_cluster: bool = False) -> str | None:
     """Return the endpoint of a peer's topics: the port that it announced, at the address where it is connected."""
     from covey.endpoint import TcpAddress, parse_tcp  # A node without connections never needs these.
 
-    from .zre.identity import is_valid_endpoint
+    from .zre.identity import TIPC, is_valid_endpoint
 
     announced = peer.headers.get(HEADER_TOPICS)
     if announced is None:
         return None
-    if announced.startswith("tipc://") and peer.endpoint.startswith("tipc://"):
+    # A peer announces the transport by which it reaches this node, which may have found the peer by the other one.
+    is_on_tipc = peer.endpoint.startswith(TIPC)
+    if announced.startswith(TIPC) and (is_on_tipc or is_in_cluster):
         return announced if is_valid_endpoint(announced) else None
     address, _, port_text = announced.rpartition(":")
     is_number = port_text.isascii() and port_text.isdigit() and len(port_text) <= 5
@@ -80,6 +85,10 @@ def topics_endpoint(peer: Peer) -> str | None:
     if is_port and address == peer.endpoint.rpartition(":")[0]:
         return announced
     try:
+        if is_on_tipc:
+            from covey.discovery.tipc.core import topics_beside
+
+            return topics_beside(peer.endpoint)
         port = parse_tcp(announced, for_bind=False).port
         host = parse_tcp(peer.endpoint, for_bind=False).host
     except EndpointError:

@@ -22,7 +22,8 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.bounded import BoundedTable
-from covey.transports.tipc.address import ServiceAddress, ServiceRange, SocketAddress, format_node
+from covey.errors import EndpointError
+from covey.transports.tipc.address import ServiceAddress, ServiceRange, SocketAddress, format_node, parse
 from covey.values import Value
 
 from ..beacon.codec import Beacon, BeaconCodec
@@ -84,6 +85,14 @@ class ServiceNames(Value):
     def topics(self, uuid: UUID, node: int = 0) -> str:
         """Return the endpoint of a node's XPUB, in the same way as `mailbox`."""
         return str(ServiceAddress(self.base + _TOPICS, self.instance(uuid), node))
+
+
+def topics_beside(mailbox: str) -> str:
+    """Return the endpoint of a node's XPUB, given that of its ROUTER. Raises EndpointError if that is no service."""
+    address = parse(mailbox)
+    if not isinstance(address, ServiceAddress):
+        raise EndpointError(mailbox, "is not the address of a service")
+    return str(replace(address, type=address.type - _MAILBOX + _TOPICS))
 
 
 MAX_KNOWN = 4096

@@ -138,7 +138,7 @@ class Connections(PeerDriver):
                 self.is_open = False
                 raise
             self.restart_settling()  # Peers that entered during loading get the usual time to subscribe.
-            self.publishers.start(self.topics)
+            self.publishers.start(self.topics, is_in_cluster=own.cluster is not None)
         return self
 
     @property

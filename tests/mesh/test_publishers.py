@@ -5,13 +5,19 @@ from __future__ import annotations
 from typing import Any
 from uuid import UUID
 
+import pytest
+
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place
+from covey.discovery.tipc.core import ServiceNames
+from covey.mesh.headers import HEADER_TOPICS
 from covey.mesh.peer import Peer, Timings
 from covey.mesh.peers.table import PeerTable
-from covey.mesh.publishers import Publishers
+from covey.mesh.publishers import Publishers, topics_endpoint
 
 TALKING, SILENT = UUID(int=1), UUID(int=2)
+TIPC_MAILBOX = ServiceNames.of("lab").mailbox(TALKING, node=7)
+TIPC_TOPICS = ServiceNames.of("lab").topics(TALKING, node=7)
 
 
 class Reader:
@@ -47,3 +53,21 @@ def test_a_node_that_watches_the_mesh_connects_to_all() -> None:
     publishers.start(reader)
     publishers.watch_all(enabled=True)
     assert reader.connected == {TALKING, SILENT}
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "announced", "is_in_cluster", "expected"),
+    [
+        ("tcp://10.0.0.1:4000", "tcp://10.0.0.9:4001", True, "tcp://10.0.0.1:4001"),
+        (TIPC_MAILBOX, TIPC_TOPICS, True, TIPC_TOPICS),
+        (TIPC_MAILBOX, "tcp://10.0.0.9:4001", True, TIPC_TOPICS),
+        ("tcp://10.0.0.1:4000", TIPC_TOPICS, True, TIPC_TOPICS),
+        ("tcp://10.0.0.1:4000", TIPC_TOPICS, False, None),
+        ("tipc://<1.1.1:5>", "tcp://10.0.0.9:4001", True, None),
+    ],
+)
+def test_topics_are_found_whichever_transport_each_side_has_chosen(
+    endpoint, announced, is_in_cluster, expected
+):
+    peer = Peer(TALKING, "peer", endpoint, headers={HEADER_TOPICS: announced})
+    assert topics_endpoint(peer, is_in_cluster=is_in_cluster) == expected
