@@ -45,7 +45,7 @@ ExpulsionReason: TypeAlias = Literal[
 """Why a peer's key is no longer accepted; only with pinned keys or an authority."""
 ExitReason: TypeAlias = Literal[
     "goodbye",
-    "withdrawn",  # TIPC reports that its process ended
+    "withdrawn",  # TIPC reports that its process ended without a goodbye
     "out of reach",  # its machine is no longer in the TIPC cluster
     "expired",
     "link lost",

@@ -137,6 +137,11 @@ class Departures:
         leaving.said_at = now
         leaving.is_withdrawn = is_withdrawn
         leaving.has_open_port = False
+        if is_withdrawn and not record.is_connected:
+            # A closed port would confirm the end before a goodbye beacon is read, so there is no probe.
+            leaving.confirm_at = now + self._timings.last_messages
+            self._detector.plan(record, leaving.confirm_at)
+            return
         if not record.is_connected:
             leaving.confirm_at = now + _TIMEOUT * self._interval(record)
             self._probe(record)
@@ -247,7 +252,7 @@ class Departures:
 
     def _probe(self, record: PeerRecord) -> None:
         record.leaving.reprobe_at = inf
-        if not record.is_left_to_hub and not record.is_on_tipc:
+        if not record.is_left_to_hub:
             self._actions.append(Probe(record.uuid, record.endpoint, _TIMEOUT * self._interval(record)))
 
     # -- failures

@@ -56,8 +56,6 @@ _log = logging.getLogger(__name__)
 _MAX_PATHS = 20_000
 _MAX_FORMER = 1024
 """Maximum sessions of departed peers that are remembered."""
-_GRACEFUL = frozenset({"goodbye", "withdrawn"})
-"""The exit reasons of a graceful departure."""
 _MAX_EARLY = 10_000
 _MAX_EARLY_BYTES = 16 << 20
 """Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
@@ -454,7 +452,7 @@ def _possibly_lost(record: PeerRecord, reason: ExitReason) -> int:
     """Return how many of the application's messages may not have reached a node that exits."""
     if not record.is_connected:
         return 0
-    if reason in _GRACEFUL:
+    if reason == "goodbye":
         return 0  # It has read its messages first.
     if not record.speaks_covey:
         return 0  # A node without session numbers may acknowledge late.

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from covey.discovery.announce.wire import Advertisement, Suspicion
-from covey.discovery.sighting import Place
+from covey.discovery.sighting import Place, Sighting
 from covey.mesh.headers import key_text
 from covey.mesh.peer import Liveness, Timings
 from covey.mesh.peers.actions import Evidence, Probe, SendIndirectProbe, SendReport
@@ -430,6 +430,21 @@ def test_a_peer_that_said_goodbye_exits_when_its_port_closes() -> None:
     watch.table.departures.verify(ONE, watch.now)
     watch.pass_time(0.05)
     assert watch.names() == ["Entered", "Exited goodbye"]
+
+
+@pytest.mark.parametrize("reason", ["goodbye", "withdrawn"])
+def test_a_withdrawn_peer_with_a_closed_port_gets_time_for_its_goodbye(reason):
+    watch = Watch()
+    watch.meet(ONE)
+    watch.machine = (Evidence.REFUSED, 0.02)
+    departures = watch.table.departures
+    has_left = departures.reported(Sighting(ONE, "tipc", None), watch.now, is_protected=True)
+    assert not has_left, "its datagrams must still be read"
+    watch.pass_time(0.2)
+    if reason == "goodbye":
+        departures.reported(Sighting(ONE, "beacon", None), watch.now, is_protected=True)
+    watch.pass_time(0.1)
+    assert watch.names() == ["Entered", f"Exited {reason}"]
 
 
 def test_a_goodbye_that_came_before_the_answer_that_made_a_peer_known_is_checked_then() -> None:
