@@ -103,6 +103,8 @@ class Dialer:
 
     async def answer(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
         """Connect to the mailbox of a caller that has asked by datagram."""
+        if caller.is_on_tipc:
+            return  # Its TCP port is unknown. Its own direct attempt is still running.
         address = parse_tcp(caller.endpoint, for_bind=False)
         with suppress(OSError):
             async with timers.timeout(timeouts.DIAL_BACK.at(self.driver.table.round_trip(caller.uuid))):

@@ -34,7 +34,7 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
             taken.put_nowait((sock, target))
 
         def ask(uuid: UUID, ticket: bytes, target: int, _now: float) -> bool:
-            caller = Mock(endpoint=f"tcp://127.0.0.1:{mailbox.getsockname()[1]}")
+            caller = Mock(endpoint=f"tcp://127.0.0.1:{mailbox.getsockname()[1]}", is_on_tipc=False)
             callee = Dialer(Mock(adopt=adopt, table=Mock(round_trip=lambda _: 0.0)))
             answering.append(asyncio.create_task(callee.answer(caller, ticket, target)))
             return uuid == CALLEE
@@ -49,6 +49,13 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
         with ours, other:
             await loop.sock_sendall(other, b"hello")
             assert await loop.sock_recv(ours, 10) == b"hello"
+
+
+async def test_a_caller_that_is_known_only_by_tipc_is_not_dialed_back():
+    driver = Mock()
+    caller = Mock(endpoint="tipc://{7000, 1}@1.1.1", is_on_tipc=True)
+    await Dialer(driver).answer(caller, bytes(16), Target.TOPICS)
+    driver.adopt.assert_not_called()
 
 
 async def test_without_a_datagram_or_a_ticket_there_is_no_connection() -> None:
