@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
 from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
@@ -212,9 +213,13 @@ class BalancedSender(Socket):
         """Queue messages as long as there is room, and return how many were queued.
 
         Args:
-            messages: each bytes-like or a sequence of frames. If one is invalid, none is queued.
+            messages: each bytes-like or a sequence of frames. Only as many are checked as the queues have room for;
+                if one of these is invalid, none is queued.
         """
-        return self._push_many(self._as_batch(list(messages)))
+        room = sum(pipe.room for pipe in self._writable)
+        # Even without room, one message is tried, so that a socket that may not send now says so.
+        fitting = islice(messages, min(max(1, room), sys.maxsize))
+        return self._push_many(self._as_batch(list(fitting)))
 
     def _push_many(self, messages: list[Message]) -> int:
         """Write messages to the peers with room, and return how many were written."""

@@ -44,6 +44,23 @@ async def test_nothing_is_queued_from_a_batch_with_an_invalid_message(kind, inva
         assert not pipe.outbox
 
 
+@pytest.mark.parametrize("peers", [0, 1, 2])
+async def test_a_batch_is_not_read_far_beyond_what_fits(peers):
+    async with Push(sndhwm=3, linger=0) as push:
+        for number in range(peers):
+            await push.connect(f"inproc://batch{number}")
+        messages = [[b"head", b"body"]] * (3 * peers + 1) + [None]
+        assert push.send_many_nowait(messages) == 3 * peers
+        assert push.send_many_nowait(messages[-2:]) == 0
+
+
+async def test_a_batch_fits_into_several_unlimited_queues():
+    async with Push(sndhwm=0, linger=0) as push:
+        await push.connect("inproc://batch1")
+        await push.connect("inproc://batch2")
+        assert push.send_many_nowait([b"1", b"2", b"3"]) == 3
+
+
 def reusing_a_list():
     frames = [b"topic", b""]
     for body in (b"1", b"2", b"3"):
