@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
@@ -187,7 +187,9 @@ class BalancedSender(Socket):
             ):
                 pipe.outbox.append(data)
                 continue
-            message = data if type(data) is bytes else any_message(data, self._as_message)
+            message = data if type(data) is bytes else any_message(data)
+            if not self._allows_multipart and type(message) is list:
+                raise NotSupportedByType(self.socket_type, "send several frames")
             if self._must_yield:
                 self._must_yield = False
                 await asyncio.sleep(0)
@@ -252,9 +254,10 @@ class BalancedSender(Socket):
 
     def _as_batch(self, items: list[Payload | Sequence[Payload]]) -> list[Message]:
         """Return the caller's messages in a form that the caller cannot change, if this socket type can send them."""
-        if self._allows_multipart:
-            return as_messages(items)
-        return [item if type(item) is bytes else any_message(item, self._as_message) for item in items]
+        batch = as_messages(items)
+        if not self._allows_multipart and list in map(type, batch):
+            raise NotSupportedByType(self.socket_type, "send several frames")
+        return batch
 
     def _push(self, message: Message) -> bool:
         """Write to the next peer with room; return False if there is none."""
@@ -325,12 +328,10 @@ def _append_pair(pipe: Pipe | None, message: Message) -> bool:
     return True
 
 
-def any_message(
-    data: Payload | Sequence[Payload], from_frames: Callable[[Sequence[Payload]], Message] = as_message
-) -> Message:
-    """Convert one frame with `as_payload`, or a sequence of frames with `from_frames`."""
+def any_message(data: Payload | Sequence[Payload]) -> Message:
+    """Convert one frame with `as_payload`, or a sequence of frames with `as_message`."""
     if type(data) is list:  # This is the usual case, and a cheaper test than the next.
-        return from_frames(data)
+        return as_message(data)
     if isinstance(data, (bytes, bytearray, memoryview, str)):
         return as_payload(data)  # This raises a clear error for a str.
-    return from_frames(data)
+    return as_message(data)

@@ -127,6 +127,32 @@ async def test_a_server_that_sends_continuously_yields_to_other_tasks() -> None:
         assert has_yielded.is_set()
 
 
+@pytest.mark.parametrize(
+    ("invalid", "error", "text"),
+    [
+        ([], ValueError, "at least one frame"),
+        ({}, TypeError, "sequence of frames, not dict"),
+        (5, TypeError, "sequence of frames, not int"),
+        (None, TypeError, "sequence of frames, not NoneType"),
+    ],
+)
+async def test_a_single_frame_socket_says_what_is_wrong_with_a_batch(invalid, error, text):
+    async with connected(Gather(), Scatter()) as (_, scatter):
+        with pytest.raises(error, match=text):
+            await scatter.send_many([invalid])
+        with pytest.raises(error, match=text):
+            scatter.send_many_nowait([invalid])
+
+
+@pytest.mark.parametrize("frames", [[], [b"a", b"b"], ["a", "b"]])
+async def test_a_single_frame_socket_refuses_any_other_number_of_frames(frames):
+    async with connected(Gather(), Scatter()) as (_, scatter):
+        with pytest.raises(NotSupportedByType):
+            await scatter.send_multipart(frames)
+        with pytest.raises(NotSupportedByType):
+            scatter.send_multipart_nowait(frames)
+
+
 async def test_a_batch_may_not_contain_a_message_with_several_frames():
     async with connected(Gather(), Scatter()) as (gather, scatter):
         with pytest.raises(NotSupportedByType):
