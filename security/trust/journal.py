@@ -103,27 +103,27 @@ class Journal:
             raise KeyFileError(self.path, (error.strerror or str(error)).lower()) from error
         self._size = content.rfind(b"\n") + 1
         """Offset of the end of the last complete line. Anything after it is an interrupted write."""
-        before = _INITIAL_SIGNATURE
+        predecessors = [_INITIAL_SIGNATURE]
         keys = list(public_keys)
         for number, line in enumerate(content[: self._size].splitlines(), 1):
             text, _, digits = line.rpartition(b"\t")
             try:
                 signature = bytes.fromhex(digits.decode("ascii"))
+                # If this line is unreadable, the next one chains either to it or, if added since, to an earlier one.
+                predecessors.append(signature)
                 entry = Entry.decode(text)
                 entry.members()
             except (ValueError, ProtocolError):
                 self.faults.append(f"line {number} cannot be read")
                 continue
-            signed_by = next(
-                (key for key in keys if is_signed(key, signature, _PURPOSE, before + text)), None
-            )
+            signed_by = _find_signer(keys, signature, predecessors[:-1], text)
             if signed_by is None:
                 self.faults.append(f"line {number} was changed, or a line before it was removed")
             else:
                 del keys[: keys.index(signed_by)]  # Only a valid line shows that the older keys are retired.
                 self.entries.append(entry)
             self.signatures.append(signature)
-            before = signature
+            predecessors = [signature]
 
     def add(self, entry: Entry, signer: Signer) -> None:
         """Append an entry and sync it to disk. On failure, raise KeyFileError and leave the journal unchanged."""
@@ -148,3 +148,11 @@ class Journal:
         self._size += len(line)
         self.entries.append(entry)
         self.signatures.append(signature)
+
+
+def _find_signer(keys: list[bytes], signature: bytes, predecessors: list[bytes], text: bytes) -> bytes | None:
+    """Return the key that signed a line as the successor of one of these signatures, if any did."""
+    for key in keys:
+        if any(is_signed(key, signature, _PURPOSE, before + text) for before in predecessors):
+            return key
+    return None

@@ -226,6 +226,31 @@ def test_an_altered_line_is_the_only_one_rejected_among_rotations(issuer: Issuer
     assert len(journal.faults) == 1
 
 
+@pytest.mark.parametrize("is_inserted", [False, True], ids=["damaged", "inserted"])
+def test_an_unreadable_line_does_not_invalidate_the_next(issuer: Issuer, is_inserted: bool) -> None:
+    for number in (1, 2):
+        issuer.revoke([keys_of(number).public_bytes], NOW)
+    entries = issuer.history()[0]
+    path = Path(issuer.folder, "journal")
+    *earlier, line, last = path.read_bytes().splitlines(keepends=True)
+    unreadable = [line, b"\n", b"{}\t00\n"] if is_inserted else [b"#" + line]
+    path.write_bytes(b"".join([*earlier, *unreadable, last]))
+    journal = Journal(issuer.folder, issuer._files.public_keys)
+    assert journal.entries == (entries if is_inserted else [*entries[:-2], entries[-1]])
+    assert journal.faults
+    assert all("cannot be read" in fault for fault in journal.faults)
+
+
+def test_a_line_that_skips_an_unreadable_one_stays_valid(issuer: Issuer) -> None:
+    """A command chains its line to the last one that it can read."""
+    issuer.revoke([keys_of(1).public_bytes], NOW)
+    entries = issuer.history()[0]
+    path = Path(issuer.folder, "journal")
+    *earlier, last = path.read_bytes().splitlines(keepends=True)
+    path.write_bytes(b"".join([*earlier, b"#\t" + b"ab" * 64 + b"\n", last]))
+    assert Journal(issuer.folder, issuer._files.public_keys).entries == entries
+
+
 def test_a_retired_key_cannot_add_to_the_journal(issuer: Issuer) -> None:
     retired = issuer._signer
     issuer.rotate(None, NOW)
