@@ -642,6 +642,40 @@ async def test_a_publisher_that_exits_during_a_get_causes_a_warning(world, caplo
     )
 
 
+@pytest.mark.parametrize(
+    ("how", "pattern", "subscribes", "warns"),
+    [
+        ("killed", "state/", False, True),
+        ("killed", "state/", True, True),
+        ("unplugged", "state/", False, True),
+        ("leaves", "state/", False, True),
+        ("leaves", "nothing/", True, False),
+    ],
+)
+@simulated
+async def test_a_get_warns_of_a_publisher_that_exits_during_its_first_value(
+    world, caplog, how, pattern, subscribes, warns
+):
+    lan = world.link()
+    reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
+    await publisher.run(publisher.node.publish("state/map", bytes(8_000_000), keep=True))
+    await asyncio.sleep(5)
+    publisher.host.interface.bandwidth = 2e5
+    if subscribes:
+        await listen(reader, "state/")
+        await asyncio.sleep(1)
+    values = reader.run(reader.node.get(pattern, timeout=120))
+    await asyncio.sleep(2)
+    if how == "killed":
+        publisher.kill()
+    elif how == "unplugged":
+        publisher.host.unplug()
+    else:
+        await publisher.exit()
+    assert await values == []
+    assert ("exited while answering: 'p'" in caplog.text) == warns
+
+
 @pytest.mark.parametrize("since", [None, 1.0], ids=["values", "history"])
 @simulated
 async def test_a_keeper_that_dies_during_a_get_causes_a_warning(world, caplog, tmp_path, since):
