@@ -254,11 +254,8 @@ class Pipe:
         if len(outbox) < self.open_until and not is_large:
             outbox.append(message)
             return False
-        limit = self.peer_max_frame_size
-        if 0 < limit < size:
-            largest = _max_frame_size(message)
-            if largest > limit:
-                raise MessageTooLarge(largest, limit, "a frame for this peer (its option maxmsgsize)")
+        if 0 < self.peer_max_frame_size < size:
+            self._refuse_oversized(message)
         if not self._scheduled and not self.flushes_immediately:
             schedule(self._loop, self.flush)
             self._scheduled = True
@@ -275,6 +272,13 @@ class Pipe:
             return False
         self.open_until = 0 if is_large or self.peer_max_frame_size else self._flush_at - 1
         return False
+
+    def _refuse_oversized(self, message: Message) -> None:
+        """Raise MessageTooLarge if a frame exceeds the limit that the peer has advertised."""
+        largest = _max_frame_size(message)
+        limit = self.peer_max_frame_size
+        if largest > limit:
+            raise MessageTooLarge(largest, limit, "a frame for this peer (its option maxmsgsize)")
 
     def send_encoded(self, link: StreamLink, encoded: bytes, message: Message) -> None:
         """Send an encoded message, bypassing the outbox. The outbox must be empty and `link.is_plain` true."""
@@ -548,7 +552,9 @@ class ConflatingPipe(Pipe):
             super().write_many(accepted[-1:])
 
     def write(self, message: Message) -> bool:
-        """Replace the queued message."""
+        """Replace the queued message, or raise MessageTooLarge and keep it."""
+        if self.peer_max_frame_size:
+            self._refuse_oversized(message)
         if not self._scheduled:
             schedule(self._loop, self.flush)
             self._scheduled = True

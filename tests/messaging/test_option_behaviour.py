@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from covey.errors import StateError, UsageError, WouldBlock
+from covey.errors import MessageTooLarge, StateError, UsageError, WouldBlock
 from covey.messaging import Dealer, Pub, Pull, Push, Rep, Req, Router, Sub, XPub, XSub
 from covey.messaging.events import HandshakeSucceeded, Retried
 from tests.messaging.helpers import connected, soon
@@ -174,6 +174,14 @@ async def test_verbose_unsubscribe_sends_every_cancellation() -> None:
 
 
 # -- queues and connections -----------------------------------------------------------------------------------
+
+
+async def test_an_oversized_message_does_not_replace_a_conflated_one() -> None:
+    async with connected(Pull(maxmsgsize=100), Push(conflate=True)) as (pull, push):
+        push.send_nowait(b"valid")
+        with pytest.raises(MessageTooLarge):
+            push.send_nowait(bytes(101))
+        assert await soon(pull.recv()) == b"valid"
 
 
 async def test_conflate_keeps_the_newest_only() -> None:
