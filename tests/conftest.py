@@ -338,6 +338,7 @@ def _blockbuster() -> BlockBuster:
         function.can_block_in("system/readers.py", "interrupt")  # It waits only for a thread switch.
         function.can_block_in("blocking/coroutines.py", "work")  # The application's own code runs in it.
         function.can_block_in("blocking/program.py", "run_in_executor")  # At exit, no thread can start.
+        function.can_block_in("system/linux_interfaces.py", "_is_wifi_in_sysfs")  # sysfs is not on a disk.
         # Loops in two threads may import the same module at once.
         function.can_block_in("<frozen importlib._bootstrap>", ("acquire", "release"))
         function.can_block_predicate = _or_outside_covey(function.can_block_predicate)
