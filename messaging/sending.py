@@ -215,13 +215,28 @@ class BalancedSender(Socket):
         """Queue messages as long as there is room, and return how many were queued.
 
         Args:
-            messages: each bytes-like or a sequence of frames. Only as many are checked as the queues have room for;
-                if one of these is invalid, none is queued.
+            messages: each bytes-like or a sequence of frames. An invalid one raises an error only if none was
+                queued; otherwise the call returns, and the next call with the remaining messages raises it.
         """
-        room = sum(pipe.room for pipe in self._writable)
-        # Even without room, one message is tried, so that a socket that may not send now says so.
-        fitting = islice(messages, min(max(1, room), sys.maxsize))
-        return self._push_many(self._as_batch(list(fitting)))
+        upcoming = iter(messages)
+        count = 0
+        while True:
+            # Converting only what fits keeps the cost low on a full queue. Even then one message is tried, so that a
+            # socket that may not send now says so.
+            room = sum(pipe.room for pipe in self._writable)
+            items = list(islice(upcoming, min(max(1, room), sys.maxsize)))
+            try:
+                batch = self._as_batch(items)
+            except (TypeError, ValueError, NotSupportedByType):
+                if count:
+                    return count
+                raise
+            sent = self._push_many(batch)
+            count += sent
+            # A pipe is flushed when it fills, so there may be room again.
+            may_continue = sent == len(batch) and self._writable
+            if not batch or not may_continue:
+                return count
 
     def _push_many(self, messages: list[Message]) -> int:
         """Write messages to the peers with room, and return how many were written."""

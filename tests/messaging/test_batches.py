@@ -95,3 +95,16 @@ async def test_conflate_keeps_only_the_newest_message_of_a_batch(sndhwm):
         assert push.send_many_nowait([]) == 0
         await pull.bind("inproc://batch")
         assert await soon(pull.recv()) == b"3"
+
+
+@pytest.mark.parametrize("tail", [[], [None]])
+async def test_a_batch_continues_while_flushing_makes_room(tail):
+    async with Push(sndhwm=10, linger=0) as push, Pull() as first, Pull() as second:
+        for number, pull in enumerate((first, second)):
+            await pull.bind(f"inproc://room{number}")
+            await push.connect(f"inproc://room{number}")
+        await push.send_many([b"ready", b"ready"])
+        assert [await first.recv(), await second.recv()] == [b"ready", b"ready"]
+        sent = push.send_many_nowait([b"x"] * 200 + tail)
+        # An invalid message ends the batch at the start of its slice, so that the count is not lost.
+        assert sent >= (180 if tail else 200)
