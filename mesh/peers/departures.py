@@ -2,7 +2,7 @@
 
 A goodbye that may be forged, or may have overtaken the peer's last messages, counts only if the peer does not refute
 it in time. A connected peer refutes it by answering a PING, and any other by a datagram or an open port.
-TIPC's report that a service was withdrawn is verified in the same way, because it may have overtaken the goodbye.
+TIPC's report that a service was withdrawn cannot be refuted. It is only delayed, as it may have overtaken a goodbye.
 """
 
 from __future__ import annotations
@@ -172,6 +172,8 @@ class Departures:
         leaving = record.leaving
         if not leaving.is_verifying:
             return
+        if leaving.is_withdrawn:
+            return  # The kernel has seen the node's end, so this was sent earlier.
         if ping < leaving.refuting_ping:
             return  # This may have been sent before the goodbye.
         _log.debug("%s (%s) has refuted its goodbye", record.uuid, record.name)

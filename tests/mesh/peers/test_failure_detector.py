@@ -440,6 +440,7 @@ def test_a_withdrawn_peer_with_a_closed_port_gets_time_for_its_goodbye(reason):
     departures = watch.table.departures
     has_left = departures.reported(Sighting(ONE, "tipc", None), watch.now, is_protected=True)
     assert not has_left, "its datagrams must still be read"
+    watch.table.heard(ONE, None, watch.now)  # A late datagram refutes nothing.
     watch.pass_time(0.2)
     if reason == "goodbye":
         departures.reported(Sighting(ONE, "beacon", None), watch.now, is_protected=True)
