@@ -1,7 +1,7 @@
 """Encodes and decodes published values (`docs/wire/topics.md`).
 
-Bytes and text are sent unchanged, other values as MessagePack. `arrays.py` and `models.py` convert the values that
-msgspec does not know.
+Bytes and text are sent unchanged, other values as MessagePack. `arrays.py`, `models.py` and `model_dumps.py` convert
+the values that msgspec does not know, and `nested_dataclasses.py` finds those that it would encode wrongly.
 """
 
 from __future__ import annotations
@@ -20,19 +20,9 @@ from covey.errors import InvalidValue, OptionError
 
 from .arrays import encode_array, encode_ndarray, from_extension, is_instance, is_ndarray, to_extension
 from .deferred import DeferredType, Encoded, Unconverted
-from .models import (
-    PLAIN_TYPES,
-    Key,
-    dump_protobuf,
-    dump_pydantic,
-    dump_pydantic_field,
-    is_protobuf,
-    is_pydantic,
-    may_hold_dataclass,
-    parse_protobuf,
-    replace_dataclasses,
-    validate_pydantic,
-)
+from .model_dumps import dump_pydantic, dump_pydantic_field
+from .models import PLAIN_TYPES, dump_protobuf, is_protobuf, is_pydantic, parse_protobuf, validate_pydantic
+from .nested_dataclasses import Key, may_hold_dataclass, replace_dataclasses
 from .tables import is_pandas_time, to_plain_time
 
 EncodingName: TypeAlias = Literal["bytes", "text", "json", "msgpack", "any"]
