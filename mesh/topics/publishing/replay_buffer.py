@@ -33,7 +33,7 @@ Frames thus stay up to twice as long, and longer if `expand` postpones a sweep. 
 _MAX_UNCOUNTED_HEAD = 200
 """A bundle has each topic's name once, but the frames that replace it repeat the name. Long ones count for each."""
 _head_of = attrgetter("head")
-_time_of = itemgetter(0)
+time_of = itemgetter(0)
 topic_of: Callable[[ReplayEntry], Topic] = itemgetter(1)
 _size_of = itemgetter(3)
 
@@ -117,16 +117,16 @@ class ReplayBuffer:
         if not self.frames:
             return []
         # The index is updated only here, so that publishing does not pay for it.
-        new = [*takewhile(lambda entry: _time_of(entry) > self._indexed_until, reversed(self.frames))]
+        new = [*takewhile(lambda entry: time_of(entry) > self._indexed_until, reversed(self.frames))]
         for entry in reversed(new):
             self._by_topic.setdefault(topic_of(entry), []).append(entry)
-        self._indexed_until = _time_of(self.frames[-1])
+        self._indexed_until = time_of(self.frames[-1])
         if self._index_expiry is None:
             self._index_expiry = self._loop.call_later(_INDEX_LIFETIME, self._drop_index)
         indexed = chain.from_iterable(self._by_topic.get(topic, ()) for topic in topics)
         # The index still has the entries that were evicted since it was built.
-        oldest = _time_of(self.frames[0])
-        return sorted((entry for entry in indexed if _time_of(entry) >= oldest), key=_time_of)
+        oldest = time_of(self.frames[0])
+        return sorted((entry for entry in indexed if time_of(entry) >= oldest), key=time_of)
 
     def _drop_index(self) -> None:
         if self._index_expiry is not None:
@@ -166,7 +166,7 @@ class ReplayBuffer:
         frames = self.frames
         expired_before = 0 if self.is_awaited() else self._now() - int(_MAX_AGE * 1e9)
         while frames:
-            has_expired = _time_of(frames[0]) < expired_before
+            has_expired = time_of(frames[0]) < expired_before
             if not has_expired and self._bytes <= self._max_bytes:
                 break
             self._evict_oldest()
