@@ -319,17 +319,25 @@ class FeedSender:
             has_newcomer = self._waiting and self._waiting[0].first_frame == self.queue.taken
             if self._next >= self._key_end or has_newcomer:
                 self._start_epoch()
-            if (end := self._record_end) <= self._limit:
+            end = self._record_end
+            if end <= self._limit:
                 return self._next_record(end - self._next)
-            self._full = self._members_without_room()
-            self._wanted_end = end
-            # If this process is killed now, members know how many messages they are missing.
-            if self._announced_messages < self.queue.published:
-                self._wants_heartbeat = True
-            # The answers to the last request may make enough room.
-            if self._ack_mark < self._next and self._ack_mark + self._window < end:
-                self._ask_by_heartbeat()
-        return self._heartbeat() if self._wants_heartbeat else None
+            self._wait_for_room(end)
+        if self._wants_heartbeat:
+            return self._heartbeat()
+        return None
+
+    def _wait_for_room(self, end: int) -> None:
+        """Wait for the reports that make room for the datagrams before `end`, and request them if necessary."""
+        self._full = self._members_without_room()
+        self._wanted_end = end
+        # If this process is killed now, members know how many messages they are missing.
+        if self._announced_messages < self.queue.published:
+            self._wants_heartbeat = True
+        has_unasked_datagrams = self._ack_mark < self._next
+        will_answers_make_room = self._ack_mark + self._window >= end
+        if has_unasked_datagrams and not will_answers_make_room:
+            self._ask_by_heartbeat()
 
     @property
     def _record_end(self) -> int:

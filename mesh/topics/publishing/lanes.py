@@ -715,22 +715,26 @@ class Lanes:
         """Have the subscriber process an entry for the lanes in which it is first."""
         if self._connection.merged and len(self._busy) > len(lanes):
             self._announce_overtaking(lanes)
+
         frame = entry.frame
         if entry.is_held:
             frame = recall(entry.serial, entry.head, stays_held=stays_held)
             if not stays_held:
                 self._release(entry)
+
         numbers = [lane.number for lane in lanes]
         is_for_all = entry.generation == self._generation and len(lanes) == len(entry.lanes)
         # Without an address, a frame also says that no subscription has anything earlier to come.
         overtakes_nothing = is_for_all and len(lanes) == len(self._busy)
-        needs_address = not (entry.is_addressed or overtakes_nothing)
+        if not entry.is_addressed and not overtakes_nothing:
+            frame = address(numbers, frame, waits=entry.waits, is_for_all=is_for_all)
+
         has_replaced_others = entry.skipped or entry.is_announced
         if has_replaced_others and entry.topic is not None:
             skipped = SKIPPED_HEAD.pack(Kind.SKIPPED, 0, entry.skipped) + entry.topic.encoded
             self.write_control(address(numbers, skipped, waits=False, is_for_all=is_for_all))
-        if needs_address:
-            frame = address(numbers, frame, waits=entry.waits, is_for_all=is_for_all)
+
+        # The messages count for the connection only once, when their last lanes send them.
         is_last = len(lanes) == len(entry.lanes)
         self._write(frame, message_size(frame), entry.messages if is_last else 0)
         for lane in lanes:
