@@ -27,8 +27,7 @@ def encode_message(
     if not isinstance(encoded, (bytes, bytearray, memoryview)):
         raise TypeError(f"data must be bytes-like, not {type(encoded).__name__}")
     data = bytes(encoded)
-    if len(data) > MAX_FRAME_SIZE:
-        raise MessageTooLarge(len(data), MAX_FRAME_SIZE, "a message between nodes")
+    _check_size(len(data))
     if not properties:
         return kind, data
     return join(kind, data, Attributes(properties=properties).encode())
@@ -37,9 +36,24 @@ def encode_message(
 def encode_runs(
     values: list[Any], encoding: EncodingName | None, properties: Mapping[str, str] | None
 ) -> list[tuple[int, list[bytes]]]:
-    """Encode several messages, and group consecutive ones that have the same encoding byte."""
-    if all(type(value) is bytes for value in values):
+    """Encode several messages, and group consecutive ones that have the same encoding byte.
+
+    Raises:
+        TypeError, MessageTooLarge: as `encode_message`, for any of them.
+    """
+    if set(map(type, values)) == {bytes}:
         kind, head = encode_message(b"", encoding, properties)  # The properties precede the data.
-        return [(kind, [head + value for value in values] if head else values)]
-    encoded = [encode_message(value, encoding, properties) for value in values]
-    return [(kind, [content for _, content in run]) for kind, run in groupby(encoded, key=itemgetter(0))]
+        contents = [head + value for value in values] if head else values
+        runs = [(kind, contents)]
+    else:
+        encoded = [encode_message(value, encoding, properties) for value in values]
+        runs = [(kind, [content for _, content in run]) for kind, run in groupby(encoded, key=itemgetter(0))]
+    # All are checked with their properties before the first is published, so that an error leaves nothing half done.
+    for _, contents in runs:
+        _check_size(max(map(len, contents)))
+    return runs
+
+
+def _check_size(size: int) -> None:
+    if size > MAX_FRAME_SIZE:
+        raise MessageTooLarge(size, MAX_FRAME_SIZE, "a message between nodes")

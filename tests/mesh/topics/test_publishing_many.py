@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 import covey
 
 
@@ -21,3 +23,17 @@ async def test_values_of_all_sizes_and_types_arrive_in_order(loopback):
         assert await one.publish_many("t", [], wait=True) == 0
         await one.publish_many("t", [b"21.5", b"on", b"\xff"], encoding="any")
         assert [(await anext(messages)).value for _ in range(3)] == [21.5, "on", b"\xff"]
+
+
+@pytest.mark.parametrize(
+    ("last", "properties"),
+    [(bytes(101), None), ("x" * 101, None), ("x" * 100, {"unit": "m"})],
+    ids=["bytes", "text", "with properties"],
+)
+async def test_nothing_is_published_if_one_value_is_too_large(loopback, monkeypatch, last, properties):
+    for module in ("encoding", "publishing.table"):
+        monkeypatch.setattr(f"covey.mesh.topics.{module}.MAX_FRAME_SIZE", 100)
+    async with covey.Node(interface=loopback, settle=0) as node:
+        with pytest.raises(covey.MessageTooLarge):
+            await node.publish_many("t", [b"first", last], properties=properties)
+        assert node.statistics().published == 0
