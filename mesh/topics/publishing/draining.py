@@ -40,11 +40,15 @@ class Barrier:
         self._table = table
         self._plain = plain
         self._only_reliable = only_reliable
+        self._published = table.published
         self._tokens: dict[TopicSubscriber, int] = {}
 
     def pending(self) -> list[Pipe]:
-        """Return the connections that have not passed the barrier, including any made after it was created."""
+        """Record who has acknowledged the barrier, and return the connections that have not, even new ones."""
         self._table.flush()
+        for subscriber, token in self._tokens.items():
+            if subscriber.acknowledged >= token:
+                subscriber.confirmed = max(subscriber.confirmed, self._published)
         pipes = [
             pipe
             for pipe, subscriber in list(self._table.subscribers.items())

@@ -267,6 +267,20 @@ async def test_draining_counts_a_subscriber_that_does_not_confirm_what_its_kerne
     assert publisher.lost_receivers == is_frozen, "a death after the drain changes nothing"
 
 
+async def test_a_subscriber_that_fails_to_reconnect_and_then_dies_is_lost_once(
+    subscribe, reader, publisher, monkeypatch
+):
+    monkeypatch.setattr("covey.mesh.topics.publishing.publisher.STALL_TIMEOUT", 0.02)
+    await subscribe("t")
+    (subscriber,) = publisher.table.subscribers.values()
+    publish_numbers(publisher, "t", 3, 100, WAITED)
+    await reader.close()
+    await until(lambda: publisher.table.away)
+    await publisher.drain(lambda: 1)
+    publisher.peer_lost(subscriber.uuid)
+    assert publisher.lost_receivers == 1
+
+
 @pytest.mark.parametrize("size", [1000, 100_000])
 async def test_messages_that_a_closing_publisher_cannot_send_are_counted_on_both_sides(
     subscribe, reader, publisher, monkeypatch, size

@@ -299,6 +299,42 @@ async def test_a_leaving_publisher_counts_a_subscriber_that_died_but_not_one_tha
     assert socket.lost_receivers == is_killed
 
 
+async def start_reliable_publisher(world, subscribers):
+    """Start a node that has had a message with `wait=True` confirmed. Return it, its socket and its subscribers."""
+    lan = world.link()
+    publisher, *others = [await world.host(name, lan).start_node() for name in ("publisher", *subscribers)]
+    for other in others:
+        await listen(other, "t")
+    await publisher.run(publisher.node.wait_subscribed("t", count=len(others)))
+    await publisher.run(publisher.node.publish("t", 1, wait=True))
+    await publisher.run(publisher.node.flush())
+    return publisher, publisher.node._running.topics.publisher, others
+
+
+@pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "unplugged"])
+@pytest.mark.parametrize("publishes_more", [False, True])
+@simulated
+async def test_a_subscriber_that_dies_after_a_flush_is_lost_only_if_more_was_published(
+    world, is_killed, publishes_more
+):
+    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
+    subscriber.kill() if is_killed else subscriber.host.unplug()
+    if publishes_more:
+        await publisher.run(publisher.node.publish("t", 2, wait=True))
+    await publisher.exit()
+    assert socket.lost_receivers == publishes_more
+
+
+@simulated
+async def test_a_subscriber_that_confirms_and_dies_while_another_is_waited_for_is_not_lost(world):
+    publisher, socket, (quick, slow) = await start_reliable_publisher(world, "ab")
+    slow.host.interface.bandwidth = 100_000
+    await publisher.run(publisher.node.publish("t", bytes(1_500_000), wait=True))
+    asyncio.get_running_loop().call_later(5, quick.kill)
+    await publisher.exit()
+    assert socket.lost_receivers == 0
+
+
 @simulated
 async def test_a_goodbye_that_overtakes_a_replay_causes_no_false_losses(world):
     pair = await Pair.start(world, interval=100)
