@@ -95,7 +95,8 @@ class Departures:
         is_certain = via != "mdns" and not is_forgeable
         state = ConnectionState.NONE if record is None else record.connection.state
         if via in _EXPIRING and state is ConnectionState.UP:
-            return is_certain
+            return is_certain  # The connection will show whether it has left.
+
         if record is not None and record.is_ready:
             if via == "mdns" and state is not ConnectionState.LOST:
                 return False  # A record that was not renewed in time proves nothing.
@@ -105,11 +106,12 @@ class Departures:
                 return is_certain and not is_withdrawn
 
         if is_forgeable and state is ConnectionState.NONE:
-            self._early[uuid] = None
+            self._early[uuid] = None  # If the node enters after all, its goodbye is verified then.
         self.left(uuid, now, "withdrawn" if is_withdrawn else "goodbye")
         return is_certain
 
     def _out_of_reach(self, record: PeerRecord, via: str, now: float) -> None:
+        """Handle a node that a backend has lost. That is final only for one that is reached over TIPC."""
         if record.is_on_tipc:
             self._exit(record, "out of reach")
         elif via == "etcd" and not record.is_connected:
@@ -233,8 +235,10 @@ class Departures:
 
     def _may_retransmit(self, record: PeerRecord, now: float) -> bool:
         """Whether the last messages of a peer that has said goodbye may still arrive on its open connection."""
-        if not record.is_connected or not record.speaks_covey:
+        if not record.is_connected:
             return False
+        if not record.speaks_covey:
+            return False  # A plain ZRE node sends no GOODBYE to wait for.
         is_recent = now < record.leaving.said_at + timeouts.LATE_GOODBYE.at(record.path.timing.rtt)
         return is_recent and self._detector.has_incoming(record.uuid)
 
@@ -299,8 +303,11 @@ class Departures:
         if record.is_announcing:
             has_proved_address = record.is_ready and record.path.is_direct
             if not (has_proved_address and is_proven):
-                return
-        self._exit(record, record.leaving.reason if self.is_leaving(record, now) else "replaced")
+                return  # The two may only seem to have the same address.
+        if self.is_leaving(record, now):
+            self._exit(record, record.leaving.reason)
+        else:
+            self._exit(record, "replaced")
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
         """Remove all nodes with a key that is no longer accepted."""

@@ -69,7 +69,8 @@ _RECONNECT = 4.5         # seconds      at least, if the connection broke and pr
 _MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved must announce its new address
 _OVERTAKING = 0.04       # seconds      by which the end of a dead peer's connection may overtake its last datagram
 _CLOSING_POLL = 0.05     # seconds      between checks whether the connection from a peer with a closed port has ended
-_JUST_HEARD = (0.5, 1.2) # intervals    left on the timer of a peer that was heard a moment ago
+_MIN_TIMER_LEFT = 0.5    # intervals    that must be left on the timer of a peer that was just heard, for it to be kept
+_MAX_TIMER_LEFT = 1.2    # intervals    that may be left on it
 _SWEEP_LIMIT = (0.1, 1)  # rate, burst  of pings to all peers after a failure that nobody has reported
 _REPORT_LIMIT = (4, 256) # rate, burst  of one member's reports; a hub may lose many clients at once
 _UNMET_REPORTS = (.7, 3) # seconds      until an unmet client is reported; others may still be checking its port
@@ -209,17 +210,21 @@ class FailureDetector:
     def _join_ring(self, record: PeerRecord, now: float) -> None:
         if record.health.is_on_ring:
             return
-        supports_ring = record.health.probe_interval > 0
-        if supports_ring and record.is_ready:
-            record.health.is_on_ring = True
-            self.ring.add(record)
-            self._update_neighbours(now)
+        if not record.health.probe_interval:
+            return  # It has not announced that it takes part.
+        if not record.is_ready:
+            return  # It joins when it enters.
+        record.health.is_on_ring = True
+        self.ring.add(record)
+        self._update_neighbours(now)
 
     def _update_neighbours(self, now: float) -> None:
+        """Plan the reports of the neighbours that have gone, and choose the current ones."""
         for record in self._lost_neighbours:
             self._reporter.departed(record, now)
         self._lost_neighbours.clear()
         self.wake_at = min(self.wake_at, max(now, self._reporter.next_timeout()))
+
         before = self.ring.neighbours
         added = self.ring.update()
         for record in before:
@@ -289,7 +294,7 @@ class FailureDetector:
         if health.probe_interval and not health.is_neighbour:
             step = min(step, health.probe_interval)
         left = self._timers.due.get(record, now) - now
-        return _JUST_HEARD[0] * step < left < _JUST_HEARD[1] * interval
+        return _MIN_TIMER_LEFT * step < left < _MAX_TIMER_LEFT * interval
 
     def sighted(self, record: PeerRecord, endpoint: str, now: float, interval: float | None) -> None:
         """Handle a sighting of a connected peer. This never changes the connection's endpoint."""
@@ -332,9 +337,12 @@ class FailureDetector:
 
     def expect_reply(self, record: PeerRecord, now: float) -> None:
         """Monitor a peer like a neighbour until it is heard, because its connection is waiting for a reply."""
-        if record.health.is_on_ring and record.health.awaited_since == inf:
-            record.health.awaited_since = now
-            self._plan_by(record, max(now, self.schedule.first_ping_at(record)))
+        if not record.health.is_on_ring:
+            return
+        if record.health.awaited_since < inf:
+            return  # The earlier wait counts.
+        record.health.awaited_since = now
+        self._plan_by(record, max(now, self.schedule.first_ping_at(record)))
 
     def pinged(self, record: PeerRecord) -> None:
         """Note a PING over a peer's connection. That is reliable, so one suffices for each silence."""
@@ -350,12 +358,13 @@ class FailureDetector:
         record.silence.broken_at = now
         if record.is_evasive:
             self._probe(record)
-        else:
-            since = now - PING_AFTER * self.schedule.interval(record)
-            record.health.silent_since = max(record.health.silent_since, since)
-            record.health.awaited_since = record.health.silent_since
-            record.health.needs_ping = True  # It may just have been heard, and a verdict needs pings.
-            self._suspect(record, now)
+            return
+        # Earlier silence does not count, because nothing may have been expected from the peer.
+        since = now - PING_AFTER * self.schedule.interval(record)
+        record.health.silent_since = max(record.health.silent_since, since)
+        record.health.awaited_since = record.health.silent_since
+        record.health.needs_ping = True  # It may just have been heard, and a verdict needs pings.
+        self._suspect(record, now)
 
     def hung_up(self, record: PeerRecord, now: float) -> None:
         """Check a member whose connection to this node's hub has ended."""
@@ -382,8 +391,10 @@ class FailureDetector:
     def reported(self, uuid: UUID, reporter: UUID | str, suspicion: Suspicion, now: float) -> None:
         """Verify a report about a peer. The `reporter` is a member, or the name of a discovery backend."""
         record = self._peers.records.get(uuid)
-        if record is None or has_fixed_times(record):
+        if record is None:
             return
+        if has_fixed_times(record):
+            return  # No report shortens those.
         silence = record.silence
         if reporter in silence.reporters:
             return  # Only independent reports count.
@@ -392,7 +403,8 @@ class FailureDetector:
         if silence.report is None:
             if now < record.health.reported_at + self.schedule.interval(record):
                 return  # The peer has just refuted a report.
-            if not self._take_report_token(reporter, now):
+            is_within_limit = self._take_report_token(reporter, now)
+            if not is_within_limit:
                 return  # The reporter sends too many.
             _log.debug("%s: reported as %s by %s", uuid, suspicion.name.lower(), reporter)
             self._start_verification(record, suspicion, now)
@@ -400,6 +412,7 @@ class FailureDetector:
         if suspicion is not Suspicion.UNREACHABLE:
             return  # The report of a stall replaces no probe.
         if not silence.reporters:
+            # If the peer was reported as stalled before, the time for this verification starts only now.
             silence.report = suspicion
             record.health.reported_at = now
             self._plan_by(record, now)
@@ -425,21 +438,23 @@ class FailureDetector:
         silence = record.silence
         silence.report = suspicion
         record.health.reported_at = now
-        interval = self.schedule.interval(record)
         is_excess = False
         if suspicion is Suspicion.UNREACHABLE:
             is_excess = self._mass_failure.count_report(now)
-        if not record.is_evasive:
-            record.health.silent_since = max(record.health.silent_since, now - SUSPECT_AFTER * interval)
-            is_mass_report = is_excess and not record.is_watched
-            silence.take(Step.MASS_REPORT if is_mass_report else Step.REPORT, record.uuid)
-            # A healthy peer answers the first ping before that.
-            probe_after = _BRIEF_CHECK if silence.stage is Stage.BRIEF else RETRY
-            silence.probe_at = now + probe_after * interval
-        elif record.is_left_to_neighbours:
-            # On a slow path the report follows the suspicion, and this node no longer probes to extend that.
-            self._allow_for_stall(record)
         self._plan_by(record, now)
+        if record.is_evasive:
+            if record.is_left_to_neighbours:
+                # On a slow path the report follows the suspicion, and this node no longer probes to extend that.
+                self._allow_for_stall(record)
+            return
+
+        interval = self.schedule.interval(record)
+        record.health.silent_since = max(record.health.silent_since, now - SUSPECT_AFTER * interval)
+        is_mass_report = is_excess and not record.is_watched
+        silence.take(Step.MASS_REPORT if is_mass_report else Step.REPORT, record.uuid)
+        # The probe waits a little, because a healthy peer answers the first ping.
+        probe_after = _BRIEF_CHECK if silence.stage is Stage.BRIEF else RETRY
+        silence.probe_at = now + probe_after * interval
 
     # -- evidence
 
@@ -449,8 +464,9 @@ class FailureDetector:
         record = self._peers.records.get(uuid)
         if record is None:
             return
-        if self._peers.departures.probed(record, found, now):
-            return  # The probe concerns its goodbye.
+        concerns_goodbye = self._peers.departures.probed(record, found, now)
+        if concerns_goodbye:
+            return
         silence = record.silence
         if has_fixed_times(record):
             has_ended = found is Evidence.REFUSED and record.is_broken
@@ -505,10 +521,12 @@ class FailureDetector:
             return
         if self._is_report_due(record, now):
             self._report(record, now)
+
         interval = self.schedule.interval(record)
         # The peer may return at the last moment, and without UDP only a probe shows that.
         last_probe_at = self._kept_until(record) - probe_timeout(self.schedule, record)
-        if silence.failed_probes >= _PROBES and now < last_probe_at:
+        is_kept_by_grace = silence.failed_probes >= _PROBES and now < last_probe_at
+        if is_kept_by_grace:
             silence.probe_at = min(now + _AFTER_GREETING * interval, last_probe_at)
         else:
             self._probe(record)
@@ -527,10 +545,13 @@ class FailureDetector:
         return is_udp_client and record.is_broken
 
     def _try_detour(self, record: PeerRecord) -> None:
-        if self.hubs is not None and not record.silence.is_open:
+        if record.silence.is_open:
+            return  # A probe has reached it, so its path works.
+        if self.hubs is not None:
             self.hubs.try_detour(record)
 
     def _port_open(self, record: PeerRecord, now: float) -> None:
+        """Handle a silent peer whose process exists. It gets the time of a stalled one."""
         silence = record.silence
         silence.failed_probes = 0
         if silence.reporters:
@@ -538,12 +559,13 @@ class FailureDetector:
         if record.is_left_to_hub:
             # The hub's word needs no failed probe, and would overrule this newer evidence.
             silence.reporters = ()
+
         if silence.stage is Stage.GREETING:
             silence.greetings += 1
             silence.report = None
             silence.reporters = ()
             silence.probe_at = now + _AFTER_GREETING * self.schedule.interval(record)
-            # A running process that never answers may be another one, or ignore this node.
+            # Only one greeting gives it more time: a process that never answers may be another one, or ignore us.
             if silence.greetings == 1:
                 record.health.suspected_at = now
         elif record.health.is_neighbour and record.is_evasive:
@@ -579,10 +601,10 @@ class FailureDetector:
     def handle_indirect_ack(self, uuid: UUID, heard_at: float) -> None:
         """Give an evasive peer more time if another member heard it during its silence."""
         record = self._peers.records.get(uuid)
-        if record is None or has_fixed_times(record):
+        if record is None or not record.is_evasive:
             return
-        if not record.is_evasive:
-            return
+        if has_fixed_times(record):
+            return  # No other member prolongs those.
         silence = record.silence
         if silence.is_closed:
             return  # A closed port overrules other members.
@@ -595,7 +617,7 @@ class FailureDetector:
             # A hub reports a peer that has hung up after one probe, so older news does not refute that.
             known_at = max(known_at, health.reported_at - PROBE_TIMEOUT * interval)
         if heard_at <= known_at:
-            return
+            return  # The member knows nothing newer than this node does.
 
         silence.failed_probes = 0
         silence.reporters = ()
@@ -607,6 +629,7 @@ class FailureDetector:
     # -- verdicts
 
     def _suspect(self, record: PeerRecord, now: float) -> None:
+        """Make a peer evasive, set its deadline, and probe it."""
         interval = self.schedule.interval(record)
         # In a TIPC cluster, the kernel reports when a peer is gone.
         is_in_cluster = record.is_on_tipc and record.connection.state is ConnectionState.UP
@@ -620,14 +643,17 @@ class FailureDetector:
         record.silence.deadline = now + timeout
         self.plan(record, now + RETRY * interval)
         self._show_if_due(record, now)
+
+        is_left_to_others = record.is_left_to_neighbours or record.is_left_to_hub
         if record.silence.report is None:
             self._probe(record)
-        elif not record.is_left_to_neighbours and not record.is_left_to_hub:
+        elif not is_left_to_others:
             self._pinger.probe_indirectly(record)  # Its probe has started already.
         if record.health.is_neighbour:
-            self._update_neighbours(now)
+            self._update_neighbours(now)  # The next member on the ring steps in.
 
     def _show_if_due(self, record: PeerRecord, now: float) -> None:
+        """Mark a peer as evasive. Applications learn of that only after the `evasive=` of both nodes."""
         grace = max(self._timings.min_evasive, record.announced_evasive)
         self._peers.suspect(record, is_shown=now >= record.health.silent_since + grace)
 
@@ -642,7 +668,7 @@ class FailureDetector:
         """Return the rule by which enough probes and pings have failed; None if the peer stays for now."""
         silence = record.silence
         if not (silence.failed_probes or silence.reporters):
-            return None
+            return None  # Unanswered pings alone do not suffice.
         if now < self._kept_until(record):
             return None
         # Only the time since a report counts towards its discount.
@@ -672,17 +698,22 @@ class FailureDetector:
         """Remove an evasive peer, unless it may be computing: its port is open, and calls are pending."""
         silence = record.silence
         kept_until = self._kept_until(record)
-        # A process that keeps greeting probes is not too busy to answer.
-        may_be_busy = silence.is_open and silence.greetings <= 1
         if now < kept_until:
             silence.deadline = kept_until
             self._retry(record, now)
-        elif may_be_busy and self.has_calls(record.uuid):
+            return
+
+        # A process that keeps greeting probes is not too busy to answer.
+        may_be_busy = silence.is_open and silence.greetings <= 1
+        if may_be_busy and self.has_calls(record.uuid):
             silence.take(Step.BUSY, record.uuid)
             silence.deadline = now + min(self._timings.expired, _BUSY_PROBE)
             self._probe(record)
-            self.plan(record, self._ping(record, now))
-        elif silence.is_closed:
+            retry_at = self._ping(record, now)
+            self.plan(record, retry_at)
+            return
+
+        if silence.is_closed:
             self._remove_closed(record, now)
         elif silence.is_open:
             self._declare_dead(record, Verdict.STALLED, now)
@@ -695,7 +726,7 @@ class FailureDetector:
         record.silence.verdict = verdict
         if self._peers.departures.is_leaving(record, now):
             self._peers.departures.failed(record, now)
-            return
+            return  # Its end was announced, so there is no failure to show or to report.
         self._peers.suspect(record)  # Applications see `Evasive` before every failure.
         needs_sweep = _may_have_failed_with_site(record)  # The exit resets its path.
         self._report(record, now)
@@ -707,13 +738,17 @@ class FailureDetector:
 
     def _report(self, record: PeerRecord, now: float) -> None:
         """Report a failed member of the ring once."""
-        if not record.health.is_on_ring or record.silence.was_reported_by_us:
+        if not record.health.is_on_ring:
             return
-        if self._is_corroborated(record, now) and record not in self.ring.hub_clients:
-            return  # Others have done so in a mass failure. Only a hub's clients rely on this node alone.
+        if record.silence.was_reported_by_us:
+            return
+        has_other_monitors = record not in self.ring.hub_clients
+        if has_other_monitors and self._is_corroborated(record, now):
+            return  # They have reported it already.
         record.silence.was_reported_by_us = self._reporter.unreachable(record, now)
 
     def _is_corroborated(self, record: PeerRecord, now: float) -> bool:
+        """Whether two members have reported a peer, and a mass failure makes that plausible."""
         return len(record.silence.reporters) == _MAX_REPORTERS and self._mass_failure.is_ongoing(now)
 
     # -- time
@@ -739,9 +774,11 @@ class FailureDetector:
         self.schedule.delay = self._rtt.delay(now)
         late = now - self.wake_at
         if late > _PAUSED:
+            # Each deadline moves by the part of the pause that followed its start.
             for record in self._peers.records.values():
                 record.silence.deadline += min(late, now - record.health.suspected_at)
                 self._peers.departures.paused(record, late, now)
+
         for record in self._timers.pop_due(now):
             try:
                 if record.state is not PeerState.GONE:
@@ -749,6 +786,7 @@ class FailureDetector:
             except Exception as error:  # An error with one peer must not stop the checks of others.
                 note("the timer of a peer", error)
                 self._peers.departures.abandon(record.uuid)
+
         was_long_pause = late > min(self._timings.evasive, EVASIVE_AFTER)
         if was_long_pause and self._sweep_limit.take(now):
             # Reports may have been lost, and packets that have waited prove nothing.
@@ -772,12 +810,13 @@ class FailureDetector:
         if (verdict := self._verdict(record, now)) is not None:
             self._declare_dead(record, verdict, now)
             return
-        if record.is_routine and not record.health.needs_ping:
+        may_wait = record.is_routine and not record.health.needs_ping
+        if may_wait:
             ping_at = self.schedule.first_ping_at(record)
             if now < ping_at:  # It has not been silent for long enough.
                 self.plan(record, min(ping_at, record.silence.deadline))
                 return
-        if not record.is_evasive and self._is_overdue(record, now):
+        if self._becomes_evasive(record, now):
             self._suspect(record, now)
         else:
             self._retry(record, now)
@@ -788,21 +827,29 @@ class FailureDetector:
             return  # It has exited.
         if record.leaving.refuting_ping:
             self.plan(record, record.leaving.confirm_at)  # One PING suffices over a connection.
-        else:
-            self.plan(record, self._ping(record, now))
+            return
+        retry_at = self._ping(record, now)
+        self.plan(record, retry_at)
 
-    def _is_overdue(self, record: PeerRecord, now: float) -> bool:
+    def _becomes_evasive(self, record: PeerRecord, now: float) -> bool:
+        """Whether a peer that is still alive has ignored enough pings for long enough."""
+        if record.is_evasive:
+            return False
         if record.silence.report is not None:
-            return record.path.hub is not None or record.silence.pings >= _REPORTED_PINGS
-        is_silent = now >= record.health.silent_since + SUSPECT_AFTER * self.schedule.interval(record)
-        return is_silent and self.schedule.was_pinged(record, _SUSPECT_PINGS)
+            if record.path.hub is not None:
+                return True  # Pings through a hub are too far apart to wait for.
+            return record.silence.pings >= _REPORTED_PINGS
+        if now < record.health.silent_since + SUSPECT_AFTER * self.schedule.interval(record):
+            return False
+        return self.schedule.was_pinged(record, _SUSPECT_PINGS)
 
     def _retry(self, record: PeerRecord, now: float) -> None:
         """Ping a silent peer, take the other steps that are due, and plan the next check."""
         silence = record.silence
         needs_only_pings = silence.stage is Stage.BRIEF and self._is_corroborated(record, now)
         if not needs_only_pings:
-            if now >= silence.probe_at and not record.is_left_to_neighbours:
+            is_probe_due = now >= silence.probe_at and not record.is_left_to_neighbours
+            if is_probe_due:
                 self._probe(record)
             else:
                 self._pinger.probe_early(record)
@@ -816,6 +863,7 @@ class FailureDetector:
             silence.report_stall_at = inf
             self._reporter.tell_everyone(record.uuid, Suspicion.STALLED)
 
+        # The next check is at the next ping, or at any earlier moment at which a report, probe or verdict is due.
         retry_at = self._ping(record, now)
         self.plan(record, min(retry_at, silence.report_stall_at))
         if self.grace.applies_to(record, now):
@@ -853,6 +901,7 @@ class FailureDetector:
         self._pinger.probe(record, needs_port=may_be_closed or may_be_open)
 
     def _advance_fixed(self, record: PeerRecord, now: float) -> None:
+        """Apply the fixed timeouts to a plain ZRE peer, or to a node that is not a peer yet."""
         ping_at, evasive_at, expires_at = fixed_times(record, self._timings)
         if now >= expires_at:
             is_proven_sender = bool(record.early) and record.place is not None

@@ -57,7 +57,10 @@ class HubMonitor(SwitchListener):
             self._host.set_timer()
         # Until a member whose UDP is blocked answers a query over TCP, no reports are sent to it or about it.
         is_unheard = announces(member) and not record.is_announcing
-        if is_unheard and self._announcer.retries.query_client.take(member, now):
+        if not is_unheard:
+            return
+        is_due = self._announcer.retries.query_client.take(member, now)
+        if is_due:
             self._announcer.query(member, Place.through(self._table.own), now, record.public_key)
 
     def released(self, member: UUID) -> None:
@@ -96,7 +99,9 @@ class HubMonitor(SwitchListener):
         report = self._announcer.sealed_report(uuid, suspicion, self._clock())
         others = []
         for member in recipients:
-            is_sent = member in monitored and self._datagrams.send_to_client(member, report)
+            is_sent = False
+            if member in monitored:
+                is_sent = self._datagrams.send_to_client(member, report)
             if not is_sent:
                 others.append(member)
         return others

@@ -88,12 +88,13 @@ class PathTiming:
     def timed(self, seconds: float | None, now: float) -> None:
         """Record a round trip, or with None that one is being measured."""
         self.timed_at = now
-        if seconds is not None:
-            if self.is_timed:  # The kernel may have measured a queue, but a first sample may be too short.
-                self._kernel_rtt = min(self._kernel_rtt, seconds)
-            self.round_trips = (min(seconds, MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
-            self.fastest = min(self.round_trips)
-            self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0
+        if seconds is None:
+            return
+        if self.is_timed:  # The kernel may have measured a queue, but a first sample may be too short.
+            self._kernel_rtt = min(self._kernel_rtt, seconds)
+        self.round_trips = (min(seconds, MAX_RTT), *self.round_trips)[:_RTT_SAMPLES]
+        self.fastest = min(self.round_trips)
+        self.rtt = self.fastest if len(self.round_trips) > 1 else 0.0
 
     def timed_by_kernel(self, seconds: float, now: float) -> None:
         """Record the kernel's round trip. No busy process prolongs that, so one sample confirms a slow path."""
@@ -101,7 +102,7 @@ class PathTiming:
             self._kernel_rtt = seconds
             return
         if self.rtt:
-            return
+            return  # The path's round trip is confirmed already.
         if self.fastest > DISTANT_RTT:
             # The only sample is too short if it was the reply to a broadcast, or to a query for the port's last owner.
             self.round_trips = ()

@@ -116,6 +116,7 @@ class PingSchedule:
         if health.is_on_ring and health.steadiness >= _STEADY:
             return since + _STEADY_GAP * interval + self.delay  # No other member may be monitoring it.
 
+        # Any other peer is pinged only as a last resort, or because its connection is waiting for a reply.
         if is_off_link and health.is_on_ring:
             period = self._slow_round(record, interval)
             due = since + period * self._turn_in_round(record)
@@ -153,11 +154,14 @@ class PingSchedule:
 
     def was_pinged(self, record: PeerRecord, times: int) -> bool:
         """Whether a peer has ignored enough pings; one suffices over a connection, which is reliable."""
+        if record.path.hub is not None:
+            return record.silence.pings > 0
         uses_own_connection = not record.is_announcing and record.silence.report is None
-        if record.path.hub is not None or uses_own_connection:
+        if uses_own_connection:
             return record.silence.pings > 0
         share = 1.0
         if self.delay and record.health.is_on_ring:
+            # An overload spaces the pings out, so fewer of them fit into the same time.
             share = min(max(RETRY * self.interval(record) / self.delay, _MIN_PING_SHARE), 1.0)
         return record.silence.pings >= share * times
 
@@ -187,8 +191,11 @@ def fixed_times(record: PeerRecord, timings: Timings) -> tuple[float, float, flo
     heard_at = record.health.heard_at
     unreached = min(2 * timings.evasive, timings.expired)
     if not record.is_ready:
-        expires_at = record.met_at + unreached if record.hello_size else heard_at + timings.expired
-        return inf, inf, expires_at + timeouts.ENTERING.at(record.path.timing.recent)
+        slow_path = timeouts.ENTERING.at(record.path.timing.recent)
+        if record.hello_size:
+            return inf, inf, record.met_at + unreached + slow_path
+        return inf, inf, heard_at + timings.expired + slow_path
+
     ping_at = inf if record.health.is_pinged else heard_at + timings.ping
     evasive_at = heard_at + timings.evasive if record.state is PeerState.ALIVE else inf
     if record.connection.state is ConnectionState.UP:

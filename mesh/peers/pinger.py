@@ -42,11 +42,14 @@ class Pinger:
 
     def ping(self, record: PeerRecord, now: float, due: float) -> float:
         """Ping a peer, and return when to check it again. Its reply is not expected before `due`."""
-        silence = record.silence
-        if not _awaits_hub(record) or record.is_left_to_neighbours:
-            self._actions.append(SendPing(record.uuid))
-            return self._retry_at(record, now, due)
+        if _awaits_hub(record) and not record.is_left_to_neighbours:
+            return self._ask_hub(record, now, due)
+        self._actions.append(SendPing(record.uuid))
+        return self._retry_at(record, now, due)
 
+    def _ask_hub(self, record: PeerRecord, now: float, due: float) -> float:
+        """Like `ping` for an evasive peer behind a hub, which is asked whether it still hears the peer."""
+        silence = record.silence
         # A hub that has just reported a peer is still making its last probe, and has no news yet.
         news_at = record.health.reported_at + PROBE_TIMEOUT * self._schedule.interval(record)
         is_premature = len(silence.reporters) == 1 and now < news_at
@@ -99,9 +102,11 @@ class Pinger:
     def probe_indirectly(self, record: PeerRecord) -> None:
         """Ask a few members whether they hear a peer, preferably its neighbours, which monitor it."""
         if record.path.hub is not None and not record.health.is_neighbour:
+            # A hub monitors it: the one that has reported it, or else the one that forwards for it.
             hubs = (reporter for reporter in record.silence.reporters if isinstance(reporter, UUID))
             self._actions.append(SendIndirectProbe(next(hubs, record.path.hub), record.uuid))
             return
+
         around = self._ring.around(record.uuid) if record.health.is_on_ring else []
         others = [other for other in around if not other.is_evasive][: _INDIRECT_PROBES + 1]
         if len(others) < _INDIRECT_PROBES:
@@ -133,9 +138,9 @@ def _retry_delay(record: PeerRecord) -> float:
     if record.is_evasive and record.is_stalled:
         return 1.0  # It will answer the pings that it has queued.
     if silence.pings >= _MAX_FAST_PINGS:
-        return 1.0
+        return 1.0  # So many are not lost by chance.
     if _awaits_hub(record) and not silence.reporters:
-        return 1.0
+        return 1.0  # The verdict waits for the hub's report, and not for pings.
     if is_forwarded:
         return _RELAYED_RETRY
     if silence.report is not None:

@@ -49,10 +49,13 @@ class FailureReporter:
         """Report a neighbour to everyone, and any other ring member to our neighbours; return False if it is unwise."""
         if not self._is_credible(record, now):
             return False
-        recipients = [other.uuid for other in self._ring.neighbours if other.state is PeerState.ALIVE]
         if record.health.is_neighbour:
             self.tell_everyone(record.uuid, Suspicion.UNREACHABLE)
-        elif record.path.hub is None and recipients:
+            return True
+        if record.path.hub is not None:
+            return True  # Its hub reports it.
+        recipients = [other.uuid for other in self._ring.neighbours if other.state is PeerState.ALIVE]
+        if recipients:
             self._actions.append(SendReport(record.uuid, Suspicion.UNREACHABLE, recipients))
         return True
 
@@ -78,13 +81,17 @@ class FailureReporter:
         """Send the repeats that are due."""
         while self.next_timeout() <= now:
             _, uuid = self._repeats.popleft()
-            if uuid not in self._records or not self._records[uuid].is_ready:
+            record = self._records.get(uuid)
+            is_peer = record is not None and record.is_ready
+            if not is_peer:
                 self.tell_everyone(uuid, Suspicion.UNREACHABLE)
 
     def _is_credible(self, record: PeerRecord, now: float) -> bool:
         """Whether this node's own network works; a node that hears nobody is probably the one that failed."""
+        if record.silence.is_closed:
+            return True  # The refusal has arrived over that network.
         silence = SUSPECT_AFTER * self._schedule.interval(record) + self._schedule.delay
-        return record.silence.is_closed or now - self.heard_any_at < silence
+        return now - self.heard_any_at < silence
 
     def tell_everyone(self, uuid: UUID, suspicion: Suspicion) -> None:
         """Report a peer by one broadcast on the link, and by unicast beyond it.
