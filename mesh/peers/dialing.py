@@ -74,7 +74,8 @@ class Dialing:
         record = self._table.records.get(uuid)
         if record is None:
             return True
-        if record.is_introduced or record.is_announcing:
+        has_answered = record.is_introduced or record.is_announcing
+        if has_answered:
             return True
         return self._retries.dial_back.take(uuid, self._host.clock())
 
@@ -152,14 +153,16 @@ class Dialing:
     def failed(self, uuid: UUID, error: OSError) -> None:
         """Handle a dial for which no route has worked."""
         record = self._table.records.get(uuid)
-        if record is not None:
-            record.path.set_failure(error)
-            has_answered = record.speaks_covey or record.hello_size > 0
-            if uuid in self._retries.find and not has_answered:
-                self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
-                self._host.flush()
-            if isinstance(error, TimeoutError) and record.path.timing.recent > SLOW_RTT:
-                return  # A timeout proves nothing if the path has turned out to be slow meanwhile.
+        if record is None:
+            self._host.stop_expecting(uuid)
+            return
+        record.path.set_failure(error)
+        has_answered = record.speaks_covey or record.hello_size > 0
+        if uuid in self._retries.find and not has_answered:
+            self._table.drop(record)  # The schedule has its next attempt, so it needs no reconnecting.
+            self._host.flush()
+        if isinstance(error, TimeoutError) and record.path.timing.recent > SLOW_RTT:
+            return  # A timeout proves nothing if the path has turned out to be slow meanwhile.
         self._host.stop_expecting(uuid)
 
     def dial_back_failed(self, uuid: UUID) -> None:
@@ -223,7 +226,7 @@ class Dialing:
             return True
         is_pinged_directly = record.health.is_on_ring and record.path.hub is None
         if not is_pinged_directly:
-            return False
+            return False  # It may not have been pinged by UDP at all.
         if record.is_off_link:
             # Behind NAT, only the mapping to a hub is sure to be alive.
             return record in self._detector.ring.hub_clients

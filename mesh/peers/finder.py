@@ -101,6 +101,7 @@ class Finder:
 
     def sighted(self, sighting: Sighting, now: float) -> None:
         """Handle a backend's report of a node."""
+        # A beacon repeats itself, and in a protected mesh an endpoint is useless without its key.
         lacks_key = self._host.is_protected and sighting.public_key is None
         if sighting.via != "beacon" and not lacks_key:
             self._remember(sighting, now)
@@ -136,7 +137,8 @@ class Finder:
             if is_udp_limited and not self._udp_retries.take(now):
                 return
 
-        if self._query_by_datagram(sighting, now):
+        is_queried = self._query_by_datagram(sighting, now)
+        if is_queried:
             return
         self._host.greet(sighting)
         if is_retry and announces(uuid):
@@ -163,7 +165,9 @@ class Finder:
         """Query a reported node by datagram; return False if it needs a connection instead, or already has one."""
         uuid = sighting.uuid
         announcer = self._announcer
-        if uuid in self._table or not self._can_query(uuid):
+        if uuid in self._table:
+            return False  # It is a connected peer.
+        if not self._can_query(uuid):
             return False
         if self._referrals is None:
             from covey.discovery.announce.referrals import Referrals
@@ -251,11 +255,11 @@ class Finder:
             if self._referrals is not None:
                 self._referrals.port_open(sighting, now)
                 self._referrals_due = min(self._referrals_due, self._referrals.next_timeout(now))
-        elif not self._host.has_relays():
-            if isinstance(failure, ConnectionRefusedError):
-                self._host.stop_expecting(uuid)
-        elif not self.meet(uuid, now):
-            self._fall_back(uuid)
+            return
+        if self._host.has_relays():
+            self._meet_or_connect(uuid, now)
+        elif isinstance(failure, ConnectionRefusedError):
+            self._host.stop_expecting(uuid)  # Its port is closed, and there is no other way to it.
 
     def admit(self, record: PeerRecord, where: Sighting, place: Place) -> None:
         """Make a node that has proved its presence a peer, once it is known how to connect to it."""
@@ -272,11 +276,13 @@ class Finder:
             return
 
         source = self._announcer.direct_place(record.uuid)
+        # If NAT has changed the source port, the announced one may lead to another machine.
         is_translated = source is not None and source.port != place.port
         # On the link, the answer to an earlier broadcast can make the first round trip seem too short.
         is_timed = record.is_off_link and record.path.timing.is_timed
         is_conclusive = is_translated or is_timed
-        then = partial(self._new_node_checked, record.uuid, retry_place=None if is_conclusive else place)
+        retry_place = None if is_conclusive else place
+        then = partial(self._new_node_checked, record.uuid, retry_place=retry_place)
         self._check_port(record.path, place, then, asks_owner=is_translated)
 
     def _new_node_checked(
@@ -292,9 +298,12 @@ class Finder:
             record.path.change(Cause.PORT_OPEN)
             self._table.enter(record, self._clock())
             return
-        if not record.path.timing.is_timed and record.path.hub is None:  # The path may just be slow.
+
+        may_be_slow = record.path.hub is None and not record.path.timing.is_timed
+        if may_be_slow:
             self._announcer.time_round_trip(uuid, self._clock())
-        if self._use_hub(record):
+        uses_hub = self._use_hub(record)
+        if uses_hub:
             return
 
         may_need_longer = isinstance(failure, TimeoutError) and not record.path.timing.is_known_fast
@@ -328,6 +337,11 @@ class Finder:
         self._query_through_hub(uuid, 0, now)
         return True
 
+    def _meet_or_connect(self, uuid: UUID, now: float) -> None:
+        is_queried = self.meet(uuid, now)
+        if not is_queried:
+            self._fall_back(uuid)
+
     def _query_through_hub(self, uuid: UUID, number: int, now: float) -> None:
         if number >= _MAX_QUERIES:
             self.not_met(uuid)
@@ -357,8 +371,10 @@ class Finder:
         uuid = record.uuid
         path = record.path
         now = self._clock()
-        if self.forwarding is None or not record.is_off_link:
+        if self.forwarding is None:
             return False
+        if not record.is_off_link:
+            return False  # Its datagrams arrive on the link, where they need no hub.
 
         if path.hub is None:
             if self.forwarding.datagrams.is_client(uuid):
@@ -389,7 +405,8 @@ class Finder:
 
     def not_met(self, uuid: UUID) -> None:
         """Handle a node that no hub forwards to, or that does not answer there."""
-        if self.retries.meet.cancel(uuid):
+        was_queried = self.retries.meet.cancel(uuid)
+        if was_queried:
             self._note(uuid, Attempt.NOT_AT_HUB)
             self._fall_back(uuid)
 
@@ -398,8 +415,10 @@ class Finder:
         if uuid in self._table:
             return  # It is a peer already.
         path = self._table.paths.get(uuid)
-        if path is None or path.failure is None:
-            return
+        if path is None:
+            return  # It has said goodbye meanwhile.
+        if path.failure is None:
+            return  # The direct path has not failed in this attempt.
         if uuid in self._table.records:
             self._host.reach(uuid)
             return
@@ -413,9 +432,12 @@ class Finder:
         # All members lose the same nodes and ask the same hubs, so a lookup costs a token for each member.
         _, burst = _HUB_LOOKUPS
         cost = min(len(self._table.paths), int(burst))
-        if is_urgent or self._hub_lookups.take(now, cost):
-            asks_peers = self._peer_lookups.take(now)
-            self._host.ask_hubs(uuid, partial(self._found_at_hub, path), asks_peers=asks_peers)
+        if not is_urgent:
+            is_within_budget = self._hub_lookups.take(now, cost)
+            if not is_within_budget:
+                return
+        asks_peers = self._peer_lookups.take(now)
+        self._host.ask_hubs(uuid, partial(self._found_at_hub, path), asks_peers=asks_peers)
 
     def _found_at_hub(self, path: Path) -> None:
         self._reset_limits()
@@ -429,8 +451,7 @@ class Finder:
         """Repeat all unanswered queries regardless of the budget, because a hub has lost them."""
         for uuid in self.retries.meet:
             self.retries.meet.cancel(uuid)
-            if not self.meet(uuid, now):
-                self._fall_back(uuid)
+            self._meet_or_connect(uuid, now)
 
     def hub_connected(self, hub: UUID, others: set[UUID], now: float) -> None:
         """Repeat the queries that may have been lost, and move peers that fell back to UDP to a hub again."""
@@ -448,8 +469,8 @@ class Finder:
         uuid = record.uuid
         path = record.path
         if path.hub is None:
-            # The check that `admit` has begun counts only for the path through the hub.
             if not record.is_ready:
+                # The check that `admit` has begun counts only for the path through the hub.
                 self._check_port(path, udp_place(record.endpoint), partial(self._new_node_checked, uuid))
             elif path.is_indirect and self.has_hub:
                 self._recheck(record)
@@ -540,7 +561,7 @@ class Finder:
         path = record.path
         endpoint = _newest_ip_endpoint(path)
         if endpoint is None or endpoint == record.endpoint:
-            return
+            return  # No other address is known.
         place = udp_place(endpoint)
         if place is None:
             return
@@ -597,6 +618,8 @@ class Finder:
             for uuid, number in retries.pop_due(now):
                 with contained("an attempt to reach a node"):
                     attempt(uuid, number, now)
+
+        # Reported nodes that have not answered get a port check, and finally a connection.
         if self._referrals is None or now < self._referrals_due:
             return
         silent: list[Sighting] = []

@@ -163,15 +163,15 @@ class Forwarding(DatagramListener):
             return  # Its datagrams take a detour already.
         if not self._announcer.is_present(uuid):
             return
-        can_forward = bool(self.datagrams.hubs)
-        can_relay = False
-        if not record.path.is_indirect:
-            can_forward = can_forward or self.datagrams.is_client(uuid)
-            can_relay = self._host.has_relays(besides=self._table.own)
-        if not (can_forward or can_relay):
-            return
+        has_hubs = bool(self.datagrams.hubs)
+        if record.path.is_indirect and not has_hubs:
+            return  # Its connections take a detour already, and no hub could forward its datagrams.
+        can_forward = has_hubs or self.datagrams.is_client(uuid)
+        if not can_forward and not self._host.has_relays(besides=self._table.own):
+            return  # There is no other path.
         now = self._clock()
-        if not self._announcer.retries.detour.take(uuid, now):
+        is_due = self._announcer.retries.detour.take(uuid, now)
+        if not is_due:
             return
 
         _log.debug("%s: silent on its direct path, so it is queried through hubs", uuid)
@@ -182,19 +182,23 @@ class Forwarding(DatagramListener):
             self._host.ask_hubs(uuid, partial(self._connect_by_relay, record), asks_peers=False)
 
     def _connect_by_relay(self, record: PeerRecord) -> None:
-        if record.is_suspect and not record.path.is_indirect:
-            now = self._clock()
-            self._finder.note_blocked(record, now)
-            self._detector.handle_indirect_ack(record.uuid, now)
-            self._host.reroute(record)
-            self._host.reach(record.uuid)
+        """Move the connections of a suspect peer to a hub that has found it."""
+        if not record.is_suspect:
+            return  # It has been heard meanwhile, or has exited.
+        if record.path.is_indirect:
+            return  # They have been moved already.
+        now = self._clock()
+        self._finder.note_blocked(record, now)
+        self._detector.handle_indirect_ack(record.uuid, now)
+        self._host.reroute(record)
+        self._host.reach(record.uuid)
 
     def _forward(self, uuid: UUID, datagram: bytes, hub: UUID, *, is_goodbye: bool = False) -> None:
         record = self._table.records.get(uuid)
         if record is not None and _needs_every_hub(record):
             self.datagrams.send_copies(uuid, datagram, but=record.path.hub)
             if record.path.hub is None:
-                return
+                return  # No hub was left out.
         self.datagrams.send(uuid, datagram, hub, is_goodbye=is_goodbye)
 
     def _forward_goodbye(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
@@ -205,7 +209,11 @@ class Forwarding(DatagramListener):
         """Tell the hubs to stop monitoring this node once none of its peers needs one."""
         if hub is not None:
             self._is_monitored = True
-        elif self._is_monitored and not any(record.path.hub for record in self._table.records.values()):
+            return
+        if not self._is_monitored:
+            return
+        needs_hub = any(record.path.hub for record in self._table.records.values())
+        if not needs_hub:
             self._is_monitored = False
             self.datagrams.release()
 
@@ -219,7 +227,7 @@ class Forwarding(DatagramListener):
             self.monitor.entered(uuid)
         elif state is PeerState.EVASIVE:
             self._handle_silence(uuid, now)
-        elif reason not in (None, "restarted"):
+        elif reason not in (None, "restarted"):  # Otherwise it never entered, or is back at once.
             self._handle_exit(uuid, reason, now)
 
     def _handle_silence(self, uuid: UUID, now: float) -> None:
@@ -244,7 +252,8 @@ class Forwarding(DatagramListener):
         """Handle the end of the last connection to a hub."""
         record = self._table.records.get(hub)
         now = self._clock()
-        if record is not None and now < record.health.heard_at + _JUST_HEARD:
+        has_process_ended = record is not None and now < record.health.heard_at + _JUST_HEARD
+        if has_process_ended:
             self._await_restart(hub, now)
         if self.has_hub and not self._has_left:
             self._finder.meet_again(now)
@@ -286,17 +295,20 @@ class Forwarding(DatagramListener):
             for record in orphans:
                 self._announcer.stop_forwarding(record.uuid)
         # A peer behind NAT has to ping first, to open its mapping.
-        self._detector.ping((one for one in orphans if one.path.hub or not one.path.is_indirect), now)
+        reachable = [record for record in orphans if record.path.hub or not record.path.is_indirect]
+        self._detector.ping(reachable, now)
 
     def reconnected(self, hub: UUID) -> None:
         """Ping the peers that had no connected hub, because reports about them may have been missed."""
         others = set(self.datagrams.hubs.values()) - {hub}
         now = self._clock()
         self._reconnected_at = now  # Its other clients may take longer.
+        self._restarting.pop(hub, None)
+        # This may be the successor of a hub that has ended, so the peers of those get time to reconnect.
         self._restarting = {
-            other: _Restart(ended_at, max(until, now + _RECONNECT_TIME))
-            for other, (ended_at, until) in self._restarting.items()
-            if other != hub and now < until
+            other: _Restart(restart.ended_at, max(restart.until, now + _RECONNECT_TIME))
+            for other, restart in self._restarting.items()
+            if now < restart.until
         }
         self._finder.hub_connected(hub, others, now)
         peers = [record for record in self._table.peers.values() if record.path.hub not in (None, *others)]
@@ -364,8 +376,9 @@ class Forwarding(DatagramListener):
                 continue
             if now < record.health.suspected_at + _STALL_TIME:
                 continue
-            if not self.has_hub and self.is_hub(hub):
-                continue  # The last hub may just be overloaded, so it is kept until its connection times out.
+            is_last_hub = self.is_hub(hub) and not self.has_hub
+            if is_last_hub:
+                continue  # It may just be overloaded, so it is kept until its connection times out.
             self._stalled.remove(hub)
             self._leave_hub(hub, now)
 
@@ -409,8 +422,10 @@ class Forwarding(DatagramListener):
             return
 
         self._detector.not_at_hub(record)
-        if not record.is_evasive or record.silence.reporters:
-            return  # A report about it is being verified already.
+        if not record.is_evasive:
+            return  # It is suspect only because of a report, which is being verified.
+        if record.silence.reporters:
+            return  # It has been reported as unreachable already.
         since = max(record.health.suspected_at, self._reconnected_at)
         if now < max(since + _RECONNECT_TIME, self.kept_until(record)):
             return  # It may still reconnect to a hub.

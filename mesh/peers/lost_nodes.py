@@ -71,7 +71,7 @@ class LostNodes:
             if is_dead or on_link is None:
                 self.forget(uuid)
             else:
-                self._retries.find.add(uuid, now, inf)
+                self._retries.find.add(uuid, now, inf)  # No attempt is due until another lost node returns.
             return "when it announces itself, or another lost node returns"
 
         self._retries.find.add(uuid, now)
@@ -125,11 +125,12 @@ class LostNodes:
         if path.on_link is not None:
             self._announcer.beacon_heard(uuid, path.on_link, now, path.sightings[0].public_key)
             elsewhere = [sighting for sighting in path.sightings if sighting.via not in _LOCAL]
-        if not elsewhere and not _is_reported_since_loss(path):
+        is_only_on_link = not elsewhere
+        if is_only_on_link and not _is_reported_since_loss(path):
             if number == _MAX_LINK_QUERIES:
                 self.forget(uuid)
             return
-        if self._may_give_up(path, now, is_only_on_link=not elsewhere):
+        if self._may_give_up(path, now, is_only_on_link=is_only_on_link):
             _log.debug("%s: given up until it is reported again", uuid)
             self._retries.find.cancel(uuid)
             return
@@ -178,7 +179,7 @@ class LostNodes:
         if self._finder.has_hub:
             return  # The hub would report its return.
         if self._retries.find.is_waiting(uuid, now):
-            return
+            return  # Its regular attempt is not overdue.
         newest = self._table.paths[uuid].sightings[0]
         self._announcer.beacon_heard(uuid, place, now, newest.public_key)
 

@@ -52,6 +52,7 @@ class MemberQueries:
     def ask(self, now: float) -> None:
         """Ask the next peer for the members that this node lacks."""
         turn = next(self._turns)
+        # Every other query goes to a public peer. Each of the two series takes its peers in turn.
         peers = self._candidates(is_selective=turn % 2 == 0)
         if not peers:
             return
@@ -69,11 +70,15 @@ class MemberQueries:
         """Return the nodes for which this node needs no hint."""
         table = self._table
         known = {table.own, *table.peers}
-        known |= {uuid for uuid, path in table.paths.items() if now < path.reported_at + _REPEAT_AFTER}
-        if includes_lost:
-            lost = table.retries.find
-            known |= {uuid for uuid, path in table.paths.items() if path.is_indirect and uuid in lost}
-        return known - {uuid for uuid, peer in table.peers.items() if _may_have_moved(peer)}
+        for uuid, path in table.paths.items():
+            is_being_tried = now < path.reported_at + _REPEAT_AFTER
+            is_lost_behind_nat = path.is_indirect and uuid in table.retries.find
+            if is_being_tried:
+                known.add(uuid)
+            if is_lost_behind_nat and includes_lost:
+                known.add(uuid)
+        moved = {uuid for uuid, peer in table.peers.items() if _may_have_moved(peer)}
+        return known - moved
 
     def _candidates(self, *, is_selective: bool) -> list[PeerRecord]:
         """Return the peers to ask. A hub would add nothing to its tuples, and a public peer knows the most members."""

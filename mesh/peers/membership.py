@@ -196,17 +196,17 @@ class Membership(AnnouncementListener):
         self.finder.retries.cancel_for_record(uuid)
 
         when = "when it is reported again, or contacts this node"
-        was_never_reported = not record.path.sightings
-        # Without a reason, it has never entered. One that has restarted returns by its own HELLO.
-        is_lost = reason not in (None, "restarted")
-        if reason in FINAL_REASONS or was_never_reported:
+        if reason in FINAL_REASONS:
             self.finder.lost.forget(uuid)
-        elif is_lost:
+        elif not record.path.sightings:
+            self.finder.lost.forget(uuid)  # There is no address at which to look for it.
+        elif reason is None:
+            if record.hello_size:
+                record.path.reported(now)  # It was never reached, but its HELLO shows that it is alive.
+                self.finder.retries.find.add(uuid, now)
+        elif reason != "restarted":  # Such a node returns by its own HELLO.
             on_link = place if record.via == "beacon" else None
             when = self.finder.lost.add(record, on_link, now)
-        elif reason is None and record.hello_size:
-            record.path.reported(now)  # It was never reached, but its HELLO shows that it is alive.
-            self.finder.retries.find.add(uuid, now)
         if reason is not None:
             _log.debug("%s (%s) will be tried again %s", uuid, record.name, when)
 
@@ -218,19 +218,24 @@ class Membership(AnnouncementListener):
         now = self._clock()
         if sighting.endpoint is not None:
             self.finder.sighted(sighting, now)
-        else:
-            if uuid not in self.table.records and not sighting.out_of_reach:
-                self.finder.lost.forget(uuid)
-            has_left = self.table.departures.reported(sighting, now, is_protected=self._host.is_protected)
-            if has_left:
-                self.announcer.forget(uuid, now + self._timings.departed)
+            self._host.flush()
+            return
+
+        is_goodbye = not sighting.out_of_reach
+        if is_goodbye and uuid not in self.table.records:
+            self.finder.lost.forget(uuid)  # A node with a record is forgotten when that is released.
+        has_left = self.table.departures.reported(sighting, now, is_protected=self._host.is_protected)
+        if has_left:
+            self.announcer.forget(uuid, now + self._timings.departed)
         self._host.flush()
 
     def probed(self, uuid: UUID) -> None:
-        """Connect to a peer that greets probes, but answers no datagram. One probe may just have overtaken them."""
+        """Try another way to a peer that has been probed, if the result suggests one."""
         record = self.table.records.get(uuid)
         if record is not None:
-            if record.is_evasive and record.silence.greetings > 1:
+            # A single greeting may just have overtaken the replies to pings.
+            lacks_only_datagrams = record.is_evasive and record.silence.greetings > 1
+            if lacks_only_datagrams:
                 self._host.reach(uuid)
             elif record.silence.stage is Stage.SILENT:
                 self.finder.look_elsewhere(record, self._clock())
@@ -275,20 +280,23 @@ class Membership(AnnouncementListener):
 
         # The steps above may have created the record or removed it, or may have left that to its HELLO.
         record = table.records.get(uuid)
-        if record is not None:
-            table.located(record, where)
-            self._detector.advertised(record, advertisement, now)
-            self._host.advertised(record, advertisement)
-            self.rerouted(uuid, hub)  # This lets a node enter that was queried through the hub.
-            if is_pending and not record.is_ready:
-                mailbox = Place(address.host, advertisement.port, address.interface, address.index)
-                self.finder.admit(record, where, mailbox)
-            elif hub is None and record.connection.state is ConnectionState.CONNECTING:
-                self.finder.look_elsewhere(record, now)  # Its HELLO may be older than its address.
-            self._send_changes(record, now)
-            if record.path.is_direct and self._host.has_incoming(uuid):
-                # It may not know that it was dropped, which its next call would pay for.
-                self._host.reach(uuid)
+        if record is None:
+            self._host.flush()
+            return True
+
+        table.located(record, where)
+        self._detector.advertised(record, advertisement, now)
+        self._host.advertised(record, advertisement)
+        self.rerouted(uuid, hub)  # This lets a node enter that was queried through the hub.
+        if is_pending and not record.is_ready:
+            mailbox = Place(address.host, advertisement.port, address.interface, address.index)
+            self.finder.admit(record, where, mailbox)
+        elif hub is None and record.connection.state is ConnectionState.CONNECTING:
+            self.finder.look_elsewhere(record, now)  # Its HELLO may be older than its address.
+        self._send_changes(record, now)
+        if record.path.is_direct and self._host.has_incoming(uuid):
+            # It may not know that it was dropped, which its next call would pay for.
+            self._host.reach(uuid)
         self._host.flush()
         return True
 
@@ -351,7 +359,7 @@ class Membership(AnnouncementListener):
             self.table.located(record, where, is_on_link=True)
             self._host.verified(where)
         if partial and not record.is_connected:
-            self._host.reach(uuid)
+            self._host.reach(uuid)  # Only its HELLO has room for the rest of its advertisement.
             return
         if advertisement is not None:
             self._host.advertised(record, advertisement)
@@ -385,25 +393,28 @@ class Membership(AnnouncementListener):
             due = max(due, now + delay + backoff)
 
         is_confirmed = count > 1
-        if now > due:
-            if is_neighbour or is_confirmed or self._may_be_distant(record, now):
-                record.path.timing.timed(None, now)
-                self.announcer.time_round_trip(record.uuid, now)
+        if now <= due:
+            if is_neighbour or record.health.steadiness > 1:
+                return  # It is heard often, and one of its next datagrams will start the measurement.
+            if is_confirmed and pause < _MAX_TIMING_PAUSE:
+                self._detector.ping([record], due)  # In a large mesh, it may not be heard for a minute.
             return
-        if is_neighbour or record.health.steadiness > 1:
-            return  # It is heard often, and one of its next datagrams will start the measurement.
-        if is_confirmed and pause < _MAX_TIMING_PAUSE:
-            self._detector.ping([record], due)  # In a large mesh, it may not be heard for a minute.
 
-    def _may_be_distant(self, record: PeerRecord, now: float) -> bool:
-        """Whether one slow round trip is worth another; if so, take a token for it.
+        if not (is_neighbour or is_confirmed):
+            # A busy start leaves one slow sample for most peers, and repeating all of them would cost too much.
+            if self._was_timed_in_overload(record):
+                return
+            is_within_limit = self._timing_limit.take(now)
+            if not is_within_limit:
+                return
+        record.path.timing.timed(None, now)
+        self.announcer.time_round_trip(record.uuid, now)
 
-        A busy start leaves a slow one for most peers, and then passes.
-        """
-        has_passed = any(0 < one.path.timing.fastest < SLOW_RTT for one in self._detector.ring.neighbours)
-        if has_passed and record.path.timing.timed_at <= self._overloaded_at:
-            return False  # This node's own overload explains the sample.
-        return self._timing_limit.take(now)
+    def _was_timed_in_overload(self, record: PeerRecord) -> bool:
+        """Whether an overload of this node explains a peer's slow round trip, as a neighbour's fast one shows."""
+        if record.path.timing.timed_at > self._overloaded_at:
+            return False
+        return any(0 < one.path.timing.fastest < SLOW_RTT for one in self._detector.ring.neighbours)
 
     def timed(self, uuid: UUID, seconds: float) -> None:
         """Handle a measured round trip. During an overload, a slow one does not confirm that the node is distant."""
@@ -411,6 +422,7 @@ class Membership(AnnouncementListener):
         now = self._clock()
         is_slow = seconds > SLOW_RTT
         if is_slow and self.announcer.rtt.delay(now) > SLOW_RTT:
+            # It is kept only as a first sample, because a second one would confirm a slow path.
             self._overloaded_at = now
             path.timing.timed(None if path.timing.is_timed else seconds, now)
             return

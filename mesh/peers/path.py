@@ -129,7 +129,8 @@ class Path:
         if (datagrams, hub) == (self.datagrams, self.hub):
             return
         _log.debug("%s: datagrams %s -> %s %s", self.uuid, self.datagrams, datagrams, hub or "")
-        if self.hub is not None and hub is None and not self.is_indirect:
+        leaves_hub = self.hub is not None and hub is None
+        if leaves_hub and not self.is_indirect:
             self.udp_returns = max(0, self.udp_returns - 1)
         self.datagrams = datagrams
         self.hub = hub
@@ -186,8 +187,10 @@ class Path:
 
     def is_only_through(self, hub: UUID) -> bool:
         """Whether a hub carries its datagrams and all of its connections."""
+        if self.hub != hub:
+            return False
         needs_relay = self.connections in (Route.BLOCKED, Route.RELAYED)
-        return self.hub == hub and needs_relay and all(relay.uuid == hub for relay in self.relays.values())
+        return needs_relay and all(relay.uuid == hub for relay in self.relays.values())
 
     def close(self) -> None:
         """Handle the removal of its record."""

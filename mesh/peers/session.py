@@ -126,7 +126,8 @@ class PeerSession:
         if sequence == expected:
             self.received = sequence
             return True
-        if self.heard and (expected - sequence) % self._modulus <= _DUPLICATE_WINDOW:
+        is_recent = (expected - sequence) % self._modulus <= _DUPLICATE_WINDOW
+        if self.heard and is_recent:
             return False
         raise ProtocolError(f"ZRE sequence {sequence} where {expected} is due")
 

@@ -269,6 +269,7 @@ class PeerTable:
         was_ready = record.is_ready
         verb = "exits" if was_ready else "is not reached"
         _log.debug("%s (%s) %s, %s: %s", record.uuid, record.name, verb, reason, record.describe())
+        # A node that never entered is given up only if it has left or was expelled. Its endpoint may have been wrong.
         is_certain = was_ready or reason in FINAL_REASONS - {"replaced"}
         self.drop(record, _possibly_lost(record, reason), reason if is_certain else None)
         if was_ready:
