@@ -161,7 +161,9 @@ class Announcer:
     @property
     def is_all_on_ring(self) -> bool:
         """Whether this node and all known ones are on the ring, so that none relies on frequent announcements."""
-        return not self._off_ring and self.advertisement is not None and self.advertisement.probe_interval > 0
+        if self._off_ring:
+            return False
+        return self.advertisement is not None and self.advertisement.probe_interval > 0
 
     def is_mesh_reported_large(self, now: float) -> bool:
         """Whether a member has just said that the mesh is large."""
@@ -222,8 +224,9 @@ class Announcer:
     def is_first_on(self, interface: str, heard_since: float) -> bool:
         """Whether this node has a lower uuid than all neighbours on an interface that were heard since a time."""
         for known in self._known.values():
-            is_neighbour = not known.is_off_link and known.place.interface == interface
-            if is_neighbour and known.seen_at > heard_since and known.uuid < self._uuid:
+            if known.is_off_link or known.place.interface != interface:
+                continue
+            if known.seen_at > heard_since and known.uuid < self._uuid:
                 return False
         return True
 
@@ -272,8 +275,9 @@ class Announcer:
         self.advertisement = advertisement
         self.listener.advertising(advertisement)
         content = wire.encode_advertisement(advertisement, self._room)
-        self._flags = 0 if content is not None else wire.PARTIAL
+        self._flags = 0
         if content is None:
+            self._flags = wire.PARTIAL
             essentials = replace(advertisement, headers={}, groups=(), services=())
             content = wire.encode_advertisement(essentials, self._room)
         self._content = content or b""
@@ -303,9 +307,11 @@ class Announcer:
 
     def stop_forwarding(self, uuid: UUID) -> bool:
         """Return to a node's last UDP address; return False if it has none."""
-        if (place := self.direct_place(uuid)) is not None:
-            self._reroute(self._known[uuid], place)
-        return place is not None
+        place = self.direct_place(uuid)
+        if place is None:
+            return False
+        self._reroute(self._known[uuid], place)
+        return True
 
     def forward_goodbyes(self, forward: Forward, now: float) -> bool:
         """Say goodbye to the nodes that are reached through hubs, where no beacon arrives; return False if none is.
@@ -351,7 +357,8 @@ class Announcer:
 
     def returned(self, uuid: UUID, now: float) -> None:
         """Count a node that is back after it was unreachable, or after it had dropped us."""
-        if self._returned.is_reached(uuid, now):
+        have_several_returned = self._returned.is_reached(uuid, now)
+        if have_several_returned:
             self.on_heal(now)
 
     def request_dial_back(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
@@ -391,9 +398,12 @@ class Announcer:
         self._challenges.pop(uuid, None)
         self._off_ring.discard(uuid)
         self.census.forget(uuid)
-        if known is not None and not known.is_off_link:
+        if known is None:
+            self._departed.add(uuid, -1, until)
+            return
+        if not known.is_off_link:
             self._off_link.pop(uuid, None)
-        self._departed.add(uuid, known.highest if known is not None else -1, until)
+        self._departed.add(uuid, known.highest, until)
 
     # -- receiving
 
@@ -427,7 +437,10 @@ class Announcer:
     def receive(self, datagram: bytes, place: Place, now: float) -> None:
         """Handle a datagram that begins with `MAGIC`. Never raises."""
         body = self._sealing.open(datagram)
-        if body is None or self._is_repetition(body, place, now):
+        if body is None:
+            return
+        is_handled = self._handle_repetition(body, place, now)
+        if is_handled:
             return
         try:
             notice = wire.decode_notice(body)
@@ -436,7 +449,7 @@ class Announcer:
         except ProtocolError:
             return
 
-    def _is_repetition(self, body: bytes, place: Place, now: float) -> bool:
+    def _handle_repetition(self, body: bytes, place: Place, now: float) -> bool:
         """Fast path for a known node's unchanged announcement or ping; return False for anything else."""
         known = self._raw_known.get(body[wire.UUID_AT])
         if known is None:
@@ -444,8 +457,11 @@ class Announcer:
         sequence = wire.repetition(body, known.content)
         if sequence <= known.highest:
             return False  # It has changed, or is stale.
-        if place.relay is not None or place.host != known.place.host or place.port != known.place.port:
-            return False  # Its path may have changed.
+        if place.relay is not None:
+            return False  # Its hub may have changed.
+        if place.host != known.place.host or place.port != known.place.port:
+            return False  # It may have moved.
+
         known.accept(sequence, now)
         known.seen_at = now
         is_ping = body[1] == WANTS_REPLY
@@ -458,15 +474,18 @@ class Announcer:
         return True
 
     def _handle_notice(self, notice: Notice, place: Place, now: float) -> None:
+        """Check a notice's order and its proof of presence, and pass it on."""
         uuid = notice.uuid
         known = self._known.get(uuid)
         if known is not None:
             if notice.is_for_all:
                 # This comes first, because the copy that arrives on a second shared link looks stale.
                 known.note_broadcast(place, now)
-            if self._intercept(known, notice, place, now):
+            is_handled = self._intercept(known, notice, place, now)
+            if is_handled:
                 return
-            if notice.kind == wire.KIND_REPORT and notice.flags & wire.BRIEF:
+            is_broadcast_report = notice.kind == wire.KIND_REPORT and notice.flags & wire.BRIEF
+            if is_broadcast_report:
                 self._handle_broadcast_report(known, notice)
                 return
         if notice.kind == wire.KIND_TOPICS:
@@ -478,8 +497,10 @@ class Announcer:
             return
 
         is_proven = self._tokens.is_recent(notice.echo, now)
-        if is_proven and (seconds := self._round_trips.stop(notice, place, now)) is not None:
-            self.listener.timed(uuid, seconds)
+        if is_proven:
+            seconds = self._round_trips.stop(notice, place, now)
+            if seconds is not None:
+                self.listener.timed(uuid, seconds)
         if notice.kind == wire.KIND_ADVERTISEMENT:
             self.census.handle_request(notice)
         if known is None:
@@ -550,6 +571,7 @@ class Announcer:
             is_past = not self._departed.is_ignored(uuid, now)
         else:
             is_past = known.is_past(notice.sequence)
+
         is_replay = is_past and place.relay is None  # A hub may delay a datagram for any time.
         if is_replay and self.replayed is not None:
             self.replayed(place)
@@ -561,16 +583,19 @@ class Announcer:
             return
         if is_past:
             return
-        is_opening = notice.wants_reply or uuid in self.retries.meet
-        if is_opening and self._is_new_hub_path(known, place):
-            # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded ones may look stale.
+
+        # The node's own UDP datagrams keep overtaking a busy hub, so all its forwarded ones may look stale.
+        if place.relay in (None, self._uuid, uuid):
+            return  # No third node has forwarded it.
+        if known.place.relay is not None:
+            return  # The path leads through a hub already.
+        if not known.is_off_link:
+            return  # A node on the link needs no hub.
+        is_query_or_reply = notice.wants_reply or uuid in self.retries.meet
+        if is_query_or_reply:
             known.forwarded_at = now
             self._reroute(known, place)
             self._send_advertisement(uuid, place, 0, notice.token, now)
-
-    def _is_new_hub_path(self, known: ProvenNode, place: Place) -> bool:
-        is_third_node = place.relay not in (None, self._uuid, known.uuid)
-        return is_third_node and known.place.relay is None and known.is_at(place)
 
     def _handle_broadcast_report(self, known: ProvenNode, notice: Notice) -> None:
         """Accept each report once. They are ordered separately, because the sender's pings often overtake them."""
@@ -591,13 +616,16 @@ class Announcer:
     def _challenged_again(self, known: ProvenNode, place: Place, now: float) -> None:
         """Handle a challenge from a known node. It has dropped us, unless the two are still settling on a path."""
         uuid = known.uuid
-        uses_hub = place.relay or known.forwarded_at > known.met_at or uuid in self.retries.meet
+        has_moved_to_hub = known.forwarded_at > known.met_at
+        uses_hub = place.relay is not None or has_moved_to_hub or uuid in self.retries.meet
         handshake_time = _HUB_HANDSHAKE_TIME if uses_hub else _HANDSHAKE_TIME
         if now <= known.met_at + handshake_time:
-            return
+            return  # This may be a retry of its first challenge.
+
         self.returned(uuid, now)
         self.listener.dropped_by(uuid)
-        if self._dropped_by.is_reached(uuid, now) and self._rejoin_limit.take(now):
+        was_offline = self._dropped_by.is_reached(uuid, now)  # Several nodes have dropped this one.
+        if was_offline and self._rejoin_limit.take(now):
             self.listener.rejoined()
 
     def _challenge(self, notice: Notice, place: Place, now: float, *, at_once: bool = False) -> None:
@@ -608,8 +636,10 @@ class Announcer:
         was_just_asked = previous is not None and previous.was_just_sent(notice, now)
         if was_just_asked and not at_once:
             return
-        if self._is_foreign(notice, now):
+        if self._is_foreign(notice):
+            self._ignore_foreign(notice.uuid, now)
             return
+
         if notice.is_for_all:
             self._off_link.pop(notice.uuid, None)
         has_failed = previous is not None and previous.has_failed
@@ -619,21 +649,27 @@ class Announcer:
             challenge.claim = claim
             challenge.has_failed = has_failed
 
-    def _is_foreign(self, notice: Notice, now: float) -> bool:
-        """Whether a node belongs to another open mesh; if so, it is ignored for a while."""
-        ours = self.advertisement
-        if not self.is_open or ours is None:
+    def _is_foreign(self, notice: Notice) -> bool:
+        """Whether the sender of an advertisement belongs to another open mesh."""
+        if not self.is_open:
+            return False  # Only the datagrams of members can be opened.
+        if self.advertisement is None:
             return False
-        if wire.decode_advertisement(notice.content).mesh == ours.mesh:
-            return False
-        self._departed.add(notice.uuid, -1, now + _FOREIGN)
-        return True
+        return wire.decode_advertisement(notice.content).mesh != self.advertisement.mesh
+
+    def _ignore_foreign(self, uuid: UUID, now: float) -> None:
+        self._departed.add(uuid, -1, now + _FOREIGN)
 
     def _meet(self, notice: Notice, place: Place, now: float) -> None:
+        """Add a node that has proved its presence, report it to the listener, and answer it."""
         advertisement = wire.decode_advertisement(notice.content)
         uuid = notice.uuid
-        if len(self._known) >= _MAX_KNOWN or self._is_foreign(notice, now):
+        if len(self._known) >= _MAX_KNOWN:
             return
+        if self._is_foreign(notice):
+            self._ignore_foreign(uuid, now)
+            return
+
         challenge = self._challenges.pop(uuid, None)
         known = ProvenNode(uuid, place, notice.sequence, notice.content, now)
         if challenge is None:
@@ -655,7 +691,9 @@ class Announcer:
             self._off_ring.add(uuid)
             self.on_off_ring(now)
         self.census.handle_census(notice, self.link_of(uuid), now, is_relayed=place.relay is not None)
-        if not self.listener.met(uuid, advertisement, place, partial=bool(notice.flags & wire.PARTIAL)):
+
+        is_accepted = self.listener.met(uuid, advertisement, place, partial=bool(notice.flags & wire.PARTIAL))
+        if not is_accepted:
             self.forget(uuid, now)
             return
         self._unsent_answer = self.topics.met(uuid, notice.frames, is_silent=advertisement.is_silent)
@@ -680,12 +718,14 @@ class Announcer:
             self._follow_expected_path(known, notice, place, now, is_proven=is_proven)
             return
 
-        if is_forwarded or notice.kind != wire.KIND_ADVERTISEMENT:
-            return  # Only an advertisement by UDP can establish a new address.
+        if is_forwarded:
+            return  # The datagram has no address.
+        if notice.kind != wire.KIND_ADVERTISEMENT:
+            return  # Only an advertisement can establish a new address.
         # Other pairs may ping through a hub just as often. Once they have settled there, a UDP datagram is a new try.
         has_settled_at_hub = known.place.relay is not None and now > known.forwarded_at + _HANDSHAKE_TIME
         if not (may_move or has_settled_at_hub):
-            return
+            return  # Its current path still works.
         if not is_proven:
             self._ask_for_proof(known, notice, place, now)
             return
@@ -727,6 +767,7 @@ class Announcer:
             self.listener.rerouted(known.uuid, place.relay)
 
     def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
+        """Pass a known node's notice to the listener, or to the handler of its kind."""
         listener = self.listener
         uuid = notice.uuid
         if notice.kind == wire.KIND_ADVERTISEMENT:
@@ -769,9 +810,8 @@ class Announcer:
             return
         if is_off_link or not place.interface:
             self._off_link[uuid] = None
-        challenge = Challenge(
-            place, echo, now, self._retry_delay(place, now), is_off_link=uuid in self._off_link
-        )
+        retry_delay = self._retry_delay(place, now)
+        challenge = Challenge(place, echo, now, retry_delay, is_off_link=uuid in self._off_link)
         self._challenges[uuid] = challenge
         self.retries.challenge.plan(uuid, challenge.due)
         self._send_advertisement(uuid, place, WANTS_REPLY, echo, now)
@@ -782,13 +822,18 @@ class Announcer:
             del self._challenges[uuid]
             return
         is_retried = challenge.retry(now, self._retry_delay(challenge.place, now))
-        self.retries.challenge.plan(uuid, challenge.due if is_retried else now + _UNANSWERED)
+        if not is_retried:
+            self.retries.challenge.plan(uuid, now + _UNANSWERED)  # It is deleted then.
+            return
+
+        self.retries.challenge.plan(uuid, challenge.due)
         limit = self._query_limit if challenge.place.relay is None else self.retries.meet.budget
-        if is_retried and limit.take(now):
-            if not challenge.is_promising:
-                # The address may be forged, and a census would amplify the retries.
-                self.census.drop_request(uuid)
-            self._send_advertisement(uuid, challenge.place, WANTS_REPLY, challenge.echo, now)
+        if not limit.take(now):
+            return
+        if not challenge.is_promising:
+            # The address may be forged, and a census would amplify the retries.
+            self.census.drop_request(uuid)
+        self._send_advertisement(uuid, challenge.place, WANTS_REPLY, challenge.echo, now)
 
     def _retry_delay(self, place: Place, now: float) -> float:
         return self.rtt.delay(now) + (0.0 if place.relay is None else _FORWARDED_DELAY)
@@ -796,10 +841,11 @@ class Announcer:
     def send(self, uuid: UUID, kind: int, content: bytes, now: float) -> bool:
         """Send a notice; return False for an unknown node. A dial-back names its callee, as ports change owners."""
         known = self._known.get(uuid)
-        if known is not None:
-            echo = uuid.bytes[: wire.TOKEN_SIZE] if kind == wire.KIND_DIAL_BACK else NO_TOKEN
-            self._post(uuid, known.place, self._body(kind, 0, echo, content, now))
-        return known is not None
+        if known is None:
+            return False
+        echo = uuid.bytes[: wire.TOKEN_SIZE] if kind == wire.KIND_DIAL_BACK else NO_TOKEN
+        self._post(uuid, known.place, self._body(kind, 0, echo, content, now))
+        return True
 
     def _send_advertisement(self, uuid: UUID, place: Place, flags: int, echo: bytes, now: float) -> None:
         flags |= self._flags
@@ -808,17 +854,20 @@ class Announcer:
             self._round_trips.start(uuid, self._tokens.current(now), now)
         is_reply = echo != NO_TOKEN
         if is_reply:
-            if frames := self._handshake_frames(uuid):
+            frames = self._handshake_frames(uuid)
+            if frames:
                 flags |= wire.HAS_TOPICS
                 content += frames
-            if census := self.census.census_for(uuid, place, self._census_room, now):
+            census = self.census.census_for(uuid, place, self._census_room, now)
+            if census:
                 flags |= wire.HAS_CENSUS
                 content += wire.encode_census(census)
         self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))
 
     def _handshake_frames(self, uuid: UUID) -> bytes:
         """Return the encoded frames about topics for an advertisement, if that is part of a proof of presence."""
-        if uuid in self._known and uuid != self._meeting:
+        was_met_before = uuid in self._known and uuid != self._meeting
+        if was_met_before:
             return b""
         room = wire.frames_room(self._content, self._room) - len(self._unsent_answer)
         if room < 0:
