@@ -113,10 +113,10 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
     if route.is_local or route.port or is_heard_at_own_address:
         return Choice((host,))
     address = ip_address(host)
-    networks = [ip_interface(entry).network for entry in (*details.addresses, *details.inner)]
-    is_in_its_network = any(address in network for network in networks)
-    if is_in_its_network and _is_behind_nat(details, route):
-        return Choice(reason=BEHIND_NAT)
+    if _is_behind_nat(details, route):
+        networks = (ip_interface(entry).network for entry in (*details.addresses, *details.inner))
+        if any(address in network for network in networks):
+            return Choice(reason=BEHIND_NAT)
     # A link-local address of a distant node is some other device here, such as a cloud's metadata service.
     may_be_probed = route.is_on_link or not address.is_link_local
     verdict = answers(host) if may_be_probed else False
