@@ -63,30 +63,27 @@ class Arrivals:
 
     def expected(self) -> list[UUID]:
         """Return the expected nodes; a seed that has not answered yet has a random uuid."""
-        expected = []
-        for key in list(self._progress_at):
-            if self._is_expected(key):
-                expected.append(key)
-            else:
-                self._mark_overdue(key)
-        return expected
+        self._mark_overdue()
+        late_seeds = {seed for seed in self._seeds if not self._is_expected(seed)}
+        return [key for key in self._progress_at if key not in late_seeds]
 
     def count_overdue(self) -> int:
         """Return how many nodes ran out of time in the last `_OVERDUE_MEMORY` seconds.
 
         Nodes that have since entered, or turned out to be unreachable, do not count.
         """
-        for key in list(self._progress_at):
-            if not self._is_expected(key):
-                self._mark_overdue(key)
+        self._mark_overdue()
         since = self._loop.time() - _OVERDUE_MEMORY
         return sum(at > since for at in self._overdue_at.values())
 
-    def _mark_overdue(self, key: UUID) -> None:
-        if key in self._seeds:
-            return  # A seed's time grows once its round trip is known.
-        self._overdue_at[key] = self._deadline(key)
-        del self._progress_at[key]
+    def _mark_overdue(self) -> None:
+        """Stop expecting the nodes that have run out of time."""
+        for key in list(self._progress_at):
+            if key in self._seeds:
+                continue  # A seed's time grows once its round trip is known.
+            if not self._is_expected(key):
+                self._overdue_at[key] = self._deadline(key)
+                del self._progress_at[key]
 
     def announced(self, uuid: UUID) -> None:
         """Expect a covey node on its first announcement only, so that attempts to find a lost node delay no caller."""
