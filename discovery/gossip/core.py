@@ -34,7 +34,6 @@ _CATCH_UP_TIMEOUT = 1.0
 """Maximum seconds that PONGs are delayed while this node fetches all tuples for its first client."""
 _REFRESH_AFTER = 1 / 3
 """Fraction of the TTL after which our own tuples are refreshed."""
-_NEWS = TupleChange.NEW, TupleChange.REFRESHED
 Outgoing = tuple[bytes | int, bytes]
 """The routing ID of a client or the number of a hub, and a frame for it."""
 _HELLO = encode(ControlMessage.HELLO)
@@ -74,7 +73,7 @@ class GossipCore:
             delay = min(delay, HOLD_DOWN)  # The other nodes would ignore it too.
         self._own[key] = (message, now + delay)
         self._schedule_sweep(now)
-        if change in _NEWS:
+        if change.is_news:
             self._forward(message, change, origin=None)
 
     def withdraw(self, key: str) -> None:
@@ -269,7 +268,7 @@ class GossipCore:
         if message.ttl:
             self._schedule_sweep(now)
         change = self.store.accept(message, now)
-        if change not in _NEWS:
+        if not change.is_news:
             return
         self._news.append((message.key, message.value if change is TupleChange.NEW else None))
         is_permanent = message.ttl == 0

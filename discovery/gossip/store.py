@@ -42,6 +42,11 @@ class TupleChange(enum.Enum):
     OUTDATED = "outdated"
     """A value that is older than the stored one, or was just replaced by it."""
 
+    @property
+    def is_news(self) -> bool:
+        """Whether the store has taken the tuple, so that other nodes may need it too."""
+        return self is TupleChange.NEW or self is TupleChange.REFRESHED
+
 
 class _Tuple(Struct):
     value: str
