@@ -211,7 +211,7 @@ class PeerRecord:
     ) -> None:
         self.uuid = uuid
         self.fingerprint = fingerprint(uuid)
-        """What stands for it in a census or a prefix query."""
+        """What stands for it in a prefix query. It is stored, because each query is compared with all peers."""
         self.public_key = key
         self.via = via
         self.met_at = now
