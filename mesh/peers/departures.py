@@ -132,12 +132,13 @@ class Departures:
         leaving = record.leaving
         if leaving.is_verifying:
             if not is_withdrawn:
-                leaving.is_withdrawn = False  # A goodbye shows that the process was not killed.
+                leaving.has_said_goodbye = True
             return
 
         _log.debug("%s (%s): its goodbye is being verified", uuid, record.name)
         leaving.said_at = now
         leaving.is_withdrawn = is_withdrawn
+        leaving.has_said_goodbye = not is_withdrawn
         leaving.has_open_port = False
         if is_withdrawn and not record.is_connected:
             # A closed port would confirm the end before a goodbye beacon is read, so there is no probe.
@@ -154,8 +155,9 @@ class Departures:
             leaving.confirm_at = now + self._timings.last_messages
         else:
             leaving.confirm_at = now + min(_PING_TIMEOUT, self._timings.evasive)
-        leaving.refuting_ping = record.session.pings_sent + 1
-        self._actions.append(SendPing(uuid))
+        if not is_withdrawn:
+            leaving.refuting_ping = record.session.pings_sent + 1
+            self._actions.append(SendPing(uuid))
         self._detector.plan(record, leaving.confirm_at)
 
     def topics_ended(self, uuid: UUID) -> None:
@@ -193,8 +195,8 @@ class Departures:
         leaving = record.leaving
         if not leaving.is_verifying:
             return False
-        if leaving.refuting_ping:
-            return True  # Only the reply to that PING refutes the goodbye.
+        if not leaving.is_probed:
+            return True  # The probe began earlier, and an open port refutes nothing.
         leaving.has_open_port = found in (Evidence.ACCEPTS, Evidence.GREETS)
         if found is Evidence.GREETS:
             leaving.reprobe_at = now + _CLOSING * self._interval(record)
@@ -227,7 +229,7 @@ class Departures:
             if now >= leaving.confirm_at + _OPEN_PORT_GRACE * self._interval(record):
                 self.answered(record)  # A port that stays open refutes the goodbye.
                 return
-        if now >= leaving.reprobe_at and not leaving.refuting_ping:
+        if leaving.is_probed and now >= leaving.reprobe_at:
             self._probe(record)
 
     def _confirm(self, record: PeerRecord, now: float) -> None:

@@ -825,8 +825,9 @@ class FailureDetector:
         self._peers.departures.advance(record, now)
         if not record.is_ready:
             return  # It has exited.
-        if record.leaving.refuting_ping:
-            self.plan(record, record.leaving.confirm_at)  # One PING suffices over a connection.
+        if not record.leaving.is_probed:
+            # One PING suffices over a connection, and a withdrawal needs none.
+            self.plan(record, record.leaving.confirm_at)
             return
         retry_at = self._ping(record, now)
         self.plan(record, retry_at)

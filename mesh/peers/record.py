@@ -117,20 +117,28 @@ class Leaving:
     confirm_at = inf
     """When it counts unless the peer refutes it; infinite if none is being verified."""
     refuting_ping = 0
-    """The number of the PING whose reply refutes it; 0 without a connection, when any packet does."""
+    """The number of the PING whose reply refutes it; 0 if none was sent."""
     has_open_port = False
     reprobe_at = inf
     has_ended_topics = False
     """Whether it has said on its topics connection that it is leaving."""
     is_withdrawn = False
-    """Whether only TIPC has reported its end, which it also does for a killed process."""
+    """Whether it began with TIPC's report of the peer's end, which nothing refutes."""
+    has_said_goodbye = False
+    """Whether the peer itself has announced its end. TIPC also reports that of a killed process."""
 
     @property
     def reason(self) -> ExitReason:
         """Why the peer exits once its end is confirmed."""
-        if self.is_withdrawn and not self.has_ended_topics:
+        is_orderly = self.has_said_goodbye or self.has_ended_topics
+        if self.is_withdrawn and not is_orderly:
             return "withdrawn"
         return "goodbye"
+
+    @property
+    def is_probed(self) -> bool:
+        """Whether it is verified by datagrams and probes, so that any packet or an open port refutes it."""
+        return not self.is_withdrawn and not self.refuting_ping
 
     @property
     def is_verifying(self) -> bool:

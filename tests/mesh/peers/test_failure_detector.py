@@ -448,6 +448,26 @@ def test_a_withdrawn_peer_with_a_closed_port_gets_time_for_its_goodbye(reason):
     assert watch.names() == ["Entered", f"Exited {reason}"]
 
 
+@pytest.mark.parametrize("connection", [ConnectionState.NONE, ConnectionState.UP])
+@pytest.mark.parametrize("sign", ["an open port", "a datagram after its goodbye"])
+def test_a_withdrawn_peer_is_not_pinged_and_nothing_keeps_it(connection, sign):
+    watch = Watch()
+    watch.meet(ONE)
+    record = watch.table.records[ONE]
+    record.session = PeerSession()
+    record.connection.state = connection
+    watch.table.departures.verify(ONE, watch.now, is_withdrawn=True)
+    if sign == "an open port":
+        watch.detector.evidence(ONE, Evidence.ACCEPTS, watch.now)
+    else:
+        watch.table.departures.verify(ONE, watch.now)
+        watch.table.heard(ONE, None, watch.now)
+    watch.pass_time(1.1)
+    assert watch.names() == ["Entered", "Exited withdrawn" if sign == "an open port" else "Exited goodbye"]
+    assert record.silence.pings == 0
+    assert record.leaving.refuting_ping == 0
+
+
 def test_a_goodbye_that_came_before_the_answer_that_made_a_peer_known_is_checked_then() -> None:
     watch = Watch()
     watch.machine = (Evidence.REFUSED, 0.02)
