@@ -249,18 +249,18 @@ class Announcer:
         """Whether a node that does not receive our broadcasts has been met by UDP."""
         return any(node.is_off_link and node.place.relay is None for node in self._known.values())
 
-    def neighbour_places(self) -> list[Place]:
-        """Return the UDP addresses of the known nodes on this node's links."""
-        return [known.place for known in self._known.values() if not known.is_off_link]
-
-    def off_link_places(self) -> list[Place]:
+    def off_link_places(self, is_only_overheard: Callable[[Place], bool] = lambda _: False) -> list[Place]:
         """Return the UDP addresses of the nodes that do not receive our broadcasts.
 
         That includes reported nodes that have not been met yet. The same backend has told them of this node, and
         without a goodbye they would all look for it.
+
+        Args:
+            is_only_overheard: returns whether this node only listens at a place, as on a bridge for containers.
         """
         nodes: dict[UUID, ProvenNode | Challenge] = {**self._challenges, **self._known}
-        places = [node.place for node in nodes.values() if node.is_off_link and node.place.relay is None]
+        direct = (node for node in nodes.values() if node.place.relay is None)
+        places = [node.place for node in direct if node.is_off_link or is_only_overheard(node.place)]
         waiting = self.retries.referral
         return places + [waiting.subject(uuid).place for uuid in waiting if uuid not in nodes]
 

@@ -197,9 +197,8 @@ class BeaconService:
             self._watch = None
         if self._announcer is not None:
             self._announcer.attach(None, None)
-            overheard = filter(self._is_on_listen_route, self._announcer.neighbour_places())
             # The goodbye beacons do not reach these nodes, which would take the exit for a crash.
-            if places := [*self._announcer.off_link_places(), *overheard]:
+            if places := self._announcer.off_link_places(self._is_on_listen_route):
                 for datagram, place in product(self._core.goodbyes(), places):
                     self._sockets.answer(datagram, place)
         self._core.leave()

@@ -88,6 +88,16 @@ def test_a_node_heard_later_turns_out_to_be_on_link() -> None:
     assert (a.speaker.announcer.off_link_places(), b.speaker.announcer.off_link_places()) == ([], [])
 
 
+def test_a_node_that_is_only_overheard_lacks_our_broadcasts_even_before_it_is_met() -> None:
+    air = Air()
+    host, container = Told(air, 1).speaker, Told(air, 2).speaker
+    air.announce(container)
+    assert host.announcer.off_link_places(lambda place: place.interface == "eth0") == [container.place]
+    air.settle()
+    assert host.announcer.off_link_places(lambda place: place.interface == "eth0") == [container.place]
+    assert host.announcer.off_link_places(lambda place: place.interface == "docker0") == []
+
+
 def test_an_unresponsive_node_is_connected_to_once() -> None:
     air = Air()
     a = Told(air, 1)
