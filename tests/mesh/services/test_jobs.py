@@ -14,7 +14,7 @@ from covey import timeouts
 from covey.errors import ProviderGone, ServiceError
 from covey.mesh.peer import Liveness
 from covey.mesh.services import jobs as jobs_module
-from covey.mesh.services import runner
+from covey.mesh.services import runner, worker_pool
 from covey.mesh.services.messages import Answer, Offers, encode
 from covey.mesh.services.provider import Provider
 from tests.mesh.conftest import remote
@@ -299,7 +299,7 @@ async def test_losing_the_last_worker_is_logged(enter, monkeypatch, caplog):
         async with worker.serve("work", lambda _: asyncio.Event().wait(), drain=0) as serving:
             working = asyncio.create_task(results(jobs))
             await until(lambda: serving.tasks)
-            monkeypatch.setattr(jobs_module, "_WARN_AFTER", 0.01)
+            monkeypatch.setattr(worker_pool, "_WARN_AFTER", 0.01)
             caplog.clear()
         await until(lambda: "no node offers the service 'work'" in caplog.text)
     assert await working == []
@@ -319,7 +319,7 @@ async def test_only_a_long_run_of_short_calls_lets_jobs_queue_at_a_worker(enter,
 
 
 async def test_the_first_worker_to_report_does_not_get_all_jobs(enter, monkeypatch):
-    monkeypatch.setattr(jobs_module, "_RAMP_UP", 60)
+    monkeypatch.setattr(worker_pool, "_RAMP_UP", 60)
     monkeypatch.setattr(timeouts, "OFFERS", timeouts.Timeout(60, 0))
     boss, early, late = await enter("boss"), await enter("early"), await enter("late")
     capacities = boss._running.start_services().caller.providers.capacities
