@@ -366,20 +366,22 @@ class Caller:
         if uuid.int not in self.providers.capacities:
             if self.is_closed or self._peer_of(uuid) is None:
                 return False
-            if service in peer.services and self._awaits_offers(uuid):
-                self.sender.connect(uuid)
-                return False
+            if service in peer.services:
+                waited = self._count_wait_for_offers(uuid)
+                if waited < timeouts.OFFERS.at(self.sender.round_trip(uuid)):
+                    self.sender.connect(uuid)
+                    return False
         return uuid.int not in self.sender.congested and not self.is_closed
 
-    def _awaits_offers(self, uuid: UUID) -> bool:
-        """Count the time spent waiting for a provider's offers; return whether to keep waiting."""
+    def _count_wait_for_offers(self, uuid: UUID) -> float:
+        """Count the time spent waiting for a provider's offers, and return the total in seconds."""
         now = self._loop.time()
         waited, step_ends_at = self._offers_waits.setdefault(uuid, (0.0, now + _OFFERS_STEP))
         if now >= step_ends_at:
             if self.sender.is_up(uuid):  # No offers can arrive before that.
                 waited += _OFFERS_STEP
             self._offers_waits[uuid] = waited, now + _OFFERS_STEP
-        return waited < timeouts.OFFERS.at(self.sender.round_trip(uuid))
+        return waited
 
     async def _wait_for(self, peer: Peer, service: str, deadline: float, *, is_chosen: bool) -> None:
         """Wait until `can_send`. Raises NotStarted if the provider goes first, and TimeoutError at the deadline."""

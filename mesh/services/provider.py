@@ -507,7 +507,8 @@ class Provider:
         """Cancel the calls of a peer that exited."""
         for call in self._calls_from(uuid):
             call.serving._runner.stop(call)
-        if (client := self._clients.pop(uuid.int, None)) is not None:
+        client = self._clients.pop(uuid.int, None)
+        if client is not None:
             self._lost_callers[uuid] = client.last_number
 
     def introduce(self, uuid: UUID) -> None:
@@ -515,7 +516,8 @@ class Provider:
         for call in self._calls_from(uuid):
             if call.is_streaming and call.writer is not None:
                 call.writer.send_empty()  # If the peer has lost this node, it answers with `Forget`.
-        if (number := self._lost_callers.pop(uuid, None)) is not None:
+        number = self._lost_callers.pop(uuid, None)
+        if number is not None:
             self.sender.send(uuid, Failure(number, CALLER_LOST, "its provider lost contact with this node"))
         if self._has_left:
             self._send_leaving(uuid)

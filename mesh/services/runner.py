@@ -198,7 +198,10 @@ class Runner:
     def unfinished(self) -> list[asyncio.Future[None]]:
         """Return a future for each call whose answer is wanted. It is done when the call ends or is stopped."""
         wanted = [execution for execution in (*self.running, *self.waiting) if not execution.is_stopped]
-        return [self._drained.setdefault(execution, self._loop.create_future()) for execution in wanted]
+        for execution in wanted:
+            if execution not in self._drained:
+                self._drained[execution] = self._loop.create_future()
+        return [self._drained[execution] for execution in wanted]
 
     def _report_drained(self, execution: Execution) -> None:
         future = self._drained.pop(execution, None)

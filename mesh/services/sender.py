@@ -230,7 +230,8 @@ class Sender:
         splitter = self._splitter_of(uuid)
         if splitter is None or lane not in splitter.lanes:
             return False
-        if (piece := splitter.discard(lane)) is not None:
+        piece = splitter.discard(lane)
+        if piece is not None:
             self.send(uuid, piece)
         self._send_pieces(self._outbox(uuid), splitter)
         return True
@@ -259,7 +260,11 @@ class Sender:
         """Wait until some peers have read all messages so far, except for silent ones."""
         self.flush()
         connections = self._connections
-        tests = [connections.core.ping(uuid) for uuid in peers if connections.table.is_alive(uuid)]
+        tests = []
+        for uuid in peers:
+            if connections.table.is_alive(uuid):
+                has_read = connections.core.ping(uuid)
+                tests.append(has_read)
         connections.process_actions()
         while not all(has_read() for has_read in tests):  # noqa: ASYNC110 - no event reports this
             await asyncio.sleep(_POLL_INTERVAL)
@@ -293,7 +298,8 @@ class Sender:
 
     def exited(self, uuid: UUID) -> None:
         """Drop the messages for a peer that exited."""
-        if (outbox := self._outboxes.pop(uuid.int, None)) is not None:
+        outbox = self._outboxes.pop(uuid.int, None)
+        if outbox is not None:
             outbox.bundle.clear()
             outbox.backlog.clear()
             outbox.splitter = None
