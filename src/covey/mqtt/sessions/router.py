@@ -88,14 +88,15 @@ class Router:
             subscription.memory = former.memory
         else:
             subscription.memory = _SUBSCRIPTION_OVERHEAD + 2 * text_size(name)
-            if session.memory + _quota_of(subscription) > MAX_SESSION_BYTES:
+            quota = _quota_of(subscription)
+            if session.memory + quota > MAX_SESSION_BYTES:
                 raise PacketRefused(QUOTA, f"its subscriptions already take {MAX_SESSION_BYTES >> 20} MiB")
             is_new_group = bool(group) and (group, subscription.filter) not in self._groups
             group_memory = _group_size(name) if is_new_group else 0
             if self._group_bytes + group_memory > MAX_GROUP_BYTES:
                 raise PacketRefused(QUOTA, f"shared subscriptions already take {MAX_GROUP_BYTES >> 20} MiB")
             self._accounts.reserve(subscription.memory + self._tree.growth(subscription.filter))
-            session.memory += _quota_of(subscription)
+            session.memory += quota
             if group:
                 self._group_bytes += group_memory
                 key = group, subscription.filter

@@ -128,7 +128,7 @@ class Pending(NamedTuple):
     @property
     def qos(self) -> int:
         """The QoS of the delivery, which may be lower than that of the publication."""
-        return self.first >> 1 & 3
+        return _qos_of(self.first)
 
 
 class _Delivery:
@@ -145,7 +145,7 @@ class _Delivery:
     def __init__(self, batch: Batch, first: int, ids: tuple[int, ...]) -> None:
         self.batch = batch
         self.first = first
-        self.qos = first >> 1 & 3
+        self.qos = _qos_of(first)
         self.ids = ids
         self.memory = batch.memory
         self.next = 0
@@ -585,6 +585,11 @@ class ClientSession:
             self._enqueue(self._live, self._hold(*message))
         self._trim()
         return len(inherited) + sum(entry is not None for entry in self._sent.values())
+
+
+def _qos_of(first: int) -> int:
+    """Return the QoS in the first byte of a PUBLISH packet."""
+    return first >> 1 & 3
 
 
 def session_key(guest: Guest, client: str) -> str:
