@@ -198,7 +198,8 @@ class Broker:
                 self.exchange.services.handle_message(session, batch)
                 return GRANTED
             batch.sender = session.key
-            return GRANTED if self.exchange.publish(batch) else NO_SUBSCRIBERS
+            may_have_subscribers = self.exchange.publish(batch)
+            return GRANTED if may_have_subscribers else NO_SUBSCRIBERS
         except PacketRefused as error:
             self.accounts.drop(len(batch.payloads), "they were refused", f"{session.client[:80]!r}: {error}")
             return error.reason

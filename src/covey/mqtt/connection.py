@@ -163,7 +163,8 @@ class ClientConnection(asyncio.Protocol):
         self._transport = transport
         peer = transport.get_extra_info("peername")
         self.address = peer[0] if isinstance(peer, tuple) else str(peer or "")
-        if not self._broker.admission.begin(self):
+        is_admitted = self._broker.admission.begin(self)
+        if not is_admitted:
             self.abort()
             return
         transport.set_write_buffer_limits(high=_WRITE_BUFFER)
@@ -401,7 +402,8 @@ class ClientConnection(asyncio.Protocol):
     def _process(self) -> None:
         try:
             while self._task is None and not self._is_closed:
-                if not self._step():
+                has_handled = self._step()
+                if not has_handled:
                     break
                 is_turn_over = time.monotonic() > self._heard_at + _MAX_TURN
                 if is_turn_over and self._task is None and not self._is_closed:
@@ -504,8 +506,10 @@ class ClientConnection(asyncio.Protocol):
             self._handle_subscribe(session, content)
         elif kind == UNSUBSCRIBE:
             identifier, names = read_unsubscribe(content, version)
-            unsubscribe = self._broker.exchange.unsubscribe
-            codes = bytes(GRANTED if unsubscribe(session, name) else NO_SUBSCRIPTION for name in names)
+            codes = bytearray()
+            for name in names:
+                was_subscribed = self._broker.exchange.unsubscribe(session, name)
+                codes.append(GRANTED if was_subscribed else NO_SUBSCRIPTION)
             results = _NO_PROPERTIES + codes if version == 5 else b""
             self._reply(packet(UNSUBACK << 4, identifier + results))
         elif kind == PUBREL:
@@ -578,7 +582,7 @@ class ClientConnection(asyncio.Protocol):
         if request.asks_for_node:
             granted[USER] = [(NODE_PROPERTY, broker.uuid.hex)]
         exceeds_limit = limits.keep_alive and (keep_alive == 0 or keep_alive > limits.keep_alive)
-        if exceeds_limit and request.version == 5:  # Older clients cannot be told of another interval.
+        if exceeds_limit and request.version == 5:  # Only MQTT 5 lets the server set the interval.
             keep_alive = limits.keep_alive
             granted[SERVER_KEEP_ALIVE] = keep_alive
         self.session, existed = broker.sessions.open(request, client, guest, moved)

@@ -141,7 +141,7 @@ class TlsLayer(asyncio.Protocol):
                 break
         self._flush()
         if is_open and not self.is_established:  # A second ClientHello may have come with the first.
-            is_open = not self._refuses_handshake()
+            is_open = self._check_handshake_size()
         if parts:
             self._inner.data_received(b"".join(parts))
         if not is_open:
@@ -152,7 +152,8 @@ class TlsLayer(asyncio.Protocol):
         """Append the plaintext of complete records; return whether the connection stays open."""
         if not self.is_established:
             self._limits.feed(data)
-            if self._refuses_handshake():
+            is_within_limits = self._check_handshake_size()
+            if not is_within_limits:
                 return False
         self._incoming.write(data)
         try:
@@ -170,10 +171,11 @@ class TlsLayer(asyncio.Protocol):
                 self._on_failure(f"the TLS handshake failed: {_explain(error)}")
         return False
 
-    def _refuses_handshake(self) -> bool:
+    def _check_handshake_size(self) -> bool:
+        """Return whether the handshake is within its limits, and report it if not."""
         if self._limits.are_exceeded:
             self._on_failure("the TLS handshake is too large")
-        return self._limits.are_exceeded
+        return not self._limits.are_exceeded
 
     # -- as a transport
 

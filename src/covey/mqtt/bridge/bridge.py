@@ -220,7 +220,10 @@ class Bridge:
             if self._session is None and remaining > 0:
                 await wait_event(self._connected, remaining)
             session = self._session
-            if session is None or await session.client.wait_writable():
+            if session is None:
+                return None
+            is_writable = await session.client.wait_writable()
+            if is_writable:
                 return session
             await asyncio.sleep(_POLL_INTERVAL)
 

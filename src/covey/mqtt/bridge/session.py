@@ -235,7 +235,9 @@ class Session:
 
     async def _refresh_stale(self) -> None:
         state = self._state
-        topics = [state.stale.pop() for _ in range(min(len(state.stale), _TOPICS_PER_LOOKUP))]
+        topics: list[str] = []
+        while state.stale and len(topics) < _TOPICS_PER_LOOKUP:
+            topics.append(state.stale.pop())
         if not state.stale:
             state.has_stale.clear()
         unwatched = [topic for topic in topics if not any(matches(name, topic) for name in self._granted)]
@@ -288,7 +290,8 @@ class Session:
 
     async def _reconcile(self, topic: str) -> None:
         """Send or clear the retained message of a topic, if it differs from the mesh and is ours to change."""
-        if not await self.client.wait_writable():
+        is_writable = await self.client.wait_writable()
+        if not is_writable:
             return
         value = self._state.kept.newest(topic)
         mark = self._retained.get(topic)
@@ -381,8 +384,7 @@ class Session:
         try:
             topic = message.topic
             marks = read_marks(getattr(message.properties, "UserProperty", ()))
-            is_retained = bool(message.retain)
-            has_returned = any(self._is_own(mark, is_retained=is_retained) for mark in reversed(marks))
+            has_returned = self._recognize_bridge(marks, is_retained=bool(message.retain))
             if message.retain:
                 self._observe(topic, marks[-1] if marks else _FOREIGN, is_cleared=not message.payload)
             if has_returned:
@@ -395,18 +397,21 @@ class Session:
         except (CoveyError, PacketRefused, ValueError):
             state.losses.add("the mesh does not accept its topic, size or properties", topic)
 
-    def _is_own(self, mark: Mark, *, is_retained: bool) -> bool:
-        """Whether a bridge of this mesh made a mark. If so, that bridge counts as a member from now on."""
+    def _recognize_bridge(self, marks: list[Mark], *, is_retained: bool) -> bool:
+        """Add the last bridge of this mesh that a message has passed to the members; return whether there is one."""
         state = self._state
-        if mark.mesh != state.node.mesh:
-            return False
-        if not mark.bridge:  # That bridge names only its mesh.
-            return True
-        # A restarted bridge has a new uuid, so it recognizes by their site the messages that it left behind.
-        is_predecessor = is_retained and self._is_starting and mark.site == state.site
-        if is_predecessor or mark.node in state.members:
-            state.members[mark.bridge] = None
-        return state.is_own(mark)
+        for mark in reversed(marks):
+            if mark.mesh != state.node.mesh:
+                continue
+            if not mark.bridge:  # That bridge names only its mesh.
+                return True
+            # A restarted bridge has a new uuid, so it recognizes by their site the messages that it left behind.
+            is_predecessor = is_retained and self._is_starting and mark.site == state.site
+            if is_predecessor or mark.node in state.members:
+                state.members[mark.bridge] = None
+            if state.is_own(mark):
+                return True
+        return False
 
     def _observe(self, topic: str, mark: Mark, *, is_cleared: bool) -> None:
         """Record what the broker retains now."""

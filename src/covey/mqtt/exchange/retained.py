@@ -110,7 +110,8 @@ class RetainedMessages:
         self.remove(topic)
 
     def _forget_cleared(self, topic: str) -> None:
-        if self.cleared.pop(topic, None) is not None:
+        if topic in self.cleared:
+            del self.cleared[topic]
             self._cleared_memory -= _CLEARED_OVERHEAD + text_size(topic)
 
     def has_room(self, batch: Batch) -> bool:
@@ -149,7 +150,7 @@ class RetainedMessages:
             age = max(0.0, time.time() - at)
             ends = min(ends, time.monotonic() + self._lifetime - age)
         stored = batch.with_payloads(batch.payloads[-1:])
-        # A retained message is delivered anew to each later subscription, so neither No Local nor the check for QoS 2
+        # A retained message is delivered again to each later subscription, so neither No Local nor the check for QoS 2
         # duplicates may suppress it.
         stored.sender = None
         stored.uid = 0

@@ -154,12 +154,17 @@ class HttpConnection(asyncio.Protocol):
                 return
             self._handler = self._make_handler()
             self._handler.connection_made(self._transport)
-        if self._head is not None and not self._check_head(self._head, data):
-            self._refuse(f"its headers have more than {MAX_HEADER_SIZE} bytes")
-        elif self.charge is not None and not self.charge(len(data)):
-            self._refuse("it sent too much before it authenticated")
-        else:
-            self._handler.data_received(data)
+        if self._head is not None:
+            is_within_limit = self._check_head(self._head, data)
+            if not is_within_limit:
+                self._refuse(f"its headers have more than {MAX_HEADER_SIZE} bytes")
+                return
+        if self.charge is not None:
+            has_room = self.charge(len(data))
+            if not has_room:
+                self._refuse("it sent too much before it authenticated")
+                return
+        self._handler.data_received(data)
 
     def eof_received(self) -> None:
         """Propagate EOF."""
