@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
-from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
+from covey.errors import SocketClosed, WouldBlock
 from covey.marks import fast_path, role
 from covey.transports.link import Message
 
@@ -94,8 +93,6 @@ class BalancedSender(Socket):
     sends_in_turn = True
     _may_bypass_push = True
     """Whether fast paths may write to a pipe directly. A type that overrides `_push` must clear this."""
-    _allows_multipart = True
-    """Whether a message may have several frames."""
 
     def __init__(self, **options: Unpack[Arguments]) -> None:
         super().__init__(**options)
@@ -187,9 +184,7 @@ class BalancedSender(Socket):
             ):
                 pipe.outbox.append(data)
                 continue
-            message = data if type(data) is bytes else any_message(data)
-            if not self._allows_multipart and type(message) is list:
-                raise NotSupportedByType(self.socket_type, "send several frames")
+            message = data if type(data) is bytes else self._any_message(data)
             if self._must_yield:
                 self._must_yield = False
                 await asyncio.sleep(0)
@@ -214,29 +209,18 @@ class BalancedSender(Socket):
     def send_many_nowait(self, messages: Sequence[Payload | Sequence[Payload]]) -> int:
         """Queue messages as long as there is room, and return how many were queued.
 
+        Each call that finds room first checks all of the messages, so `send_many` is faster for a long backlog.
+
         Args:
-            messages: each bytes-like or a sequence of frames. An invalid one raises an error only if none was
-                queued; otherwise the call returns, and the next call with the remaining messages raises it.
+            messages: each bytes-like or a sequence of frames.
+
+        Raises:
+            TypeError, ValueError, NotSupportedByType: a message is invalid; none was queued.
         """
-        upcoming = iter(messages)
-        count = 0
-        while True:
-            # Converting only what fits keeps the cost low on a full queue. Even then one message is tried, so that a
-            # socket that may not send now says so.
-            room = sum(pipe.room for pipe in self._writable)
-            items = list(islice(upcoming, min(max(1, room), sys.maxsize)))
-            try:
-                batch = self._as_batch(items)
-            except (TypeError, ValueError, NotSupportedByType):
-                if count:
-                    return count
-                raise
-            sent = self._push_many(batch)
-            count += sent
-            # A pipe is flushed when it fills, so there may be room again.
-            may_continue = sent == len(batch) and self._writable
-            if not batch or not may_continue:
-                return count
+        # Polling a full queue must be cheap. One message is still tried, so that a socket that may not send says so.
+        offered = messages if self._writable else islice(messages, 1)
+        batch = self._as_batch(list(offered))
+        return self._push_many(batch)
 
     def _push_many(self, messages: list[Message]) -> int:
         """Write messages to the peers with room, and return how many were written."""
@@ -244,13 +228,17 @@ class BalancedSender(Socket):
         pipes = self._writable
         writes_in_bulk = self._may_bypass_push and len(pipes) == 1
         if writes_in_bulk and not any_large(messages):
-            pipe = pipes[0]
-            sent = messages[: max(1, pipe.room)]
-            pipe.write_many(sent)
-            self._only = None
-            if pipe.full and pipes:
-                pipes.clear()
-            return len(sent)
+            done = 0
+            # A pipe is flushed when it fills, so it may have room again.
+            while done < len(messages) and len(pipes) == 1:
+                pipe = pipes[0]
+                part = messages[done : done + max(1, pipe.room)]
+                pipe.write_many(part)
+                done += len(part)
+                self._only = None
+                if pipe.full:
+                    pipes.clear()
+            return done
         for count, message in enumerate(messages):
             if not self._push(message):
                 return count
@@ -261,18 +249,16 @@ class BalancedSender(Socket):
         """Whether a peer's queue has room."""
         return bool(self._writable)
 
+    # A socket type that restricts its messages overrides these three conversions.
+
     def _as_message(self, frames: Sequence[Payload]) -> Message:
-        """Return a copy of the caller's frames, if this socket type can send that many."""
-        if not self._allows_multipart and len(frames) != 1:
-            raise NotSupportedByType(self.socket_type, "send several frames")
         return as_message(frames)
 
+    def _any_message(self, data: Payload | Sequence[Payload]) -> Message:
+        return any_message(data)
+
     def _as_batch(self, items: list[Payload | Sequence[Payload]]) -> list[Message]:
-        """Return the caller's messages in a form that the caller cannot change, if this socket type can send them."""
-        batch = as_messages(items)
-        if not self._allows_multipart and list in map(type, batch):
-            raise NotSupportedByType(self.socket_type, "send several frames")
-        return batch
+        return as_messages(items)
 
     def _push(self, message: Message) -> bool:
         """Write to the next peer with room; return False if there is none."""

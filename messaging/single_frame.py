@@ -16,7 +16,7 @@ from covey.transports.link import Message
 from .pair import Pair
 from .pipe import Pipe
 from .receiving import Receiver
-from .sending import AddressedSender, BalancedSender, Payload, as_payload
+from .sending import AddressedSender, BalancedSender, Payload, any_message, as_message, as_payload
 from .shared_options import Hiccup, SendsHello
 from .socket import Socket
 
@@ -37,8 +37,6 @@ def single_frame_only(socket: Socket, pipe: Pipe, messages: list[Message]) -> li
 class SingleFrameSender(BalancedSender):
     """Sends single-frame messages to its peers round-robin."""
 
-    _allows_multipart = False
-
     async def send_multipart(self, frames: Sequence[Payload]) -> None:
         """Send a message, which must have exactly one frame.
 
@@ -49,6 +47,19 @@ class SingleFrameSender(BalancedSender):
             await self.send(frames[0])  # Only `send` has a fast path for a single frame.
         else:
             await super().send_multipart(frames)
+
+    def _as_message(self, frames: Sequence[Payload]) -> Message:
+        if len(frames) != 1:
+            raise NotSupportedByType(self.socket_type, "send several frames")
+        return as_message(frames)
+
+    def _any_message(self, data: Payload | Sequence[Payload]) -> Message:
+        # Converting comes first, so that something that is no message at all gets its own error.
+        message = any_message(data)
+        return message if isinstance(message, bytes) else self._as_message(message)
+
+    def _as_batch(self, items: list[Payload | Sequence[Payload]]) -> list[Message]:
+        return [item if type(item) is bytes else self._any_message(item) for item in items]
 
 
 class SingleFrameReceiver(Receiver[bytes]):
