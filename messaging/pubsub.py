@@ -29,15 +29,24 @@ _CHUNK = 1024  # messages that a batch call sends before yielding to other tasks
 
 
 def _in_chunks(messages: Iterable[Payload | Sequence[Payload]]) -> Iterator[list[Message]]:
-    """Yield the messages in lists of up to `_CHUNK`, in a form that the caller cannot change."""
+    """Yield the messages in lists of up to `_CHUNK`, in a form that the caller cannot change.
+
+    If an iterator fails, the messages that were taken from it are yielded before the error is raised.
+    """
     upcoming = iter(messages)
     while True:
         items = islice(upcoming, _CHUNK)
         if isinstance(messages, (list, tuple)):
             chunk = as_messages(list(items))
         else:
-            # A generator may reuse its buffer, so each item is copied before the next one is taken.
-            chunk = [item if type(item) is bytes else any_message(item) for item in items]
+            chunk = []
+            try:
+                # A generator may reuse its buffer, so each item is copied before the next one is taken.
+                for item in items:
+                    chunk.append(item if type(item) is bytes else any_message(item))
+            except Exception:
+                yield chunk
+                raise
         if not chunk:
             return
         yield chunk
@@ -129,6 +138,8 @@ class Publisher(AddressedSender):
 
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Send many messages and return how many were sent.
+
+        If an iterator raises an error or yields an invalid message, its earlier messages are still sent.
 
         Cancel: the messages up to some point were sent, in order.
         """

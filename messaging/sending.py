@@ -167,6 +167,8 @@ class BalancedSender(Socket):
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Queue many messages, each bytes-like or a sequence of frames; return how many were queued.
 
+        If an iterator raises an error or yields an invalid message, its earlier messages stay queued.
+
         Cancel: the last message taken from `messages` was not queued; all earlier ones were.
         """
         if type(messages) is list and messages and type(messages[0]) is list:
