@@ -24,6 +24,8 @@ PAGES = {
 _LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]+))?\)")
 _CODE = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.M | re.S)
 _COMMAND = re.compile(r"^(?:\w+\$ )?(covey .+)$", re.M)
+_INLINE_COMMAND = re.compile(r"`(covey [a-z][^`]*)`")
+_SHELL_COMMENT = re.compile(r"^(?:.* )?#.*$", re.M)
 
 
 def anchors(page: Path) -> set[str]:
@@ -70,12 +72,28 @@ def test_covey_names_exist() -> None:
 def test_commands_and_their_options_exist() -> None:
     wrong, count = [], 0
     for page, text in PAGES.items():
+        # In docs/wire, the labels of keys and signatures also begin with "covey".
+        lines = [] if "wire" in page.parts else _INLINE_COMMAND.findall(text)
         for _, code in _CODE.findall(text):
-            for line in _COMMAND.findall(code):
-                count += 1
-                wrong += [f"{page}: {line}: {word}" for word in unknown_words(line)]
+            lines += _COMMAND.findall(code)
+        count += len(lines)
+        for line in lines:
+            wrong += [f"{page}: {line}: {word}" for word in unknown_words(line)]
     assert wrong == []
-    assert count > 50
+    assert count > 200
+
+
+def test_shell_blocks_have_no_comments() -> None:
+    """An interactive zsh, the default on macOS, takes a pasted comment for arguments or a command."""
+    comments = []
+    for page, text in PAGES.items():
+        if page.name == "CONTRIBUTING.md":
+            continue
+        for language, code in _CODE.findall(text):
+            is_script = code.startswith("#!")
+            if language in ("sh", "console") and not is_script:
+                comments += [f"{page}: {line}" for line in _SHELL_COMMENT.findall(code)]
+    assert comments == []
 
 
 def test_every_command_is_mentioned() -> None:
@@ -96,6 +114,6 @@ def unknown_words(line: str) -> list[str]:
         if code_or_command not in command.commands:
             return [name]
         command = command.commands[code_or_command]
-    known = {option for parameter in command.params for option in parameter.opts}
+    known = {option for parameter in command.params for option in parameter.opts} | {"--help"}
     given = words[: words.index("--")] if "--" in words else words
     return [word for word in given if word.startswith("--") and word.partition("=")[0] not in known]
