@@ -70,8 +70,7 @@ class Completeness:
         self._sources = sources
         self._settle = settle
         self._quiet_period = max(0.0, settle - _QUIET_REDUCTION)
-        self._loop = asyncio.get_running_loop()
-        self._deadlines = DiscoveryDeadlines(connections, sources, settle, self._loop.time())
+        self._deadlines = DiscoveryDeadlines(connections, sources, settle, connections.clock())
         self._entered_at = -inf
         """When the last peer entered that had sent no census. It is reset once a census has been met."""
         self._services_due = -inf
@@ -101,7 +100,7 @@ class Completeness:
     @property
     def is_complete(self) -> bool:
         """Whether the node has found all peers that it can find, so that an empty result can be trusted."""
-        now = self._loop.time()
+        now = self._deadlines.now()
         return all(gap.expires <= now for gap in self._check(now))
 
     @property
@@ -118,13 +117,13 @@ class Completeness:
         has_asked = self._sources.is_pending or self.missing_members.has_unverified()
         if not has_asked:
             return False
-        now = self._loop.time()
+        now = self._deadlines.now()
         self._track_handshakes(now)
         return self._expects_answer(now)
 
     def is_searching(self) -> bool:
         """Return whether further peers are expected soon, so that `wait_for_anybody` would not end yet."""
-        now = self._loop.time()
+        now = self._deadlines.now()
         return any(gap.wait_until > now for gap in self._check(now)) or self.is_answer_pending
 
     def missing(self, *, is_certain: bool = False, includes_overdue: bool = False) -> list[str]:
@@ -134,7 +133,7 @@ class Completeness:
             is_certain: whether to name only nodes and servers that are known to exist.
             includes_overdue: whether to include listed nodes that have stayed silent, although most of them are dead.
         """
-        gaps = self._check(self._loop.time())
+        gaps = self._check(self._deadlines.now())
         if is_certain:
             gaps = [gap for gap in gaps if gap.is_certain]
         if gaps:
@@ -176,7 +175,7 @@ class Completeness:
         """Log, at most once, that a new node has heard nobody. A slow link can look like an empty one for seconds."""
         if self._has_warned or self._has_warned_of_empty_result:
             return
-        is_new = self._loop.time() < self._deadlines.started_at + timeouts.FIRST_PEER.seconds
+        is_new = self._deadlines.now() < self._deadlines.started_at + timeouts.FIRST_PEER.seconds
         has_answer = bool(self._connections.table.peers) or self._sources.has_list
         if is_new and not has_answer and self._deadlines.listening_time > 0:
             self._has_warned_of_empty_result = True
@@ -190,13 +189,13 @@ class Completeness:
         """
         with suppress(TimeoutError):
             async with timers.timeout(timeout):
-                is_old = self._loop.time() > self._deadlines.started_at + _MAX_WAIT
+                is_old = self._deadlines.now() > self._deadlines.started_at + _MAX_WAIT
                 was_past_startup = self._has_found_all or is_old
                 await self._wait(is_strict=False, until=until)
                 if not was_past_startup:
                     return
                 # A peer that has just started is probably about to publish or serve.
-                left = self._entered_at + self._quiet_period - self._loop.time()
+                left = self._entered_at + self._quiet_period - self._deadlines.now()
                 if left > 0:
                     await asyncio.sleep(left)
                 await self._connections.arrivals.wait()
@@ -218,7 +217,7 @@ class Completeness:
         """Wait for the neighbours and seeds that are known to exist, for a node that has to reach all of them."""
         has_waited = False
         while not self._is_closed:
-            now = self._loop.time()
+            now = self._deadlines.now()
             self._track_handshakes(now)
             if not self._expects_answer(now):
                 break
@@ -282,7 +281,7 @@ class Completeness:
     async def _wait(self, *, is_strict: bool, until: Callable[[], bool] = lambda: False) -> None:
         while not self._is_closed:
             await poll_sockets()  # An announcement may have arrived already.
-            now = self._loop.time()
+            now = self._deadlines.now()
             ends = []
             for gap in self._check(now):
                 end = gap.expires if is_strict else gap.wait_until
@@ -299,9 +298,8 @@ class Completeness:
 
     def start(self) -> None:
         """Start the clock, and ask members for a census. Call this just before the node announces itself."""
-        now = self._loop.time()
+        now = self._deadlines.now()
         self._deadlines.start(now)
-        self.missing_members.start(now)
         self._census.wanted_until = now + _MAX_WAIT
 
     def expect_servers(self) -> None:
@@ -313,7 +311,7 @@ class Completeness:
         """Handle a peer event."""
         if isinstance(event, Entered):
             uuid = event.peer.uuid
-            now = self._loop.time()
+            now = self._deadlines.now()
             if uuid not in self._census.senders:
                 self._entered_at = now
             round_trip = self._connections.table.round_trip(uuid)
@@ -327,6 +325,7 @@ class Completeness:
     def close(self) -> None:
         """End all waits."""
         self._is_closed = True
+        self._deadlines.close()
         self.missing_members.close()
         self._wake()
 

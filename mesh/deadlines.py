@@ -1,4 +1,9 @@
-"""How long a new node waits for the others. Each deadline grows with the round trips that it has measured so far."""
+"""How long a new node waits for the others. Each deadline grows with the round trips that it has measured so far.
+
+Silence proves nothing while the event loop is blocked, because the answers lie unread in the sockets. So a stall
+postpones the node's start, from which the deadlines are counted. A timer of its own reveals the stall, because that of
+the failure detector runs only once there are peers.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +13,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timeouts
+from covey.timers import EarliestTimer
 
 from .headers import HEADER_HUB
 from .wifi import is_on_wifi
@@ -21,13 +27,16 @@ _UNHEARD_ON_WIFI = 2.1
 """Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there."""
 _MAX_ARRIVAL_STEPS = 2
 """Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
+_TICK = 0.1
+"""Seconds between a new node's checks for a stall, and by which a check must be late to show one. Only the lateness is
+discounted, so the deadlines pass even if the program blocks all the time."""
 
 
 class DiscoveryDeadlines:
     """The deadlines of one node's discovery. Times are those of the event loop.
 
     Attributes:
-        started_at: when the node first announced itself.
+        started_at: when the node first announced itself, plus the time for which it has stalled while it was new.
         listed_at: when a server's list last arrived, or was still expected.
         link_round_trip: the slowest round trip to a neighbour, when it entered.
     """
@@ -45,11 +54,42 @@ class DiscoveryDeadlines:
         """The slowest round trip to a node while it was about to enter."""
         self._reported_round_trip = 0.0
         self._recount_end = -inf
+        self._timer = EarliestTimer(self._tick)
+        self._tick_due = inf
+        """When the event loop should have run again; infinite unless the node is new."""
 
     def start(self, now: float) -> None:
         """Record that the node is about to announce itself."""
         self.started_at = now
         self.listed_at = now
+        self._tick()
+
+    def close(self) -> None:
+        """Stop checking for stalls."""
+        self._timer.cancel()
+        self._tick_due = inf
+
+    # -- stalls
+
+    def now(self) -> float:
+        """Return the time to compare the deadlines with, after postponing them if the event loop has stalled.
+
+        This cannot be left to the timer, because a program that has blocked goes on before any timer runs.
+        """
+        now = self._connections.clock()
+        stall = now - self._tick_due
+        if stall > _TICK:
+            self._tick_due = now
+            self.started_at += stall
+            self.listed_at += stall
+            self._connections.announcer.census.wanted_until += stall
+        return now
+
+    def _tick(self) -> None:
+        now = self.now()
+        is_new = now < self.started_at + timeouts.CENSUS.seconds
+        self._tick_due = now + _TICK if is_new else inf
+        self._timer.set(self._tick_due)
 
     # -- what extends them
 

@@ -62,8 +62,7 @@ class MissingMembers:
         self._queries = PrefixQueries(
             connections.table, connections.announcer, connections.config.trust, self._handle_answer
         )
-        self._started_at = inf
-        self._refreshed_at = inf
+        self._refreshed_at = -inf
         self._asked_at = -inf
         self._timer = EarliestTimer(self._keep_asking)
         self._planned_topics: set[str] = set()
@@ -71,11 +70,6 @@ class MissingMembers:
         self._silent: set[int] = set()
         """The fingerprints of those that others have found to be evasive, and of those among them that have never
         published."""
-
-    def start(self, now: float) -> None:
-        """Record that the node is about to announce itself."""
-        self._started_at = now
-        self._refreshed_at = now
 
     def expect_only_subscribers(self, topics: Iterable[str]) -> None:
         """Rule out those that subscribe neither to these topics, nor to one that was published."""
@@ -85,7 +79,7 @@ class MissingMembers:
 
     def _keep_asking(self) -> None:
         """Ask while the node is new, even if it waits for something else, such as the nodes that a seed has listed."""
-        now = self._connections.clock()
+        now = self._deadlines.now()
         if self._sources.is_pending:  # Even the first round trip to a seed may outlast the usual time.
             self._want_census_for(timeouts.FIRST_PEER)
         if now < self._census.wanted_until:
@@ -94,7 +88,7 @@ class MissingMembers:
             self._timer.set(now + _FIRST_QUERY)
 
     def _want_census_for(self, timeout: timeouts.Timeout) -> None:
-        end = self._started_at + timeout.at(self._connections.table.seed_round_trip())
+        end = self._deadlines.started_at + timeout.at(self._connections.table.seed_round_trip())
         self._census.wanted_until = max(self._census.wanted_until, end)
 
     def close(self) -> None:
@@ -113,7 +107,7 @@ class MissingMembers:
         Args:
             spares_evasive: whether that holds for all evasive ones, or only for those that have never published.
         """
-        self._ask(self._connections.clock())
+        self._ask(self._deadlines.now())
         peers = self._connections.table.peers
         has_unnamed = self._census.shortfall(len(peers)) > len(self._census.missing(peers))
         if not self._census.senders or has_unnamed:
@@ -138,7 +132,7 @@ class MissingMembers:
         if challenge.is_off_link or not self._connections.table.peers:
             return True  # It may be the only way to further members.
         has_census = challenge.place.interface in self._census.links
-        if not has_census and may_lead_to_others(claim, self._connections.clock()):
+        if not has_census and may_lead_to_others(claim, self._deadlines.now()):
             return True
         if not self._census.wants_only_subscribers:
             return may_matter(claim, to_publisher=False)
@@ -166,8 +160,9 @@ class MissingMembers:
         if self._census.wants_only_subscribers or self._queries.has_pins:
             self._ask(now)
         # A publisher's first census may be absent, or may still list the members that subscribe to nothing.
-        is_first = self._refreshed_at == self._started_at and self._census.wants_only_subscribers
-        due = self._refreshed_at + (_FIRST_QUERY if is_first else self._interval)
+        is_first = self._refreshed_at == -inf and self._census.wants_only_subscribers
+        since = max(self._refreshed_at, self._deadlines.started_at)
+        due = since + (_FIRST_QUERY if is_first else self._interval)
         if due <= now < self._census.wanted_until:
             self._refreshed_at = now
             announcer = self._connections.announcer
@@ -177,10 +172,10 @@ class MissingMembers:
 
     def _ask(self, now: float) -> None:
         """Ask what a few missing members subscribe to, and whether they are evasive."""
-        if now < max(self._started_at + _FIRST_QUERY, self._asked_at + self._interval):
+        if now < max(self._deadlines.started_at + _FIRST_QUERY, self._asked_at + self._interval):
             return
         missing = self._fingerprints()
-        is_overdue = self._census.wants_only_subscribers and now >= self._started_at + _BULK_QUERY
+        is_overdue = self._census.wants_only_subscribers and now >= self._deadlines.started_at + _BULK_QUERY
         is_worth_asking = len(missing) <= MAX_QUERIED or is_overdue or self._queries.has_pins
         if missing and is_worth_asking:
             self._asked_at = now

@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import time
 from itertools import pairwise
 
 import pytest
@@ -11,7 +12,7 @@ from covey.mesh.config import MEDIA
 from covey.tools.commands import get, pub
 from tests.simulation import simulated
 from tests.simulation.commands import run_command
-from tests.simulation.meshes import Mesh, names
+from tests.simulation.meshes import SEED, Mesh, names
 
 SECRETS = pytest.mark.parametrize("secret", [None, covey.Secret.generate()], ids=["open", "secret"])
 
@@ -398,3 +399,48 @@ async def test_the_link_of_a_large_mesh_is_never_silent_for_the_settling_time_wh
     assert await longest_silence() < 0.4
     link.latency = 0.001
     assert await longest_silence() > 0.4
+
+
+@SECRETS
+@pytest.mark.parametrize("action", ["get", "call", "publish"])
+@pytest.mark.parametrize(("stall", "has_seed"), [(1, False), (10, False), (10, True)])
+@simulated
+async def test_a_new_node_that_has_blocked_its_loop_finds_the_others(world, stall, has_seed, action, secret):
+    options, received = {"secret": secret}, []
+    links = [world.link()] * 2
+    if has_seed:
+        await world.host("seed", world.backbone).start_node(gossip_bind=SEED, **options)
+        options["seeds"] = "seed"
+        links = [world.link(routed=True, latency=0.01) for _ in range(2)]
+    member = await world.host("member", links[0]).start_node(**options)
+    await member.run(member.node.publish("kept", 1, keep=True))
+    await member.enter(member.call(member.node.serve, "echo", lambda call: call.value))
+    subscription = member.call(member.node.subscribe, "reading")
+    await member.enter(member.call(subscription.on_message, lambda message: received.append(message.value)))
+    await asyncio.sleep(3)
+    new = await world.host("new", links[1]).start_node(**options)
+
+    async def program():
+        time.sleep(stall)  # noqa: ASYNC251 - that is the stall
+        await asyncio.sleep(0)  # Simulated time passes only between callbacks.
+        if action == "get":
+            received.extend(message.value for message in await new.node.get("kept"))
+        elif action == "call":
+            received.append(await new.node.call("echo", 1))
+        else:
+            await new.node.publish("reading", 1, wait=True)
+            await new.node.flush()
+
+    await new.run(program())
+    new.kill()  # Leaving would give the subscriber another chance.
+    await asyncio.sleep(0.1)
+    assert received == [1]
+
+
+@simulated
+async def test_a_lone_node_that_blocks_all_the_time_still_settles(world):
+    new = await world.host("new", world.link()).start_node()
+    new.callback_time = 1.0  # Each stall lasts for all callbacks of one iteration of the loop.
+    seconds = await settle(world, new)
+    new.callback_time = 0.0
+    assert seconds < 60
