@@ -116,7 +116,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Give each worker its own network, and hide the developer's settings, memberships and proxies."""
     if is_isolated() and hasattr(session.config, "workerinput"):
-        isolate(again=True)  # Any earlier, and pytest-rerunfailures could not connect to the controller.
+        isolate(again=True)
     for name in list(os.environ):
         is_setting = name.startswith("COVEY_") and name not in _OWN_VARIABLES
         if is_setting or name in _FOREIGN_VARIABLES or name.lower().endswith("_proxy"):
@@ -194,7 +194,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         is_integration = (
             markers & _INTEGRATION_MARKERS
             or _INTEGRATION_FIXTURES.intersection(getattr(item, "fixturenames", ()))
-            or _TESTS / item.path.relative_to(_TESTS).parts[0] in _INTEGRATION_FOLDERS
+            or _is_in_integration_folder(item.path)
         )
         if is_integration:
             item.add_marker(pytest.mark.integration)
@@ -205,6 +205,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     # Slow tests start first, so that no worker is left with one of them at the end.
     items[:] = sorted(selected, key=lambda item: item.get_closest_marker("slow") is None)
     return (yield)
+
+
+@cache
+def _is_in_integration_folder(path: Path) -> bool:
+    return any(path.is_relative_to(folder) for folder in _INTEGRATION_FOLDERS)
 
 
 def _spread_lan_tests(items: list[pytest.Item]) -> list[pytest.Item]:

@@ -28,8 +28,9 @@ _PARTS = 4
 def _run(tests: list[str], backend: str) -> tuple[dict[str, str], str]:
     """Return the outcome of each test with one of the backends, and pytest's report."""
     command = [sys.executable, "-m", "pytest", "-q", "-vv", "-p", "no:cacheprovider", "--timeout", "60"]
+    plugins = ["--disable-plugin-autoload", "-p", "asyncio", "-p", "rerunfailures", "-p", "timeout"]
     report = subprocess.run(
-        [*command, "--color=no", "--continue-on-collection-errors", "-m", "not large", *tests],
+        [*command, *plugins, "--color=no", "--continue-on-collection-errors", "-m", "not large", *tests],
         cwd=_SUITE,
         env={**os.environ, "PYZMQ_BACKEND": backend, "PYTHONWARNINGS": ""},
         stdout=subprocess.PIPE,

@@ -77,6 +77,7 @@ def test_results_of_the_guest_are_reported_as_if_run_here(tmp_path: Path) -> Non
     done = subprocess.run(
         [
             *argv,
+            "--disable-plugin-autoload",
             "-c",
             str(tmp_path / "pytest.ini"),
             "--deselect",

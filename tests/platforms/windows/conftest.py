@@ -25,8 +25,9 @@ _WITH_PIPES = 'exec "$@" 2> >(exec cat >&2)'
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
     """Run these tests in one process, because they share a wine prefix."""
+    modules = set(Path(__file__).parent.glob("test_*.py"))
     for item in items:
-        if item.path.is_relative_to(Path(__file__).parent):
+        if item.path in modules:
             item.add_marker(pytest.mark.xdist_group("windows"))
             item.add_marker(pytest.mark.interop)
     return (yield)

@@ -25,6 +25,12 @@ COMMAND = [sys.executable, "-m", "tests.simulation", "--processes", "1"]
 ROOT = Path(__file__).parents[3]
 
 
+@pytest.fixture(autouse=True)
+def fixed_hash_seed(monkeypatch):
+    """Save the explorer from importing everything twice, as it does when it has to restart with this variable."""
+    monkeypatch.setenv("PYTHONHASHSEED", "0")
+
+
 def explore(*arguments, status=0):
     done = subprocess.run([*COMMAND, *map(str, arguments)], cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == status, done.stdout[-5000:] + done.stderr
@@ -52,6 +58,7 @@ def test_a_seed_gives_the_same_run_with_the_debug_log_and_with_another_allocator
 def test_a_run_does_not_depend_on_addresses_in_memory(monkeypatch):
     usual = explore("--seeds", 1116)  # Several tasks of one node wait for the same event.
     monkeypatch.setenv("PYTHONMALLOC", "malloc")
+    monkeypatch.delenv("PYTHONHASHSEED")
     assert explore("--seeds", 1116) == usual
 
 
