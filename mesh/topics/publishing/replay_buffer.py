@@ -14,6 +14,7 @@ from covey.transports.link import Message
 
 from ..properties import KEEP
 from .batch import Batch
+from .stalls import StallLog
 from .topic import Topic
 
 ReplayEntry = tuple[int, Topic, Message, int, bool]
@@ -27,7 +28,7 @@ larger one makes each message a fifth slower."""
 _INDEX_LIFETIME = 1.0
 """Seconds for which the index by topic is kept. Subscriptions come in bursts, and it holds on to evicted frames."""
 _MAX_AGE = 30.0
-"""Seconds after which frames may be released, and between the sweeps that do so.
+"""Seconds after which frames may be released, not counting stalls, and between the sweeps that do so.
 
 Frames thus stay up to twice as long, and longer if `expand` postpones a sweep. That only saves messages."""
 _MAX_UNCOUNTED_HEAD = 200
@@ -57,6 +58,7 @@ class ReplayBuffer:
     Attributes:
         on_evict: gets each entry that leaves the buffer; None unless an invited subscriber may need them.
         is_awaited: returns whether a subscriber has yet to connect. Frames do not expire meanwhile.
+        stalls: the times at which the event loop was blocked. They do not count towards the age of a frame.
     """
 
     def __init__(self, now: Callable[[], int]) -> None:
@@ -66,6 +68,7 @@ class ReplayBuffer:
         self._now = now
         self.on_evict: Callable[[ReplayEntry], None] | None = None
         self.is_awaited: Callable[[], bool] = lambda: False
+        self.stalls = StallLog()
         self._held_at = inf
         """When `hold` was called, in the event loop's time."""
         self._loop = asyncio.get_running_loop()
@@ -101,7 +104,7 @@ class ReplayBuffer:
         while self._bytes > self._max_bytes or len(self._entries) + self._bundled > _MAX_FRAMES:
             self._evict_oldest()
         if self._release is None:
-            self._release = self._loop.call_later(_MAX_AGE, self._release_old)
+            self._schedule_release()
 
     def _evict_oldest(self) -> None:
         entry = self._entries.popleft()
@@ -146,7 +149,7 @@ class ReplayBuffer:
         self._max_bytes = _MAX_EXPANDED_BYTES
         if self._release is not None:
             self._release.cancel()
-        self._release = self._loop.call_later(_MAX_AGE, self._release_old)
+        self._schedule_release()
 
     def hold(self) -> None:
         """Let no more frames expire, because the node is leaving and waits for distant subscribers."""
@@ -157,6 +160,10 @@ class ReplayBuffer:
         """The seconds since `hold`; 0 before that."""
         return max(0.0, self._loop.time() - self._held_at)
 
+    def _schedule_release(self) -> None:
+        self._release = self._loop.call_later(_MAX_AGE, self._release_old)
+        self.stalls.watch_for(_MAX_AGE)
+
     def _release_old(self) -> None:
         """Evict expired frames, and return to the usual size limit."""
         is_held = self._held_at < inf
@@ -164,18 +171,22 @@ class ReplayBuffer:
             return
         self._max_bytes = _MAX_BYTES
         frames = self.frames
-        expired_before = 0 if self.is_awaited() else self._now() - int(_MAX_AGE * 1e9)
+        max_age = self.stalls.extend(_MAX_AGE)
+        expired_before = 0 if self.is_awaited() else self._now() - int(max_age * 1e9)
         while frames:
             has_expired = time_of(frames[0]) < expired_before
             if not has_expired and self._bytes <= self._max_bytes:
                 break
             self._evict_oldest()
-        self._release = self._loop.call_later(_MAX_AGE, self._release_old) if frames else None
+        self._release = None
+        if frames:
+            self._schedule_release()
 
     def close(self) -> None:
         """Release all frames."""
         self._entries.clear()
         self._drop_index()
+        self.stalls.stop()
         self._bytes = 0
         self._bundled = 0
         if self._release is not None:

@@ -1,6 +1,7 @@
 """A short program meets its subscribers in time, stays no longer than that takes, and is not taken for dead."""
 
 import asyncio
+import time
 
 import pytest
 from msgspec.structs import replace
@@ -317,4 +318,26 @@ async def test_a_subscriber_of_an_earlier_release_gets_a_reading_after_a_slow_st
     values = await subscribe(await world.host("seed", world.backbone).start_node(gossip_bind=SEED))
     await asyncio.sleep(20)
     await report(world.host("sensor", world.link(nat="cone", latency=1, jitter=0.005)), seeds="seed")
+    assert values == [21.5]
+
+
+@pytest.mark.parametrize(("age", "stall", "stays_for"), [(0, 15, 0), (0, 100, 0), (5, 40, 15)])
+@simulated
+async def test_a_message_arrives_although_its_publisher_stalls_before_the_subscriber_connects(
+    world, age, stall, stays_for
+):
+    lan = world.link()
+    values = await subscribe(await world.host("base", lan).start_node())
+    await asyncio.sleep(10)
+    sensor = await world.host("sensor", lan).start_node()
+    await asyncio.sleep(age)
+
+    async def program():
+        await sensor.node.publish("reading", 21.5, wait=True)
+        time.sleep(stall)  # noqa: ASYNC251 - that is the stall
+        await asyncio.sleep(0)  # Simulated time passes only between callbacks.
+        await asyncio.sleep(stays_for)
+
+    await sensor.run(program())
+    await sensor.exit()
     assert values == [21.5]
