@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -45,7 +44,6 @@ class CensusResponder:
         self._connections = connections
         self._deadlines = deadlines
         self._has_met_census = has_met_census
-        self._loop = asyncio.get_running_loop()
         self._census = connections.announcer.census
         self._census.is_established = self._is_established
         self._census.members = self._members_for
@@ -57,7 +55,8 @@ class CensusResponder:
 
     def _is_established(self, asker: UUID, is_publisher: bool) -> bool:  # noqa: FBT001 - a callback
         """Return whether to send a census. A short publisher gets one if it would learn no more by listening."""
-        age = self._loop.time() - self._deadlines.started_at
+        now = self._deadlines.now()  # After a stall, this postpones `started_at`.
+        age = now - self._deadlines.started_at
         round_trip = self._deadlines.link_round_trip
         # The members beyond the link take longest, because this node first has to connect to a hub.
         may_find_more = self._census.senders and age < timeouts.SEED_CENSUS.at(round_trip)
@@ -82,7 +81,7 @@ class CensusResponder:
 
     def _is_meeting_others(self, asker: UUID, *, is_publisher: bool) -> bool:
         """Return whether a census would omit a neighbour that has been heard. On a slow link, meeting takes seconds."""
-        now = self._loop.time()
+        now = self._deadlines.now()
         for uuid, challenge in self._connections.announcer.unverified():
             if uuid == asker or challenge.is_promising:
                 continue
@@ -96,7 +95,7 @@ class CensusResponder:
     def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
         """Return the nodes that a new node at a place should find; None if this node cannot tell."""
         connections = self._connections
-        now = self._loop.time()
+        now = self._deadlines.now()
         if self._is_shut_out():
             return None
         peers = connections.table.peers

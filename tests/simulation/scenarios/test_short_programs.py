@@ -341,3 +341,20 @@ async def test_a_message_arrives_although_its_publisher_stalls_before_the_subscr
     await sensor.run(program())
     await sensor.exit()
     assert values == [21.5]
+
+
+@pytest.mark.parametrize("stall", [3, 10])
+@simulated
+async def test_a_new_member_that_has_stalled_does_not_hide_a_subscriber_that_it_has_not_heard(world, stall):
+    lan = world.link()
+    base = await world.host("base", lan).start_node()
+    values = await subscribe(base)
+    await asyncio.sleep(3)
+    with world.drop(lambda packet, to: base.host in (packet.sender, to)):
+        new = await world.host("new", lan).start_node()
+        new.block(stall)
+        await asyncio.sleep(stall - 0.01)
+        reporting = asyncio.create_task(report(world.host("sensor", lan)))
+        await asyncio.sleep(0.1)
+    await reporting
+    assert values == [21.5]
