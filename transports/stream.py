@@ -19,6 +19,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from contextlib import suppress
+from struct import pack
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -48,6 +50,7 @@ _LARGE_MESSAGE_SIZE = 16 * 1024  # message size above which several reads are de
 _MIN_REPLY_SIZE = 4  # size of the headers of two short frames
 _UNTHROTTLED_READS = 16  # a handshake takes about six reads; further ones are increasingly delayed
 _READ_DELAY_STEP = 0.02  # seconds added to the delay by each further read
+_NO_LINGER = pack("@ii", 1, 0)  # value of SO_LINGER with which closing resets the connection
 
 
 class StreamLink(StreamSender):
@@ -373,6 +376,11 @@ class StreamLink(StreamSender):
         except OSError:
             return
         await wait_acknowledged(self._sock, lambda: self._closed)
+
+    def reset_on_close(self) -> None:
+        """Make `close` reset the connection, and discard the data that the kernel has not delivered yet."""
+        with suppress(OSError):  # The connection may have ended already.
+            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
 
     def close(self) -> None:
         """Close the socket immediately."""

@@ -16,6 +16,7 @@ from covey.mesh.topics.subscribing.source import _CLOCK_INTERVAL
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
 from tests.simulation.meshes import HELLO, is_hello, watch_hellos
+from tests.simulation.world.tcp import RESET
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -907,3 +908,18 @@ async def test_a_delayed_first_connection_counts_the_losses_of_a_topic_without_a
         await asyncio.sleep(1)
         reader.host.reset_connections()
     assert [message.missed for message in received] == [2, 0]
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+@simulated
+async def test_a_subscriber_that_is_cut_off_gets_a_reset(world, is_paused):
+    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
+    (pipe,) = socket.table.subscribers
+    if is_paused:
+        publisher.call(pipe.link.pause_reading)
+    packets = []
+    world.network.taps.append(packets.append)
+    publisher.call(socket.peer_lost, subscriber.node.uuid)
+    await asyncio.sleep(0.01)
+    first = next(packet for packet in packets if packet.protocol is TCP)
+    assert first.header.kind == RESET
