@@ -4,7 +4,7 @@ import asyncio
 import gc
 from contextlib import suppress
 from copy import copy
-from itertools import pairwise
+from itertools import chain, pairwise
 from math import inf
 
 import pytest
@@ -27,6 +27,12 @@ async def start_slow_subscriber(world, lan):
     slow = await world.host("slow", lan).start_node()
     slow.host.interface.bandwidth = 100_000
     await slow.enter(slow.call(slow.node.subscribe, "t"))
+
+
+async def publish_burst(node):
+    """Publish more than the slow subscriber can receive while the node closes."""
+    for _ in range(30):
+        await node.publish("t", bytes(200_000))
 
 
 async def listen(process, pattern, **options):
@@ -395,7 +401,7 @@ async def test_a_kept_value_that_is_replaced_during_one_replay_is_in_the_next(wo
 
 @simulated
 async def test_subscriptions_that_wait_for_their_replay_share_one_copy_of_the_buffer(world):
-    pair, received = await Pair.start(world, size=150, interval=1000), []
+    pair, states = await Pair.start(world, size=150, interval=1000), []
     stream, topics = pair.subscribe(), [f"k/{number}/state" for number in range(30)]
 
     async def keep(value):
@@ -412,8 +418,8 @@ async def test_subscriptions_that_wait_for_their_replay_share_one_copy_of_the_bu
 
     await asyncio.sleep(1)
     for topic in topics:
-        subscription = pair.subscriber.call(pair.subscriber.node.subscribe, topic)
-        await pair.subscriber.enter(pair.subscriber.call(subscription.on_message, received.append))
+        _, received = await listen(pair.subscriber, topic)
+        states.append(received)
     await pair.publisher.run(keep(0))
     await asyncio.sleep(10)
     pair.subscriber.host.unplug()
@@ -424,7 +430,7 @@ async def test_subscriptions_that_wait_for_their_replay_share_one_copy_of_the_bu
     pair.subscriber.host.plug()
     await until(lambda: len(stream) > 500, interval=0.1)
     assert long_lists() - before < 10
-    await until(lambda: sum(message.value for message in received) == len(topics), interval=1)
+    await until(lambda: sum(message.value for message in chain(*states)) == len(topics), interval=1)
 
 
 @pytest.mark.parametrize("multicast", [False, True])
@@ -584,8 +590,7 @@ async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full
                     async with asyncio.timeout(0):  # The subscriber would otherwise be waited for here.
                         await node.last_words("status", "offline", always=not has_failed)
                 await node.publish("status", "online", keep=True)
-                for _ in range(30):
-                    await node.publish("t", bytes(200_000))
+                await publish_burst(node)
                 if has_failed:
                     raise RuntimeError
 
@@ -624,8 +629,7 @@ async def test_a_late_catch_up_ends_with_last_words_and_their_count_or_with_a_wa
     cut_at = world.now + 0.92 if is_cut_off else inf
     world.drop(lambda packet, to: to is subscriber.host and packet.protocol is TCP and world.now > cut_at)
     await publisher.run(publisher.node.publish("status", "busy"))
-    for _ in range(30):
-        await publisher.run(publisher.node.publish("t", bytes(200_000)))
+    await publisher.run(publish_burst(publisher.node))
     await publisher.exit()
     await asyncio.sleep(30)
     assert [one.value for one in early if one.topic == "status"] == ["busy", "offline"]
@@ -783,8 +787,7 @@ async def test_a_subscriber_that_reconnects_to_a_leaving_publisher_gets_everythi
     subscriber.host.reset_connections()
     await publisher.run(publisher.node.publish("status", 1))
     await asyncio.sleep(0.6)
-    for _ in range(30):
-        await publisher.run(publisher.node.publish("t", bytes(200_000)))
+    await publisher.run(publish_burst(publisher.node))
     await publisher.exit()
     await asyncio.sleep(15)
     warnings = [record for record in caplog.records if "an unknown number" in record.message]
