@@ -5,6 +5,7 @@ import subprocess
 import sys
 import tarfile
 import zipfile
+from importlib.metadata import distributions
 from pathlib import Path
 
 import pytest
@@ -52,6 +53,13 @@ def test_the_wheel_holds_the_package_and_nothing_else(built: Path) -> None:
     }
     assert held - {"covey.__main__"} >= set(module_names())
     assert "covey/py.typed" in names
+
+
+def test_the_wheel_registers_its_fixtures_with_pytest(built: Path) -> None:
+    """The test suite names its plugins, so it would not notice a missing entry point."""
+    (distribution,) = distributions(path=[str(_wheel(built))])
+    plugins = distribution.entry_points.select(group="pytest11")
+    assert [plugin.value for plugin in plugins] == ["covey.testing.fixtures"]
 
 
 def test_the_source_distribution_holds_no_links(built: Path) -> None:

@@ -7,11 +7,12 @@ import pkgutil
 import sys
 from contextlib import suppress
 from functools import cache
-from types import FunctionType
+from types import BuiltinFunctionType, FunctionType
 
 _PACKAGES = ("covey.mesh", "covey.discovery", "covey.messaging", "covey.transports", "covey.security")
 _NOT_SIMULATED = ("etcd", "mdns", "tipc", "windows", "os_key_store")
 _LAZY_MODULES = ("encodings.ascii", "encodings.idna", "pwd", "termios")
+_FUNCTION_TYPES = (FunctionType, BuiltinFunctionType, type(cache(int)))
 _MISSING = object()
 
 
@@ -50,19 +51,24 @@ def _defaults_of(function):
     return *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
 
 
-def _rebind(replacements):
-    """Replace objects, given by id, in the globals and default arguments of covey's modules."""
-    if not replacements:
-        return
-    for module in covey_modules():
-        names = vars(module)
-        if not replacements.keys().isdisjoint(map(id, names.values())):
-            names.update({name: replacements.get(id(value), value) for name, value in names.items()})
-        for function in _functions_with_defaults(module):
-            if function.__defaults__:
-                function.__defaults__ = tuple(replacements.get(id(one), one) for one in function.__defaults__)
-            for name, value in (function.__kwdefaults__ or {}).items():
-                function.__kwdefaults__[name] = replacements.get(id(value), value)
+@cache
+def _may_refer_to(module, function_names):
+    """Return whether a module has a global or a default with one of these names. Most have none, and are skipped."""
+    defaults = [value for function in _functions_with_defaults(module) for value in _defaults_of(function)]
+    values = (*vars(module).values(), *defaults)
+    names = {value.__name__ for value in values if isinstance(value, _FUNCTION_TYPES)}
+    return not function_names.isdisjoint({*vars(module), *names})
+
+
+def _rebind(module, replacements):
+    """Replace objects, given by id, in a module's globals and default arguments."""
+    names = vars(module)
+    names.update({name: replacements.get(id(value), value) for name, value in names.items()})
+    for function in _functions_with_defaults(module):
+        if function.__defaults__:
+            function.__defaults__ = tuple(replacements.get(id(one), one) for one in function.__defaults__)
+        for name, value in (function.__kwdefaults__ or {}).items():
+            function.__kwdefaults__[name] = replacements.get(id(value), value)
 
 
 class Patches:
@@ -71,6 +77,7 @@ class Patches:
     def __init__(self):
         self._attributes = []
         self._everywhere = []
+        self._skipped = set()
 
     def set(self, owner, name, value):
         """Replace one attribute."""
@@ -79,17 +86,24 @@ class Patches:
     def replace(self, owner, name, value):
         """Replace a function, and every reference that covey took by `from owner import name` or as a default."""
         self.set(owner, name, value)
-        self._everywhere.append((getattr(owner, name), value))
+        self._everywhere.append((name, getattr(owner, name), value))
 
     def __enter__(self):
+        names = frozenset(name for name, _, _ in self._everywhere)
+        self._skipped = {module for module in covey_modules() if not _may_refer_to(module, names)}
         for owner, name, _, value in self._attributes:
             setattr(owner, name, value)
-        _rebind({id(original): value for original, value in self._everywhere})
+        self._rebind({id(original): value for _, original, value in self._everywhere})
 
     def __exit__(self, *_):
-        _rebind({id(value): original for original, value in self._everywhere})
+        self._rebind({id(value): original for _, original, value in self._everywhere})
         for owner, name, original, _ in reversed(self._attributes):
             if original is _MISSING:
                 delattr(owner, name)
             else:
                 setattr(owner, name, original)
+
+    def _rebind(self, replacements):
+        for module in covey_modules():
+            if module not in self._skipped:
+                _rebind(module, replacements)

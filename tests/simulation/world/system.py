@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import fcntl
 import hashlib
@@ -14,6 +13,7 @@ import socket
 import ssl  # noqa: F401 - It subclasses the real socket.
 import threading
 import time
+from functools import cache
 
 import msgspec
 import nacl.bindings
@@ -181,7 +181,6 @@ def _replace_sockets(patches, loop):
         return real_ioctl(target, request, *arguments)
 
     patches.set(socket, "socket", SocketType("socket", (), {}))
-    patches.set(socket, "fromfd", lambda descriptor, *_: contextlib.nullcontext(find(descriptor)))
     patches.set(fcntl, "ioctl", ioctl)
     patches.set(select, "poll", _Poll)
     patches.replace(sockets, "send_buffers", lambda sock, buffers: sock.sendmsg(buffers))
@@ -256,6 +255,12 @@ def _is_hashed_by_address(kind):
     return kind.__hash__ is object.__hash__
 
 
+@cache
+def _classes_hashed_by_address(module):
+    # Classes keep their hashes, because tables that exist already have them as keys.
+    return [kind for kind in classes_of(module) if _is_hashed_by_address(kind) and not issubclass(kind, type)]
+
+
 def _replace_hashes(patches):
     """Hash covey's objects by number instead of address, so that sets of them have the same order in every run."""
     numbers = {}
@@ -269,7 +274,5 @@ def _replace_hashes(patches):
             return numbers.setdefault(id(instance), len(numbers))
 
     for module in covey_modules():
-        for kind in classes_of(module):
-            # Classes keep their hashes, because tables that exist already have them as keys.
-            if _is_hashed_by_address(kind) and not issubclass(kind, type):
-                patches.set(kind, "__hash__", number_of)
+        for kind in _classes_hashed_by_address(module):
+            patches.set(kind, "__hash__", number_of)
