@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
-from covey.errors import SocketClosed, WouldBlock
+from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
 from covey.marks import fast_path, role
 from covey.transports.link import Message
 
@@ -211,18 +212,29 @@ class BalancedSender(Socket):
     def send_many_nowait(self, messages: Sequence[Payload | Sequence[Payload]]) -> int:
         """Queue messages as long as there is room, and return how many were queued.
 
-        Each call that finds room first checks all of the messages, so `send_many` is faster for a long backlog.
-
         Args:
-            messages: each bytes-like or a sequence of frames.
-
-        Raises:
-            TypeError, ValueError, NotSupportedByType: a message is invalid; none was queued.
+            messages: each bytes-like or a sequence of frames. An invalid one raises an error only if none was
+                queued; otherwise the call returns, and the next call with the remaining messages raises it.
         """
-        # Polling a full queue must be cheap. One message is still tried, so that a socket that may not send says so.
-        offered = messages if self._writable else islice(messages, 1)
-        batch = self._as_batch(list(offered))
-        return self._push_many(batch)
+        upcoming = iter(messages)
+        count = 0
+        while True:
+            # Only what fits is converted, as a caller may offer the rest of a long backlog again and again.
+            room = min(sum(pipe.room for pipe in self._writable), sys.maxsize)
+            # Even without room one message is tried, so that a socket that may not send now says so.
+            items = list(islice(upcoming, max(1, room)))
+            try:
+                batch = self._as_batch(items)
+            except (TypeError, ValueError, NotSupportedByType):
+                if count:
+                    return count  # Raising would hide how many messages were queued.
+                raise
+            sent = self._push_many(batch)
+            count += sent
+            # A pipe is flushed when it fills, so there may be room again.
+            is_full = sent < len(batch) or not self._writable
+            if is_full or not batch:
+                return count
 
     def _push_many(self, messages: list[Message]) -> int:
         """Write messages to the peers with room, and return how many were written."""
@@ -230,17 +242,13 @@ class BalancedSender(Socket):
         pipes = self._writable
         writes_in_bulk = self._may_bypass_push and len(pipes) == 1
         if writes_in_bulk and not any_large(messages):
-            done = 0
-            # A pipe is flushed when it fills, so it may have room again.
-            while done < len(messages) and len(pipes) == 1:
-                pipe = pipes[0]
-                part = messages[done : done + max(1, pipe.room)]
-                pipe.write_many(part)
-                done += len(part)
-                self._only = None
-                if pipe.full:
-                    pipes.clear()
-            return done
+            pipe = pipes[0]
+            part = messages[: max(1, pipe.room)]
+            pipe.write_many(part)
+            self._only = None
+            if pipe.full:
+                pipes.clear()
+            return len(part)
         for count, message in enumerate(messages):
             if not self._push(message):
                 return count

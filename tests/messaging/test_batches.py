@@ -49,22 +49,23 @@ async def test_nothing_is_queued_from_a_batch_with_an_invalid_message(kind, inva
 @pytest.mark.parametrize(
     ("kind", "invalid", "error"), [(Push, None, TypeError), (Scatter, [b"a", b"b"], NotSupportedByType)]
 )
-async def test_an_invalid_message_beyond_what_fits_refuses_its_batch(kind, invalid, error, peers):
+async def test_only_the_messages_that_fit_are_checked(kind, invalid, error, peers):
     async with kind(sndhwm=3, linger=0) as sender:
         for number in range(peers):
             await sender.connect(f"inproc://batch{number}")
         with pytest.raises(error):
-            sender.send_many_nowait([b"valid"] * 10 + [invalid])
-        assert not any(pipe.outbox for pipe in sender._pipes)
+            sender.send_many_nowait([b"valid", invalid])
+        assert sender.send_many_nowait([b"valid"] * 10 + [invalid]) == 3 * peers
 
 
 @pytest.mark.parametrize("peers", [0, 1, 2])
-async def test_a_batch_is_not_read_while_nothing_fits(peers):
+async def test_a_batch_is_not_read_far_beyond_what_fits(peers):
     async with Push(sndhwm=3, linger=0) as push:
         for number in range(peers):
             await push.connect(f"inproc://batch{number}")
-        assert push.send_many_nowait([[b"head", b"body"]] * 10) == 3 * peers
-        assert push.send_many_nowait([[b"head", b"body"], None]) == 0
+        messages = [[b"head", b"body"]] * (3 * peers + 1) + [None]
+        assert push.send_many_nowait(messages) == 3 * peers
+        assert push.send_many_nowait(messages[-2:]) == 0
 
 
 async def test_a_batch_fits_into_several_unlimited_queues():
@@ -136,8 +137,9 @@ async def test_conflate_keeps_only_the_newest_message_of_a_batch(sndhwm):
         assert await soon(pull.recv()) == b"3"
 
 
+@pytest.mark.parametrize("tail", [[], [None]])
 @pytest.mark.parametrize("peers", [1, 2])
-async def test_a_batch_continues_while_flushing_makes_room(peers):
+async def test_a_batch_continues_while_flushing_makes_room(peers, tail):
     async with Push(sndhwm=10, linger=0) as push, Pull() as first, Pull() as second:
         pulls = (first, second)[:peers]
         for number, pull in enumerate(pulls):
@@ -146,4 +148,6 @@ async def test_a_batch_continues_while_flushing_makes_room(peers):
         await push.send_many([b"ready"] * peers)
         for pull in pulls:
             assert await pull.recv() == b"ready"
-        assert push.send_many_nowait([b"x"] * 200) == 200
+        sent = push.send_many_nowait([b"x"] * 200 + tail)
+        # An invalid message ends the batch at the start of its slice, so that the count is not lost.
+        assert sent >= (180 if tail else 200)
