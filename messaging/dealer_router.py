@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from covey.errors import NoRoute, UsageError, WouldBlock
+from covey.marks import role
 from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
@@ -258,6 +259,7 @@ class Router(Probing, SendsHello, AddressedSender, Receiver[list[bytes]]):
         """Raise an error: a ROUTER needs an address; use `send_multipart_nowait([routing_id, data])`."""
         raise UsageError("a ROUTER needs a routing id; use send_multipart_nowait([routing_id, data])")
 
+    @role("sends")
     async def send_many(self, messages: Iterable[Sequence[Payload]]) -> int:
         """Send many messages, each in the form used by `send_multipart`, and return how many were sent."""
         count = 0

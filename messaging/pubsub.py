@@ -8,6 +8,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from covey.errors import SocketClosed, StateError, WouldBlock
+from covey.marks import role
 from covey.options import Option
 from covey.transports.link import Message
 from covey.transports.zmtp.shared_encoder import SharedEncoder
@@ -136,6 +137,7 @@ class Publisher(AddressedSender):
         """
         self._distribute_now(as_message(frames))
 
+    @role("sends")
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Send many messages and return how many were sent.
 
@@ -145,9 +147,13 @@ class Publisher(AddressedSender):
         """
         count = 0
         for chunk in _in_chunks(messages):
-            await asyncio.sleep(0)
-            self._check_open()
-            await self._send_chunk(chunk)
+            if len(chunk) == 1:
+                # `covey.blocking` passes an iterator's messages singly, and yielding for each would be slow.
+                await self._send_individually(chunk[0])
+            else:
+                await asyncio.sleep(0)
+                self._check_open()
+                await self._send_chunk(chunk)
             count += len(chunk)
         return count
 

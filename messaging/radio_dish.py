@@ -165,6 +165,7 @@ class Radio(AddressedSender):
         if not self._distribute(message):
             raise WouldBlock("a receiver's queue is full")
 
+    @role("sends")
     async def send_many(self, messages: Iterable[Payload], group: str | bytes = "") -> int:
         """Send many messages to one group and return how many were sent.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -218,6 +218,48 @@ async def wrong_use(covey: Any, _: Path) -> None:
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda kind: kind.__name__)
 def test_both(run: Callable[..., None], scenario: Callable[..., Any], tmp_path: Path) -> None:
     run(scenario, tmp_path)
+
+
+async def sending_from_a_generator(covey: Any, sender_type: str, receiver_type: str) -> None:
+    def generate() -> Iterator[object]:
+        buffer = bytearray()
+        for body in (b"1", b"2", b"3"):
+            buffer[:] = body
+            yield [b"receiver", buffer] if sender_type == "Router" else buffer
+        raise LookupError
+
+    options = {"routing_id": b"receiver"} if receiver_type == "Dealer" else {}
+    async with getattr(covey, sender_type)() as sender, getattr(covey, receiver_type)(**options) as receiver:
+        await receiver.connect(await sender.bind("inproc://generator"))
+        await sender.wait_connected()
+        if receiver_type == "Sub":
+            receiver.subscribe(b"")
+            await sender.wait_subscribed()
+        elif receiver_type == "Dish":
+            receiver.join("")
+            await sender.wait_joined()
+        with pytest.raises(LookupError):
+            await sender.send_many(generate())
+        await sender.send_many([[b"receiver", b"end"] if sender_type == "Router" else b"end"])
+        for body in (b"1", b"2", b"3", b"end"):
+            assert await receiver.recv() == body
+
+
+@pytest.mark.parametrize("run", [on_asyncio, on_blocking])
+@pytest.mark.parametrize(
+    "types",
+    [
+        ("Push", "Pull"),
+        ("Scatter", "Gather"),
+        ("Pub", "Sub"),
+        ("XPub", "Sub"),
+        ("Radio", "Dish"),
+        ("Router", "Dealer"),
+    ],
+    ids="-".join,
+)
+def test_a_generator_may_reuse_its_buffer_and_fail(run: Callable[..., None], types: tuple[str, str]) -> None:
+    run(sending_from_a_generator, *types)
 
 
 def test_the_names_are_the_same() -> None:
