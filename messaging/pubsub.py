@@ -32,22 +32,26 @@ _CHUNK = 1024  # messages that a batch call sends before yielding to other tasks
 def _in_chunks(messages: Iterable[Payload | Sequence[Payload]]) -> Iterator[list[Message]]:
     """Yield the messages in lists of up to `_CHUNK`, in a form that the caller cannot change.
 
-    If an iterator fails, the messages that were taken from it are yielded before the error is raised.
+    If a message is invalid or an iterator fails, the earlier messages are yielded before the error is raised.
     """
     upcoming = iter(messages)
-    while True:
-        items = islice(upcoming, _CHUNK)
-        if isinstance(messages, (list, tuple)):
-            chunk = as_messages(list(items))
-        else:
-            chunk = []
+    if isinstance(messages, (list, tuple)):
+        while items := list(islice(upcoming, _CHUNK)):
             try:
-                # A generator may reuse its buffer, so each item is copied before the next one is taken.
-                for item in items:
-                    chunk.append(item if type(item) is bytes else any_message(item))
-            except Exception:
-                yield chunk
-                raise
+                chunk = as_messages(items)
+            except (TypeError, ValueError):
+                upcoming = iter(items)  # The loop below stops at the invalid message.
+                break
+            yield chunk
+    while True:
+        chunk = []
+        try:
+            # A generator may reuse its buffer, so each item is copied before the next one is taken.
+            for item in islice(upcoming, _CHUNK):
+                chunk.append(item if type(item) is bytes else any_message(item))
+        except Exception:
+            yield chunk
+            raise
         if not chunk:
             return
         yield chunk
@@ -141,7 +145,7 @@ class Publisher(AddressedSender):
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Send many messages and return how many were sent.
 
-        If an iterator raises an error or yields an invalid message, its earlier messages are still sent.
+        If a message is invalid or an iterator raises an error, the earlier messages are still sent.
 
         Cancel: the messages up to some point were sent, in order.
         """

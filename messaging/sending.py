@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from .option_types import Arguments
 
 _CHUNK = 1000
+_INVALID_MESSAGE = (TypeError, ValueError, NotSupportedByType)
+"""The errors that converting a message may raise."""
 
 Payload = bytes | bytearray | memoryview
 
@@ -168,12 +170,17 @@ class BalancedSender(Socket):
     async def send_many(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Queue many messages, each bytes-like or a sequence of frames; return how many were queued.
 
-        If an iterator raises an error or yields an invalid message, its earlier messages stay queued.
+        If a message is invalid or an iterator raises an error, the earlier messages stay queued.
 
         Cancel: the last message taken from `messages` was not queued; all earlier ones were.
         """
         if type(messages) is list and messages and type(messages[0]) is list:
-            return await self._send_batch(self._as_batch(messages))
+            try:
+                batch = self._as_batch(messages)
+            except _INVALID_MESSAGE:
+                pass  # The loop below stops at the invalid message.
+            else:
+                return await self._send_batch(batch)
         count = 0
         for data in messages:
             count += 1
@@ -225,7 +232,7 @@ class BalancedSender(Socket):
             items = list(islice(upcoming, max(1, room)))
             try:
                 batch = self._as_batch(items)
-            except (TypeError, ValueError, NotSupportedByType):
+            except _INVALID_MESSAGE:
                 if count:
                     return count  # Raising would hide how many messages were queued.
                 raise

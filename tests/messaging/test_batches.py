@@ -127,6 +127,21 @@ async def test_what_a_generator_yields_before_an_error_is_delivered(sender_type,
         assert [await soon(receiver.recv()) for _ in range(2)] == [b"1", b"2"]
 
 
+@pytest.mark.parametrize("count", [2, 1100])
+@pytest.mark.parametrize("frames", [[b"body"], [b"head", b"body"]])
+@pytest.mark.parametrize(("sender_type", "receiver_type"), [(Push, Pull), (Pub, Sub)])
+async def test_a_list_is_sent_up_to_its_invalid_message(sender_type, receiver_type, frames, count):
+    async with connected(sender_type(sndhwm=0), receiver_type()) as (sender, receiver):
+        if sender_type is Pub:
+            receiver.subscribe(b"")
+            await soon(sender.wait_subscribed())
+        with pytest.raises(TypeError):
+            await sender.send_many([frames] * count + [None, frames])
+        await sender.send(b"end")
+        received = [await soon(receiver.recv_multipart()) for _ in range(count + 1)]
+        assert received == [frames] * count + [[b"end"]]
+
+
 @pytest.mark.parametrize("sndhwm", [2, 1000])
 async def test_conflate_keeps_only_the_newest_message_of_a_batch(sndhwm):
     async with Push(conflate=True, sndhwm=sndhwm, linger=0) as push, Pull() as pull:
