@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timeouts
-from covey.timers import EarliestTimer
+from covey.timers import StallTimer
 
 from .headers import HEADER_HUB
 from .wifi import is_on_wifi
@@ -27,9 +27,7 @@ _UNHEARD_ON_WIFI = 2.1
 """Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there."""
 _MAX_ARRIVAL_STEPS = 2
 """Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
-_TICK = 0.1
-"""Seconds between a new node's checks for a stall, and by which a check must be late to show one. Only the lateness is
-discounted, so the deadlines pass even if the program blocks all the time."""
+_STALL_CHECK_INTERVAL = 0.1
 
 
 class DiscoveryDeadlines:
@@ -54,42 +52,33 @@ class DiscoveryDeadlines:
         """The slowest round trip to a node while it was about to enter."""
         self._reported_round_trip = 0.0
         self._recount_end = -inf
-        self._timer = EarliestTimer(self._tick)
-        self._tick_due = inf
-        """When the event loop should have run again; infinite unless the node is new."""
+        self._stall_timer = StallTimer(_STALL_CHECK_INTERVAL, self._postpone, until=self._new_until)
 
     def start(self, now: float) -> None:
         """Record that the node is about to announce itself."""
         self.started_at = now
         self.listed_at = now
-        self._tick()
+        self._stall_timer.start()
 
     def close(self) -> None:
         """Stop checking for stalls."""
-        self._timer.cancel()
-        self._tick_due = inf
+        self._stall_timer.stop()
 
     # -- stalls
 
     def now(self) -> float:
-        """Return the time to compare the deadlines with, after postponing them if the event loop has stalled.
-
-        This cannot be left to the timer, because a program that has blocked goes on before any timer runs.
-        """
+        """Return the time to compare the deadlines with, after postponing them if the event loop has stalled."""
         now = self._connections.clock()
-        stall = now - self._tick_due
-        if stall > _TICK:
-            self._tick_due = now
-            self.started_at += stall
-            self.listed_at += stall
-            self._connections.announcer.census.wanted_until += stall
+        self._stall_timer.check(now)
         return now
 
-    def _tick(self) -> None:
-        now = self.now()
-        is_new = now < self.started_at + timeouts.CENSUS.seconds
-        self._tick_due = now + _TICK if is_new else inf
-        self._timer.set(self._tick_due)
+    def _postpone(self, stall: float) -> None:
+        self.started_at += stall
+        self.listed_at += stall
+        self._connections.announcer.census.wanted_until += stall
+
+    def _new_until(self) -> float:
+        return self.started_at + timeouts.CENSUS.seconds
 
     # -- what extends them
 

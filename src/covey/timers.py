@@ -10,6 +10,9 @@ from math import inf
 from types import TracebackType
 from typing import Self
 
+_MIN_STALL = 0.1
+"""Seconds by which a timer must be late to show a stall."""
+
 
 class EarliestTimer:
     """A one-shot timer that keeps its earliest deadline, so that setting it repeatedly never postpones it.
@@ -80,6 +83,56 @@ class EarliestTimer:
         self._note_if_late()
         self.handle = None
         self._callback()
+
+
+class StallTimer:
+    """A periodic timer that measures stalls of the event loop by how late it runs.
+
+    Only the lateness counts, so up to `interval` of each stall goes unnoticed. A limit that is extended by the stalls
+    is therefore reached even if the program blocks all the time.
+
+    Args:
+        interval: seconds between checks.
+        on_stall: gets the length of each stall, in seconds.
+        until: returns the loop time after which the timer stops, so that an idle program can sleep.
+    """
+
+    def __init__(
+        self, interval: float, on_stall: Callable[[float], None], until: Callable[[], float]
+    ) -> None:
+        self._interval = interval
+        self._on_stall = on_stall
+        self._until = until
+        self._handle: asyncio.TimerHandle | None = None
+        self._due = inf
+
+    def start(self) -> None:
+        """Start the timer, unless it is running."""
+        if self._handle is None:
+            loop = asyncio.get_running_loop()
+            self._due = loop.time() + self._interval
+            self._handle = loop.call_at(self._due, self._tick)
+
+    def stop(self) -> None:
+        """Stop the timer until the next `start`."""
+        if self._handle is not None:
+            self._handle.cancel()
+        self._handle = None
+        self._due = inf
+
+    def check(self, now: float) -> None:
+        """Report a stall that has just ended. A program that has blocked goes on before any timer runs."""
+        stall = now - self._due
+        if stall > _MIN_STALL:
+            self._due = now
+            self._on_stall(stall)
+
+    def _tick(self) -> None:
+        now = asyncio.get_running_loop().time()
+        self.check(now)
+        self.stop()
+        if now < self._until():
+            self.start()
 
 
 class _Timeout(asyncio.Timeout):  # type: ignore[misc]  # It is final only for type checkers.
