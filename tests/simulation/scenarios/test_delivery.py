@@ -332,6 +332,20 @@ async def test_a_subscriber_that_dies_after_a_flush_is_lost_only_if_more_was_pub
     assert socket.lost_receivers == publishes_more
 
 
+@pytest.mark.parametrize("publishes_more", [False, True])
+@simulated
+async def test_a_confirmation_outlasts_a_reconnect(world, publishes_more):
+    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
+    subscriber.host.reset_connections()
+    await asyncio.sleep(2)
+    assert socket.table.subscribers
+    subscriber.kill()
+    if publishes_more:
+        await publisher.run(publisher.node.publish("t", 2, wait=True))
+    await publisher.exit()
+    assert socket.lost_receivers == publishes_more
+
+
 @simulated
 async def test_a_subscriber_that_confirms_and_dies_while_another_is_waited_for_is_not_lost(world):
     publisher, socket, (quick, slow) = await start_reliable_publisher(world, "ab")
