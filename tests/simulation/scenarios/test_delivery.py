@@ -484,6 +484,7 @@ async def test_a_queue_that_a_burst_has_filled_has_a_limited_reserve_for_kept_va
 ):
     monkeypatch.setattr("covey.mesh.topics.publishing.reserve._MAX_BYTES", 100_000)
     monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_BYTES", 100_000)
+    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.KERNEL_BYTES", 2_000_000)
     lan, streams = world.link(), [[], [], []]
 
     async def read(node, states):
@@ -494,7 +495,7 @@ async def test_a_queue_that_a_burst_has_filled_has_a_limited_reserve_for_kept_va
 
     async def publish(node):
         for _ in range(100):
-            await node.publish("t", bytes(20_000))
+            await node.publish("t", bytes(2000))
             await asyncio.sleep(0.01)
         assert node.statistics().multicast_subscribers == len(streams) * multicast
         dropped = node.statistics().publish_dropped
