@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import groupby
-from operator import itemgetter
 from typing import Any
 
 from covey.errors import MessageTooLarge
@@ -34,20 +33,27 @@ def encode_message(
 
 
 def encode_runs(
-    values: list[Any], encoding: EncodingName | None, properties: Mapping[str, str] | None
+    values: Iterable[Any], encoding: EncodingName | None, properties: Mapping[str, str] | None
 ) -> list[tuple[int, list[bytes]]]:
     """Encode several messages, and group consecutive ones that have the same encoding byte.
 
     Raises:
         TypeError, MessageTooLarge: as `encode_message`, for any of them.
     """
-    if set(map(type, values)) == {bytes}:
-        kind, head = encode_message(b"", encoding, properties)  # The properties precede the data.
-        contents = [head + value for value in values] if head else values
-        runs = [(kind, contents)]
-    else:
-        encoded = [encode_message(value, encoding, properties) for value in values]
-        runs = [(kind, [content for _, content in run]) for kind, run in groupby(encoded, key=itemgetter(0))]
+    runs: list[tuple[int, list[bytes]]] = []
+    for value_type, group in groupby(values, key=type):
+        if value_type is bytes:
+            kind, head = encode_message(b"", encoding, properties)  # The properties precede the data.
+            data = list(group)
+            runs.append((kind, [head + value for value in data] if head else data))
+            continue
+        # Each value is encoded before the next is read, because a generator may change and yield it again.
+        for value in group:  # noqa: B031 - the other use is in the branch above
+            kind, content = encode_message(value, encoding, properties)
+            if runs and runs[-1][0] == kind:
+                runs[-1][1].append(content)
+            else:
+                runs.append((kind, [content]))
     # All are checked with their properties before the first is published, so that an error leaves nothing half done.
     for _, contents in runs:
         _check_size(max(map(len, contents)))

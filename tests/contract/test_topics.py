@@ -54,6 +54,21 @@ async def test_messages_of_all_kinds_arrive_once_and_in_order(mesh):
     )
 
 
+async def test_a_generator_may_yield_the_same_buffer_again(mesh):
+    def refilled():
+        buffer = bytearray(1)
+        for number in range(3):
+            buffer[0] = number
+            yield buffer
+
+    reader, writer = await mesh.pair("reader", "writer")
+    async with reader.subscribe("t") as messages:
+        await writer.wait_subscribed("t", timeout=60)
+        for encoding in (None, "bytes"):
+            await writer.publish_many("t", refilled(), encoding=encoding)
+            assert await values(messages, 3) == [b"\0", b"\1", b"\2"]
+
+
 async def test_kept_values_come_first_and_only_once(mesh):
     reader, writer = await mesh.pair("reader", "writer")
     for number in range(3):

@@ -40,8 +40,13 @@ def encode_data(arguments: tuple[Any, ...], options: dict[str, Any]) -> tuple[An
 
 def encode_values(arguments: dict[str, Any]) -> None:
     """Read and encode the argument `values`."""
-    values = arguments["values"]
-    arguments["values"] = list(values if arguments.get("encoding") else map(encode_early, values))
+    convert = _copy_buffer if arguments.get("encoding") else encode_early
+    arguments["values"] = list(map(convert, arguments["values"]))
+
+
+def _copy_buffer(value: object) -> object:
+    """Return a mutable buffer as bytes, because a generator may fill it again."""
+    return bytes(value) if isinstance(value, (bytearray, memoryview)) else value
 
 
 def encode_jobs(arguments: dict[str, Any]) -> None:
