@@ -10,7 +10,6 @@ import pytest
 import covey.blocking as covey
 from covey.blocking.signals import Lock
 from covey.security.mechanism import AuthenticationReply
-from tests.blocking.test_hosts import run
 from tests.waiting import blocking_until
 
 SECRET = covey.Secret.generate()
@@ -189,28 +188,3 @@ def test_a_call_that_was_cancelled_behind_a_blocking_handler_does_not_start(node
         user.call("block", 3, timeout=60)
         blocking_until(lambda: not service.tasks)
     assert started == [1, 3]
-
-
-@pytest.mark.integration
-def test_a_task_of_the_application_cleans_up_before_the_program_ends():
-    program = """
-import asyncio, threading, time
-import covey.blocking as covey
-from covey.blocking import coroutines
-coroutines._STOP_TIMEOUT = 60
-started, tasks = threading.Event(), []
-async def write_log():
-    try:
-        started.set()
-        await asyncio.sleep(3600)
-    finally:
-        time.sleep(0.5)
-        print("flushed")
-async def callback(_):
-    tasks.append(asyncio.create_task(write_log()))
-node = covey.Node(secret=covey.Secret.generate(), interface="lo").open()
-node.subscribe("t", own=True).on_message(callback)
-node.publish("t", 1)
-started.wait()
-"""
-    assert "flushed" in run(program)

@@ -123,3 +123,40 @@ def test_last_words_of_a_program_that_ends_inside_its_block(tmp_path, end, statu
         assert {messages.next(timeout=60).topic for _ in expected} == expected
         with pytest.raises(TimeoutError):
             messages.next(timeout=0.1)
+
+
+def test_a_task_of_the_application_cleans_up_before_the_program_ends():
+    program = """
+import asyncio, threading, time
+import covey.blocking as covey
+from covey.blocking import coroutines
+coroutines._STOP_TIMEOUT = 60
+started, tasks = threading.Event(), []
+async def write_log():
+    try:
+        started.set()
+        await asyncio.sleep(3600)
+    finally:
+        time.sleep(0.5)
+        print("flushed")
+async def callback(_):
+    tasks.append(asyncio.create_task(write_log()))
+node = covey.Node(secret=covey.Secret.generate(), interface="lo").open()
+node.subscribe("t", own=True).on_message(callback)
+node.publish("t", 1)
+started.wait()
+"""
+    assert "flushed" in run(program)
+
+
+def test_a_socket_that_has_closed_with_an_unsent_batch_is_collected_quietly():
+    program = """
+import gc, time
+import covey.blocking as covey
+with covey.Push(linger=0) as push:
+    push._fast.put(b"unsent")
+del push
+gc.collect()
+time.sleep(0.2)
+"""
+    run(program)

@@ -526,6 +526,8 @@ class BlockingSocket(Generic[S]):
 
     async def drain(self, limit: int) -> bool:
         """Hand the batch to the socket; return whether it was accepted within `limit` milliseconds."""
+        if self.socket.closed:  # A `with` block has ended before the batch was sent.
+            return not self.batch
         self._send_batch()
         if self.batch and limit:
             try:
