@@ -87,8 +87,6 @@ def test_shell_blocks_have_no_comments() -> None:
     """An interactive zsh, the default on macOS, takes a pasted comment for arguments or a command."""
     comments = []
     for page, text in PAGES.items():
-        if page.name == "CONTRIBUTING.md":
-            continue
         for language, code in _CODE.findall(text):
             is_script = code.startswith("#!")
             if language in ("sh", "console") and not is_script:
