@@ -48,7 +48,7 @@ def encode_runs(
             runs.append((kind, [head + value for value in data] if head else data))
             continue
         # Each value is encoded before the next is read, because a generator may change and yield it again.
-        for value in group:  # noqa: B031 - the other use is in the branch above
+        for value in group:
             kind, content = encode_message(value, encoding, properties)
             if runs and runs[-1][0] == kind:
                 runs[-1][1].append(content)
