@@ -1,4 +1,4 @@
-"""Generates a publisher with subscribers, and checks the promises of multicast against a run without it.
+"""Generates a publisher with subscribers, and checks the promises of multicast.
 
 python -m tests.simulation.fan_out 100 200     seeds 100 to 199
 python -m tests.simulation.fan_out 137 -v      one seed, with its scenario and the publisher's log
@@ -370,13 +370,15 @@ async def _compute(seconds):
 
 
 def compare(scenario):
-    """Run a scenario with and without multicast. Return the first run, and the promises that it has broken."""
-    tested, control = (run(scenario, multicast=multicast) for multicast in (True, False))
+    """Return a run with multicast, and the promises that it has broken. Late messages are compared with TCP's."""
+    tested = run(scenario, multicast=True)
+    control = None
     faults = []
     for index, traits in enumerate(scenario.subscribers):
         outcome = tested.outcomes[index]
         found = [*_losses(traits, outcome, tested), *_late_returns(scenario, traits, outcome, tested)]
-        if traits.is_healthy:
+        if traits.is_healthy and not _is_punctual(scenario, outcome):
+            control = control or run(scenario, multicast=False)
             found += _delays(scenario, outcome, control)
         faults += [f"s{index} {fault}" for fault in found]
     return tested, faults
@@ -424,6 +426,19 @@ def _late_returns(scenario, traits, outcome, tested):
             if outcome.arrival(topic, number) > due and was_member and has_stayed:
                 yield f"was still in the feed 2 s after the others got message {number} of {topic}"
                 return
+
+
+def _is_punctual(scenario, outcome):
+    """Return whether all messages would be in time even if TCP delivered each as soon as it is due to be published."""
+    for stream in scenario.streams:
+        numbers = outcome.numbers.get(stream.topic)
+        if not numbers:
+            continue
+        for number in range(numbers[0], numbers[-1] + 1):
+            due = stream.start + number // stream.burst * stream.interval
+            if outcome.arrival(stream.topic, number) - due > MAX_DELAY:
+                return False
+    return True
 
 
 def _delays(scenario, outcome, control):
