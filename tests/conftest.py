@@ -335,6 +335,8 @@ def _blockbuster() -> BlockBuster:
         "covey.tools.bench.multicast.segment",
     ]
     blockbuster = BlockBuster("covey", excluded_modules=excluded)
+    modules = [import_module(name) for name in excluded]
+    excluded_paths = tuple(getattr(module, "__path__", [module.__file__])[0] for module in modules)
     for function in blockbuster.functions.values():
         # The constructor of `Node` reads this machine's membership, and warnings list the others.
         function.can_block_in("environment.py", "resolve_trust")
@@ -346,21 +348,24 @@ def _blockbuster() -> BlockBuster:
         function.can_block_in("system/linux_interfaces.py", "_is_wifi_in_sysfs")  # sysfs is not on a disk.
         # Loops in two threads may import the same module at once.
         function.can_block_in("<frozen importlib._bootstrap>", ("acquire", "release"))
-        function.can_block_predicate = _or_outside_covey(function.can_block_predicate)
+        function.can_block_predicate = _or_outside_covey(function.can_block_predicate, excluded_paths)
     return blockbuster
 
 
-def _or_outside_covey(can_block: Callable[..., bool]) -> Callable[..., bool]:
-    """Let the tests' own calls pass early. blockbuster would compare every frame with every exemption."""
+def _or_outside_covey(can_block: Callable[..., bool], excluded: tuple[str, ...]) -> Callable[..., bool]:
+    """Let calls pass early that no checked module makes. blockbuster would compare each frame with each exemption."""
     folder = covey.__path__[0]
 
     def predicate(*arguments: object, **options: object) -> bool:
         if can_block(*arguments, **options):
             return True
         frame = sys._getframe()
-        while frame and not frame.f_code.co_filename.startswith(folder):
+        while frame:
+            path = frame.f_code.co_filename
+            if path.startswith(folder) and not path.startswith(excluded):
+                return False
             frame = frame.f_back
-        return frame is None
+        return True
 
     return predicate
 
