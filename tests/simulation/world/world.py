@@ -17,6 +17,7 @@ from .hosts import Host
 from .loop import BOOT_TIME, Loop
 from .network import Link, Network, Rule
 from .routers import Router
+from .scheduling import long_time_slices
 from .system import simulated_system
 
 _CLEANUP_ROUNDS = 20
@@ -115,7 +116,7 @@ class World:
             async with asyncio.timeout(time_limit):
                 return await scenario(self)
 
-        with _repeatable(self.seed), simulated_system(self):
+        with long_time_slices(), _seeded(self.seed), _without_collections(), simulated_system(self):
             try:
                 return self.loop.run_until_complete(limited())
             finally:
@@ -154,15 +155,22 @@ class World:
 
 
 @contextmanager
-def _repeatable(seed):
+def _seeded(seed):
     state = random.getstate()
-    was_collecting = gc.isenabled()
     random.seed(seed)
-    gc.disable()
     try:
         yield
     finally:
         random.setstate(state)
+
+
+@contextmanager
+def _without_collections():
+    was_collecting = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
         if was_collecting:
             gc.enable()
 
@@ -182,6 +190,7 @@ def simulated(test=None, *, seed=0, time_limit=86400.0):
     if test is None:
         return functools.partial(simulated, seed=seed, time_limit=time_limit)
 
+    @_without_collections()  # One collection then frees the world. An earlier one would only traverse it.
     def run(**arguments):
         world = World(arguments.get("seed", seed))
         try:
