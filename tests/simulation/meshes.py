@@ -86,19 +86,19 @@ class Mesh:
 
     def missing(self, members=None):
         """Return the pairs of members of which the first does not list the second as alive."""
-        members = members or self.running
-        alive = {one: {p.uuid for p in one.node.peers() if p.liveness == "alive"} for one in members}
-        return [
-            (one.name, other.name)
-            for one in members
-            for other in members
-            if one is not other and other.node.uuid not in alive[one]
-        ]
+        return list(self._missing(members or self.running))
+
+    def _missing(self, members):
+        for one in members:
+            alive = {peer.uuid for peer in one.node.peers() if peer.liveness == "alive"}
+            for other in members:
+                if one is not other and other.node.uuid not in alive:
+                    yield one.name, other.name
 
     async def heals(self, within=10.0, members=None):
         """Assert that all members list each other in time."""
         deadline = self.world.now + within
-        while self.missing(members) and self.world.now < deadline:  # noqa: ASYNC110 - virtual time
+        while any(self._missing(members or self.running)) and self.world.now < deadline:  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         assert not self.missing(members), self.missing(members)
 
