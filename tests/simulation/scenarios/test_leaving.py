@@ -74,6 +74,7 @@ async def visit(options, programs, cue, patience):
     ("layout", "has_udp"), [("link", True), ("routed", True), ("routed", False), ("nat", True)]
 )
 @pytest.mark.parametrize("mode", ["open", "secret", "authority"])
+@pytest.mark.usefixtures("short_secret_chain")
 @simulated
 async def test_a_node_leaves_while_it_meets_its_peers(world, tmp_path, layout, has_udp, mode):
     random, security, mesh = world.random, MODES[mode](tmp_path), Mesh(world, layout, mesh=MESH)

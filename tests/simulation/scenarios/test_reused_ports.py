@@ -8,7 +8,11 @@ import covey
 from tests.simulation import UDP, simulated
 from tests.simulation.explorer.security import MESH, MODES
 
-pytestmark = [pytest.mark.integration, pytest.mark.parametrize("mode", MODES)]
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.parametrize("mode", MODES),
+    pytest.mark.usefixtures("short_secret_chain"),
+]
 
 
 @pytest.fixture

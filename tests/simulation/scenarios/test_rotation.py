@@ -11,7 +11,7 @@ from tests.simulation import simulated
 from tests.simulation.explorer.security import MESH, Certificates, SharedSecret
 from tests.simulation.meshes import Mesh, is_syn
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("short_secret_chain")]
 
 
 @simulated
