@@ -92,18 +92,12 @@ class Barrier:
             return False
         if not subscriber.has_acks:  # An older node confirms nothing, so only its connection can tell.
             return subscriber.backlog.is_behind or has_unsent(pipe)
-        if self._only_reliable and self._has_confirmed_everything(subscriber):
-            return False  # Asking again would report a loss if its process has been stopped since then.
         if subscriber not in self._tokens:
             # The acknowledgement covers only what precedes the request.
             subscriber.release_held()
             subscriber.report_losses()
             self._tokens[subscriber] = subscriber.request_ack()
         return subscriber.acknowledged < self._tokens[subscriber]
-
-    def _has_confirmed_everything(self, subscriber: TopicSubscriber) -> bool:
-        # A new subscription gets messages although nothing more was published.
-        return subscriber.has_acknowledged_catch_ups and not self._table.may_lack_reliable(subscriber)
 
 
 async def wait_while_progressing(

@@ -11,7 +11,6 @@ import pytest
 from msgspec.structs import replace
 
 import covey
-from covey.mesh.topics.publishing.draining import STALL_TIMEOUT
 from covey.mesh.topics.subscribing.requests import Requests
 from covey.mesh.topics.subscribing.source import _CLOCK_INTERVAL
 from tests.simulation import TCP, simulated
@@ -345,34 +344,6 @@ async def test_a_confirmation_outlasts_a_reconnect(world, publishes_more):
         await publisher.run(publisher.node.publish("t", 2, wait=True))
     await publisher.exit()
     assert socket.lost_receivers == publishes_more
-
-
-@pytest.mark.parametrize("publishes_more", [False, True])
-@simulated
-async def test_a_subscriber_that_is_stopped_after_a_flush_is_waited_for_only_if_more_was_published(
-    world, publishes_more
-):
-    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
-    subscriber.stop()
-    if publishes_more:
-        await publisher.run(publisher.node.publish("t", 2, wait=True))
-    stopped_at = world.now
-    await publisher.exit()
-    assert socket.lost_receivers == publishes_more
-    assert (world.now - stopped_at > STALL_TIMEOUT) == publishes_more
-
-
-@simulated
-async def test_a_leaving_publisher_waits_for_a_catch_up_that_began_after_a_flush(world):
-    publisher, _, (subscriber,) = await start_reliable_publisher(world, "a")
-    for number in range(20):
-        await publisher.run(publisher.node.publish(f"map/{number}", bytes(30_000), keep=True, wait=True))
-    await publisher.run(publisher.node.flush())
-    subscriber.host.interface.bandwidth = 100_000
-    _, received = await listen(subscriber, "map/")
-    await asyncio.sleep(0.1)
-    await publisher.exit()
-    assert len(received) == 20
 
 
 @simulated
