@@ -347,6 +347,20 @@ async def test_a_confirmation_outlasts_a_reconnect(world, publishes_more):
 
 
 @simulated
+async def test_a_leaving_publisher_waits_through_a_brief_outage_even_after_a_flush(world):
+    publisher, _, (subscriber,) = await start_reliable_publisher(world, "a")
+    await publisher.run(publisher.node.last_words("t", "crashed"))
+    _, received = await listen(subscriber, "t")
+    await asyncio.sleep(1)
+    await publisher.run(publisher.node.flush())
+    subscriber.host.unplug()
+    asyncio.get_running_loop().call_later(2, subscriber.host.plug)
+    await publisher.exit()
+    await asyncio.sleep(10)
+    assert [message.value for message in received] == []
+
+
+@simulated
 async def test_a_subscriber_that_confirms_and_dies_while_another_is_waited_for_is_not_lost(world):
     publisher, socket, (quick, slow) = await start_reliable_publisher(world, "ab")
     slow.host.interface.bandwidth = 100_000
