@@ -6,8 +6,10 @@ import asyncio
 import base64
 import os
 import shutil
+import subprocess
 import tempfile
-from contextlib import AsyncExitStack
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 from types import TracebackType
@@ -16,18 +18,36 @@ from typing import Any, Self
 import aiohttp
 
 from tests.conftest import missing
+from tests.waiting import blocking_until
 
-__all__ = ["Browser", "Page"]
+__all__ = ["Browser", "Page", "running_chromium"]
 
+_UNUSED_FEATURES = (
+    # Chromium renders parts of its own window as web pages, even if it is headless.
+    "InitialWebUI",
+    "PreloadTopChromeWebUI",
+    "WebUIOmniboxAimPopup",
+    "WebUIOmniboxFullPopup",
+    "WebUIOmniboxPopup",
+    "WebUIReloadButton",
+    # This one starts a process in advance for the next tab.
+    "SpareRendererForSitePerProcess",
+)
 _OPTIONS = (
-    *(
-        "--headless",
-        "--disable-gpu",
-        "--no-first-run",
-        "--disable-background-networking",
-        "--hide-scrollbars",
-    ),
-    *("--disable-component-update", "--disable-sync", "--disable-quic", "--remote-debugging-port=0"),
+    "--headless",
+    "--no-first-run",
+    "--hide-scrollbars",
+    "--remote-debugging-port=0",
+    "--disable-background-networking",
+    "--disable-component-extensions-with-background-pages",
+    "--disable-component-update",
+    "--disable-default-apps",
+    "--disable-extensions",
+    "--disable-gpu",
+    "--disable-quic",
+    "--disable-software-rasterizer",
+    "--disable-sync",
+    f"--disable-features={','.join(_UNUSED_FEATURES)}",
 )
 
 
@@ -115,41 +135,47 @@ class Page:
         await asyncio.to_thread(path.write_bytes, base64.b64decode(taken["data"]))
 
 
-class Browser:
-    """A Chromium process, as an async context manager."""
+@contextmanager
+def running_chromium() -> Iterator[int]:
+    """Run Chromium, and yield its DevTools port. Skip the test if it is not installed."""
+    path = shutil.which("chromium")
+    if path is None:
+        missing("no chromium")
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
+        sandbox = ["--no-sandbox"] if os.geteuid() == 0 else []
+        command = [str(path), *_OPTIONS, *sandbox, f"--user-data-dir={directory}", "about:blank"]
+        port_file = Path(directory) / "DevToolsActivePort"
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+            try:
+                blocking_until(lambda: port_file.exists() and port_file.read_text())
+                yield int(port_file.read_text().split()[0])
+            finally:
+                process.terminate()
 
-    def __init__(self) -> None:
+
+class Browser:
+    """The tabs of one test in a running Chromium, as an async context manager."""
+
+    def __init__(self, port: int) -> None:
+        self._url = f"http://127.0.0.1:{port}/json"
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
-        """Start Chromium; skip the test if it is not installed."""
-        path = shutil.which("chromium")
-        if path is None:
-            missing("no chromium")
-        async with AsyncExitStack() as stack:
-            directory = stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
-            sandbox = ["--no-sandbox"] if os.geteuid() == 0 else []
-            command = [str(path), *_OPTIONS, *sandbox, f"--user-data-dir={directory}", "about:blank"]
-            quiet = asyncio.subprocess.DEVNULL
-            process = await asyncio.create_subprocess_exec(*command, stdout=quiet, stderr=quiet)
-            stack.push_async_callback(process.wait)
-            stack.callback(process.terminate)
-            self._port = await _port(Path(directory) / "DevToolsActivePort")
-            self._tasks = await stack.enter_async_context(asyncio.TaskGroup())
-            self._client = await stack.enter_async_context(aiohttp.ClientSession())
-            self._stack = stack.pop_all()
+        self._tasks = await self._stack.enter_async_context(asyncio.TaskGroup())
+        self._client = await self._stack.enter_async_context(aiohttp.ClientSession())
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """End it."""
+        """Close the tabs."""
         await self._stack.__aexit__(kind, error, trace)
 
     async def open(self, url: str, width: int = 1440, height: int = 900) -> Page:
         """Open a page in a tab of its own."""
-        async with self._client.put(f"http://127.0.0.1:{self._port}/json/new?about:blank") as answer:
+        async with self._client.put(f"{self._url}/new?about:blank") as answer:
             target = await answer.json()
+        self._stack.push_async_callback(self._close_tab, target["id"])
         socket = await self._client.ws_connect(target["webSocketDebuggerUrl"], max_msg_size=0)
         self._stack.push_async_callback(socket.close)
         page = Page(socket)
@@ -161,11 +187,6 @@ class Browser:
         await page.loaded.wait()
         return page
 
-
-async def _port(path: Path) -> int:
-    """Return the DevTools port once Chromium has written it."""
-    async with asyncio.timeout(60):
-        while True:
-            if await asyncio.to_thread(path.exists) and (text := await asyncio.to_thread(path.read_text)):
-                return int(text.split()[0])
-            await asyncio.sleep(0.05)
+    async def _close_tab(self, target: str) -> None:
+        async with self._client.get(f"{self._url}/close/{target}") as answer:
+            answer.raise_for_status()

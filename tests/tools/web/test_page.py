@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -21,10 +21,10 @@ from covey.tools.web.server import StatusPage
 from covey.tools.web.status import Status
 from tests.conftest import missing
 from tests.tools.fakes import peer
-from tests.tools.web.browser import Browser, Page
+from tests.tools.web.browser import Browser, Page, running_chromium
 from tests.tools.web.fakes import WatchingNode, fake_mesh, published
 
-pytestmark = pytest.mark.interop
+pytestmark = [pytest.mark.interop, pytest.mark.xdist_group("chromium")]
 AXE = Path(__file__).parents[3] / "build/js/node_modules/axe-core/axe.min.js"
 FIND_FAULTS = """
     axe.run({resultTypes: ["violations"]}).then(({violations}) =>
@@ -52,10 +52,17 @@ WIDTHS = (390, 820, 1440)
 VIEWS = ("map", "topics", "nodes", "services", "offers", "events", "refusals", "interfaces")
 
 
+@pytest.fixture(scope="module")
+def devtools_port() -> Iterator[int]:
+    """The tests can share one Chromium, because the page stores nothing in it."""
+    with running_chromium() as port:
+        yield port
+
+
 @pytest.fixture
-async def browser() -> AsyncIterator[Browser]:
-    async with Browser() as running:
-        yield running
+async def browser(devtools_port: int) -> AsyncIterator[Browser]:
+    async with Browser(devtools_port) as tabs:
+        yield tabs
 
 
 def serve(node: Any, *, show_values: bool = True, port: int = 0, **options: float) -> StatusPage:
