@@ -4,8 +4,10 @@ The server's only argument is the descriptor of a socket. A request is a JSON ob
 program's standard streams, and a pipe that receives two lines, its process ID and its exit status.
 """
 
+import atexit
 import ctypes
 import gc
+import io
 import json
 import os
 import runpy
@@ -19,6 +21,10 @@ from types import ModuleType
 _MODULES = (
     "covey.mesh.node",
     "covey.mesh.runtime",
+    "covey.mesh.trust.secret",
+    "covey.discovery.beacon.sealed",
+    "covey.security.mesh_trust",
+    "covey.tools.commands.agent",
     "covey.tools.main",
     "covey.tools.options",
     "covey.tools.input",
@@ -29,13 +35,23 @@ _SET_PARENT_DEATH_SIGNAL = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
+def forget_packages(names):
+    """Spare third-party modules the clean-up at exit, for which a child would copy the memory that it shares."""
+    for name in names:
+        sys.modules.pop(name, None)
+
+
 def import_modules():
+    third_party = []
+    atexit.register(forget_packages, third_party)  # The first handler runs last.
     preload = import_module("covey.mesh.preload")
     for name in (*_MODULES, *preload.CONNECTING, *preload.PROTECTED, *preload.MDNS):
         import_module(name)
     for name in _PACKAGES:
         with suppress(ImportError):
             import_module(name)
+    cleaned_up = {"__main__", "covey", *sys.stdlib_module_names}
+    third_party.extend(name for name in sys.modules if name.partition(".")[0] not in cleaned_up)
     gc.freeze()  # A collection would make each child copy the memory that it shares.
 
 
@@ -81,11 +97,31 @@ def enter_host(pid):
     _libc.prctl(_SET_PARENT_DEATH_SIGNAL, signal.SIGKILL, 0, 0, 0)
 
 
+def reopen_streams():
+    """Create the standard streams as Python does at its start. The old ones remember the server's kind of file."""
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        old = getattr(sys, name)
+        is_buffered = name == "stdin" or not old.write_through
+        binary = open(number, f"{old.mode}b", -1 if is_buffered else 0, closefd=False)  # noqa: SIM115
+        stream = io.TextIOWrapper(
+            binary,
+            old.encoding,
+            old.errors,
+            newline="\n",
+            line_buffering=not old.write_through and (name == "stderr" or binary.isatty()),
+            write_through=old.write_through,
+        )
+        stream.mode = old.mode
+        setattr(sys, name, stream)
+        setattr(sys, f"__{name}__", stream)
+
+
 def become(request, descriptors):
     os.setsid()
     for number, descriptor in enumerate(descriptors[:3]):
         os.dup2(descriptor, number)
         os.close(descriptor)
+    reopen_streams()
     with open(descriptors[3], "w") as report:
         print(os.getpid(), file=report)
     enter_host(request["host"])

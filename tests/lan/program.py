@@ -12,13 +12,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from .forking import ForkedProcess, can_fork
+from .forking import LINE_LIMIT, ForkedProcess, can_fork
 from .isolation import is_isolated
 
 __all__ = ["Completed", "Program", "ProgramFailed"]
-
-_LINE_LIMIT = 1 << 24
-"""Maximum line length in bytes."""
 
 
 class ProgramFailed(AssertionError):
@@ -56,7 +53,7 @@ class Program:
             stdout=asyncio.subprocess.PIPE,
             stderr=errors,
             env=env,
-            limit=_LINE_LIMIT,
+            limit=LINE_LIMIT,
             start_new_session=True,
         )
         return cls(argv, process, errors)
@@ -72,9 +69,8 @@ class Program:
     async def fork(cls, host: int, argv: Sequence[str], env: Mapping[str, str], cwd: str) -> Program:
         """Start a Python program with covey already imported, in the namespaces of the process `host`."""
         errors = tempfile.TemporaryFile()  # noqa: SIM115 - closed by close()
-        process = await ForkedProcess.start(
-            argv, host=host, cwd=cwd, env=env, stderr=errors.fileno(), limit=_LINE_LIMIT
-        )
+        streams = [asyncio.subprocess.PIPE, asyncio.subprocess.PIPE, errors.fileno()]
+        process = await ForkedProcess.start(argv, host=host, cwd=cwd, env=env, streams=streams)
         return cls(argv, process, errors)
 
     @property
