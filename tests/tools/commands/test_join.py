@@ -9,6 +9,7 @@ import shutil
 import stat
 import time
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,6 +18,7 @@ import pytest
 
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.security.curve.keys import load_public_key
+from covey.security.trust.announcement_secrets import EpochSecret
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
@@ -40,6 +42,21 @@ class Outcome:
         """Its output, parsed as JSON."""
         found: dict[str, Any] = json.loads(self.output)
         return found
+
+
+@pytest.fixture(autouse=True)
+def remembered_chains(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Compute an authority's chain of 65,536 hashes once in a test, instead of once for each command."""
+    chain_back_to = EpochSecret.chain_back_to
+
+    @cache
+    def whole_chain(number: int, value: bytes) -> list[bytes]:
+        return chain_back_to(EpochSecret(number, value), 0)
+
+    def remembered(secret: EpochSecret, number: int) -> list[bytes]:
+        return whole_chain(secret.number, secret.value)[: secret.number - number + 1]
+
+    monkeypatch.setattr(EpochSecret, "chain_back_to", remembered)
 
 
 @pytest.fixture
