@@ -15,6 +15,7 @@ import pytest
 
 import covey
 from covey.draining import drain
+from tests.lan.forking import python_process
 from tests.mqtt.helpers import Client
 from tests.ports import free_port
 from tests.tools.cli import covey_command, covey_environment
@@ -94,20 +95,15 @@ class Scene:
         self.process = None
 
     async def start(self, *command):
-        self.process = await asyncio.create_subprocess_exec(
-            *command,
-            stdout=asyncio.subprocess.DEVNULL,
-            stderr=asyncio.subprocess.PIPE,
-            cwd=self.folder,
-            env=covey_environment(),
+        self.process = await self.stack.enter_async_context(
+            python_process(command, covey_environment(), stderr=asyncio.subprocess.PIPE, cwd=self.folder)
         )
-        self.stack.push_async_callback(self.process.wait)
-        self.stack.callback(lambda: self.process.returncode is None and self.process.kill())
 
     async def start_program(self, text):
-        await self.start(
-            sys.executable, "-c", PRELUDE + text, self.node.mesh, self.interface, self.drain_time
-        )
+        # The order of the handlers that close a node at exit depends on the imports, so this needs a new interpreter.
+        is_closed_at_exit = ".open()" in text
+        python = [sys.executable, "-B"] if is_closed_at_exit else [sys.executable]
+        await self.start(*python, "-c", PRELUDE + text, self.node.mesh, self.interface, self.drain_time)
 
     async def start_command(self, verb, *words, ready=b""):
         options = ("--mesh", self.node.mesh, "--interface", self.interface, "--drain", self.drain_time)

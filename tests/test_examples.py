@@ -25,7 +25,7 @@ EXAMPLES = ROOT / "examples"
 
 
 async def start(name: str, *arguments: str) -> Program:
-    return await Program.start([], [sys.executable, str(EXAMPLES / name), *arguments], environment())
+    return await Program.start_python([sys.executable, str(EXAMPLES / name), *arguments], environment())
 
 
 @pytest.mark.integration

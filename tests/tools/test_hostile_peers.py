@@ -18,8 +18,8 @@ import pytest
 
 import covey
 from covey.errors import ServiceError
-from covey.tools import children
 from covey.tools.main import VERBS
+from tests.lan.forking import python_process
 from tests.lan.host import environment
 from tests.tools.cli import covey_command
 
@@ -163,14 +163,18 @@ async def result_of(run: Run, folder: Path) -> tuple[str, str]:
     if run.on_terminal:
         fcntl.ioctl(inside, termios.TIOCSWINSZ, struct.pack("4H", 50, 250, 0, 0))
     (folder / "jobs").write_text("job\n")
-    with (folder / "jobs").open() as jobs, tempfile.TemporaryFile() as notices:
-        process = await asyncio.create_subprocess_exec(
-            *covey_command(*words),
-            stdin=inside if run.on_terminal else jobs,
-            stdout=inside,
-            stderr=inside if run.on_terminal else notices,
-            env=environment({"TERM": "xterm"}),
-            start_new_session=True,
+    async with AsyncExitStack() as stack:
+        jobs = stack.enter_context((folder / "jobs").open())
+        notices = stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 - the stack closes it
+        stack.callback(os.close, outside)
+        process = await stack.enter_async_context(
+            python_process(
+                covey_command(*words),
+                environment({"TERM": "xterm"}),
+                stdin=inside if run.on_terminal else jobs.fileno(),
+                stdout=inside,
+                stderr=inside if run.on_terminal else notices.fileno(),
+            )
         )
         os.close(inside)
         shown, has_ended = bytearray(), asyncio.Event()
@@ -180,18 +184,14 @@ async def result_of(run: Run, folder: Path) -> tuple[str, str]:
                 if data := os.read(outside, 1 << 16):
                     shown.extend(data)
                     if run.until and run.until.encode() in shown and process.returncode is None:
-                        os.kill(process.pid, signal.SIGINT)
+                        process.send_signal(signal.SIGINT)
                     return
             asyncio.get_running_loop().remove_reader(outside)
             has_ended.set()
 
         asyncio.get_running_loop().add_reader(outside, read)
-        try:
-            async with asyncio.timeout(TIMEOUT):
-                await has_ended.wait()
-        finally:
-            await children.kill(process)
-            os.close(outside)
+        async with asyncio.timeout(TIMEOUT):
+            await has_ended.wait()
         notices.seek(0)
         return shown.decode(), notices.read().decode()
 

@@ -61,7 +61,7 @@ async def test_other_machines_send_passwords_in_clear_text_only_with_plain(lan, 
     secret = Secret.generate()
     await asyncio.to_thread(secret.save, tmp_path / "secret")
     arguments = ["--secret-file", str(tmp_path / "secret"), "--http", "*:8670", "--api", "--mqtt", *options]
-    running = await kitchen.start(["env", f"XDG_CONFIG_HOME={tmp_path}", *COVEY, "agent", *arguments])
+    running = await kitchen.start([*COVEY, "agent", *arguments], env={"XDG_CONFIG_HOME": str(tmp_path)})
     await running.read_until("started")
     certificate, password = (
         tmp_path / "covey/covey/mqtt-certificate.pem",

@@ -13,6 +13,7 @@ from covey.tools.bench.spec import WorkerSpec
 @pytest.mark.interop
 @pytest.mark.parametrize(("name", "peers"), [("mesh", 1), ("mesh", 3), ("mesh-round-trip", 1)])
 @pytest.mark.needs("zenoh")
+@pytest.mark.usefixtures("forked_workers")
 async def test_every_implementation_gives_a_figure(name: str, peers: int) -> None:
     case = CASES[name]
     spec = WorkerSpec(name, "server", "", 32, 0.05, peers=peers)

@@ -28,6 +28,7 @@ def plan(name: str, *implementations: str, rounds: int = 1) -> Plan:
 
 @pytest.mark.parametrize("implementation", ["covey", "zmq.asyncio", "pyzmq"])
 @pytest.mark.parametrize("name", sorted(CASES.keys() - ON_REQUEST))
+@pytest.mark.usefixtures("forked_workers")
 async def test_case_gives_a_figure(name: str, implementation: str) -> None:
     summary = await run_case(plan(name, implementation), lambda _text: None)
     assert summary.rows[0].median >= 0
@@ -35,6 +36,7 @@ async def test_case_gives_a_figure(name: str, implementation: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["push-pull", "curve"])
+@pytest.mark.usefixtures("forked_workers")
 async def test_batches_give_a_figure(name: str) -> None:
     summary = await run_case(plan(name, "covey-batch"), lambda _text: None)
     assert summary.rows[0].median > 0
@@ -43,6 +45,7 @@ async def test_batches_give_a_figure(name: str) -> None:
 @pytest.mark.parametrize(
     ("name", "implementation"), [(name, variant) for name in VARIANTS for variant in CASES[name].variants]
 )
+@pytest.mark.usefixtures("forked_workers")
 async def test_a_case_with_its_own_variants_gives_figures(name: str, implementation: str) -> None:
     summary = await run_case(plan(name, implementation), lambda _text: None)
     assert summary.rows[0].median > 0

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import covey
+from tests.lan.forking import python_process
 from tests.ports import free_port
 from tests.recording.messages import message, write
 from tests.tools.cli import covey_command, covey_environment
@@ -95,33 +96,24 @@ async def test_a_command_stops_only_on_sigterm_and_can_be_restarted(name, loopba
         events = node.events()
         for log in ("stalled", "full", "closed") if name in DAEMONS else ("stalled",):
             (tmp_path / "ready").unlink(missing_ok=True)
-            async with broken_log(log) as output:
-                process = await asyncio.create_subprocess_exec(
-                    *command,
-                    stdin=asyncio.subprocess.DEVNULL,
-                    stdout=output,
-                    stderr=output,
-                    cwd=tmp_path,
-                    env=covey_environment(),
-                    start_new_session=True,
-                )
-                try:
-                    if has_node := name not in WITHOUT_NODE:
-                        await next_event(events, covey.Entered)
-                    await until(lambda: handles_sighup(process))  # noqa: B023 - used at once
-                    await until(lambda: name != "offer" or (tmp_path / "ready").exists())
-                    process.send_signal(signal.SIGHUP)
-                    await asyncio.sleep(0.3)
-                    if has_node:
-                        await visit(name, mesh, loopback)
-                        assert (await next_event(events, covey.Exited)).peer.name == "visitor"
-                    process.terminate()
-                    assert not has_node or (await next_event(events, covey.Exited)).reason == "goodbye"
-                    assert await process.wait() == 0
-                finally:
-                    if process.returncode is None:
-                        process.kill()
-                    await process.wait()
+            async with (
+                broken_log(log) as output,
+                python_process(
+                    command, covey_environment(), stdout=output, stderr=output, cwd=tmp_path
+                ) as process,
+            ):
+                if has_node := name not in WITHOUT_NODE:
+                    await next_event(events, covey.Entered)
+                await until(lambda: handles_sighup(process))
+                await until(lambda: name != "offer" or (tmp_path / "ready").exists())
+                process.send_signal(signal.SIGHUP)
+                await asyncio.sleep(0.3)
+                if has_node:
+                    await visit(name, mesh, loopback)
+                    assert (await next_event(events, covey.Exited)).peer.name == "visitor"
+                process.terminate()
+                assert not has_node or (await next_event(events, covey.Exited)).reason == "goodbye"
+                assert await process.wait() == 0
 
 
 @pytest.mark.parametrize("name", ["agent", "serve"])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -15,6 +14,7 @@ from typing import Any
 import pytest
 
 import covey.blocking
+from tests.lan.forking import python_popen
 from tests.tools.cli import TIMEOUT, covey_command, covey_environment, run_covey
 from tests.waiting import blocking_until
 
@@ -29,13 +29,7 @@ class Running:
     """A running command whose output is read line by line."""
 
     def __init__(self, *arguments: str) -> None:
-        self.process = subprocess.Popen(
-            covey_command(*arguments),
-            env=covey_environment(),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            text=True,
-        )
+        self.process = python_popen(covey_command(*arguments), covey_environment())
 
     def line(self) -> str:
         """Return the next line."""
@@ -57,9 +51,9 @@ class Running:
 
     def end(self) -> None:
         """Kill the command if it is still running."""
-        if self.process.poll() is None:
-            self.process.kill()
-        self.process.communicate()
+        self.process.kill()
+        self.process.wait()
+        self.process.stdout.close()
 
 
 @pytest.fixture
