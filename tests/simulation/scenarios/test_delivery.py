@@ -349,8 +349,8 @@ async def test_a_confirmation_outlasts_a_reconnect(world, publishes_more):
 @simulated
 async def test_a_leaving_publisher_waits_through_a_brief_outage_even_after_a_flush(world):
     publisher, _, (subscriber,) = await start_reliable_publisher(world, "a")
-    await publisher.run(publisher.node.last_words("t", "crashed"))
-    _, received = await listen(subscriber, "t")
+    await publisher.run(publisher.node.last_words("status", "crashed"))
+    _, received = await listen(subscriber, "status")
     await asyncio.sleep(1)
     await publisher.run(publisher.node.flush())
     subscriber.host.unplug()
