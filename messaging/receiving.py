@@ -58,7 +58,8 @@ class Receiver(Socket, Generic[Item]):
             try:
                 message = self._ready.popleft()
             except IndexError:
-                if not self._refill():
+                self._refill()
+                if not self._ready:
                     await self._wait_readable()
                 continue
             if type(message) is bytes:
@@ -72,8 +73,10 @@ class Receiver(Socket, Generic[Item]):
 
         Cancel: no message is lost; the next call returns it.
         """
-        while not self._ready and not self._refill():
-            await self._wait_readable()
+        while not self._ready:
+            self._refill()
+            if not self._ready:
+                await self._wait_readable()
         return self._unwrap(self._ready.popleft())
 
     @role("receives")
@@ -84,8 +87,10 @@ class Receiver(Socket, Generic[Item]):
             UsageError: the option is not set.
         """
         self._check_peer_info()
-        while not self._ready and not self._refill():
-            await self._wait_readable()
+        while not self._ready:
+            self._refill()
+            if not self._ready:
+                await self._wait_readable()
         return self._take_message()
 
     def recv_message_nowait(self) -> ReceivedMessage:
@@ -96,9 +101,8 @@ class Receiver(Socket, Generic[Item]):
             UsageError: the option is not set.
         """
         self._check_peer_info()
-        if not self._ready and not self._refill():
-            self._check_open()
-            raise WouldBlock("no message is waiting")
+        if not self._ready:
+            self._refill_or_raise()
         return self._take_message()
 
     def _check_peer_info(self) -> None:
@@ -116,9 +120,8 @@ class Receiver(Socket, Generic[Item]):
         Raises:
             WouldBlock: no message is waiting.
         """
-        if not self._ready and not self._refill():
-            self._check_open()
-            raise WouldBlock("no message is waiting")
+        if not self._ready:
+            self._refill_or_raise()
         return self._single_frame(self._ready.popleft())
 
     def recv_multipart_nowait(self) -> list[bytes]:
@@ -127,9 +130,8 @@ class Receiver(Socket, Generic[Item]):
         Raises:
             WouldBlock: no message is waiting.
         """
-        if not self._ready and not self._refill():
-            self._check_open()
-            raise WouldBlock("no message is waiting")
+        if not self._ready:
+            self._refill_or_raise()
         return self._unwrap(self._ready.popleft())
 
     @role("receives")
@@ -138,19 +140,23 @@ class Receiver(Socket, Generic[Item]):
 
         Each is `bytes` when it has one frame, a list of frames otherwise.
         """
-        while not self._ready and not self._refill():
-            await self._wait_readable()
-        while self.conflates() and self._refill():
-            pass
+        while not self._ready:
+            self._refill()
+            if not self._ready:
+                await self._wait_readable()
+        if self.conflates():
+            self._refill_from_every_peer()
         return self._take_many(limit)
 
     def recv_many_nowait(self, limit: int = 1000) -> Sequence[Message]:
         """Return up to `limit` messages that have already arrived, like `recv_many`; the list may be empty."""
-        if not self._ready and not self._refill():
-            self._check_open()
-            return []
-        while self.conflates() and self._refill():
-            pass
+        if not self._ready:
+            self._refill()
+            if not self._ready:
+                self._check_open()
+                return []
+        if self.conflates():
+            self._refill_from_every_peer()
         return self._take_many(limit)
 
     def check_may_receive(self) -> None:
@@ -227,7 +233,7 @@ class Receiver(Socket, Generic[Item]):
     def _refill(self) -> bool:
         """Move messages from the inboxes to the ready queue; return False if there are none."""
         if self._unchecked is not None:
-            return self._refill_checked()
+            return self._refill_checked(self._unchecked)
         readable = self._readable
         if not readable:
             return False
@@ -244,6 +250,19 @@ class Receiver(Socket, Generic[Item]):
             self._interleave()
         return True
 
+    def _refill_or_raise(self) -> None:
+        """Refill the empty ready queue; raise SocketClosed or WouldBlock if no message has arrived."""
+        self._refill()
+        if not self._ready:
+            self._check_open()
+            raise WouldBlock("no message is waiting")
+
+    def _refill_from_every_peer(self) -> None:
+        """Complete a batch of a conflating socket, for which each `_refill` takes only one peer's message."""
+        has_refilled = True
+        while has_refilled:
+            has_refilled = self._refill()
+
     def recheck(self) -> None:
         """Check every message that has already arrived with `is_wanted` before it is delivered."""
         if self._unchecked is None:
@@ -255,19 +274,25 @@ class Receiver(Socket, Generic[Item]):
         """Return whether the application may still receive a message that has arrived."""
         return True
 
-    def _refill_checked(self) -> bool:
-        candidates = self._unchecked
-        self._unchecked = None
-        while candidates or self._refill():
-            arrived = candidates or self._ready
-            candidates = None
-            self._ready = deque(
-                entry for entry in arrived if self.is_wanted(entry.entry if type(entry) is Tagged else entry)
-            )
-            if self._ready:
-                self._unchecked = deque() if self._readable else None
-                return True
-        return False
+    def _refill_checked(self, unchecked: deque[Any]) -> bool:
+        """Like `_refill`, but drop unwanted messages: first among `unchecked`, and then in the inboxes."""
+        self._unchecked = None  # This makes `_refill` read the inboxes.
+        has_wanted = False
+        if unchecked:
+            self._ready = self._wanted_among(unchecked)
+            has_wanted = bool(self._ready)
+        while self._readable and not has_wanted:
+            self._refill()
+            self._ready = self._wanted_among(self._ready)
+            has_wanted = bool(self._ready)
+        if self._readable:
+            self._unchecked = deque()  # The rest of the inboxes must be checked, too.
+        return has_wanted
+
+    def _wanted_among(self, entries: deque[Any]) -> deque[Any]:
+        return deque(
+            entry for entry in entries if self.is_wanted(entry.entry if type(entry) is Tagged else entry)
+        )
 
     def _interleave(self) -> None:
         """Take one message from each peer round-robin, so that no peer waits behind another's queue."""
