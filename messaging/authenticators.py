@@ -11,6 +11,7 @@ from inspect import isawaitable
 from pathlib import Path
 
 from covey.errors import KeyFileError
+from covey.marks import built_in
 from covey.security.curve.certificate import load_public_key
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest
 from covey.security.z85 import encode_z85
@@ -24,6 +25,7 @@ def _refused(text: str) -> AuthenticationReply:
     return AuthenticationReply(400, text)
 
 
+@built_in
 class Passwords:
     """Accepts peers with a valid user name and password (PLAIN). The user name becomes the user id.
 
@@ -48,6 +50,7 @@ class Passwords:
         return AuthenticationReply(200, "OK", user_id=name)
 
 
+@built_in
 class CertificateDirectory:
     """Accepts peers whose public key is in a directory of czmq certificates (CURVE). The user id is the Z85 key.
 

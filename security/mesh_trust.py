@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from covey.marks import built_in
+
 from .curve.keys import CurveKeys
 from .mechanism import AuthenticationReply, AuthenticationRequest, MechanismState
 from .noise.security import NoiseClient, NoiseServer
@@ -24,6 +26,7 @@ if TYPE_CHECKING:
     from .noise.mechanism import NoiseClientMechanism
 
 
+@built_in
 class MeshTrust:
     """Decides which peers are members, and builds the `security=` of a member's sockets.
 

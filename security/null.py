@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import ClassVar
 
+from covey.marks import built_in
+
 from .commands import READY, decode_metadata, encode_metadata, make_command
 from .handshake import CommandHandshake
 from .mechanism import Authenticator, MechanismState
 
 
+@built_in
 class Null:
     """Unprotected connections; an authenticator, if given, decides by address (RFC 27).
 

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from typing import ClassVar, NoReturn
 
 from covey.errors import HandshakeFailed, OptionError
+from covey.marks import built_in
 
 from .commands import HELLO, INITIATE, READY, WELCOME, decode_metadata, encode_metadata, make_command
 from .handshake import CommandHandshake
@@ -58,6 +59,7 @@ class PlainClient:
         raise TypeError("a PlainClient cannot be pickled: it holds a password")
 
 
+@built_in
 class PlainServer:
     """Checks each client's user name and password with `authenticator`, or else with the loop's ZAP handler (RFC 27).
 

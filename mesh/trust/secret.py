@@ -16,6 +16,7 @@ from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.beacon.sealed import SealedBeacons
 from covey.errors import KeyFileError
+from covey.marks import built_in
 from covey.security.member_files import SECRET_FILE, is_folder_name, system_store
 from covey.security.mesh_seals import AnnouncementSealer, BeaconSealer
 from covey.security.mesh_trust import MeshTrust
@@ -39,6 +40,7 @@ _TAG_SIZE = 16
 _NAME_SIZE = 16
 
 
+@built_in
 class SecretTrust(MeshTrust, Trust):
     """Accepts nodes that have the secret, provided that their uuid matches their key."""
 

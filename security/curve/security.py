@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, ClassVar
 
 from covey.errors import HandshakeFailed, OptionError
+from covey.marks import built_in
 
 from ..handshake import PendingHandshakes
 from .certificate import decode_public_key
@@ -59,6 +60,7 @@ class CurveClient:
         return f"CurveClient({self.keys!r}, server_key={self.server_key.hex()})"
 
 
+@built_in
 class CurveServer:
     """The server side of CURVE-encrypted connections.
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
 from covey.errors import OptionError
+from covey.marks import built_in
 
 from ..curve.keys import CurveKeys, checked_keys, decode_public_key
 from ..tracebacks import scrub_traceback
@@ -107,6 +108,7 @@ def checked_psk(psk: bytes | None) -> bytes:
     return psk
 
 
+@built_in
 class NoiseServer:
     """The server side of NOISE-encrypted connections; the client chooses cipher and hash.
 

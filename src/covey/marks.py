@@ -30,6 +30,19 @@ def fast_path(value: FastPath) -> Callable[[T], T]:
     return lambda method: _mark(method, "_fast_path", value)
 
 
+def built_in(target: T) -> T:
+    """Mark covey's own authenticators, which may run under the loop's lock, and the security classes that take one.
+
+    Subclasses do not inherit the mark, as they may be the application's.
+    """
+    return _mark(target, "_built_in", value=True)
+
+
+def is_built_in(target: object) -> bool:
+    """Return whether a function or class is marked `built_in`."""
+    return "_built_in" in target.__dict__
+
+
 def is_asynchronous(target: object) -> bool:
     """Return whether a function or class is marked `asynchronous`."""
     return getattr(target, "_needs_loop", False)

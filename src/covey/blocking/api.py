@@ -17,7 +17,7 @@ from typing import Any, NoReturn, Self
 
 from covey.draining import DEFAULT_DRAIN
 from covey.errors import ResourceError, StateError, WouldBlock
-from covey.marks import Role, fast_path_of, is_asynchronous, role_of
+from covey.marks import Role, built_in, fast_path_of, is_asynchronous, is_built_in, role_of
 from covey.messaging.authenticators import Asking, Passwords
 from covey.messaging.socket import Socket
 from covey.system import greenlets
@@ -327,29 +327,28 @@ def _unwrap(value: Any) -> Any:
         return value._inner
     if type(value) in _LAZY_ITERATORS:
         return list(value)
-    if not type(value).__module__.startswith("covey.security."):
+    if not is_built_in(type(value)):
         return value
     authenticator = getattr(value, "authenticator", None)
     if isinstance(authenticator, Asking):
         return with_authenticator(value, Asking(_outside_lock(authenticator.function)))
-    if callable(authenticator) and not _is_built_in(authenticator):
+    if callable(authenticator) and _runs_application_code(authenticator):
         return with_authenticator(value, _outside_lock(authenticator))
     return value
 
 
 def _outside_lock(authenticator: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    if getattr(authenticator, "__module__", None) == in_threads.__module__:
+    if inspect.isfunction(authenticator) and is_built_in(authenticator):
         return authenticator  # The program has read it from a socket, so it is wrapped already.
     if inspect.iscoroutinefunction(authenticator):
-        return in_application_loop(authenticator)
-    return in_threads(authenticator, _AUTHENTICATIONS)
+        return built_in(in_application_loop(authenticator))
+    return built_in(in_threads(authenticator, _AUTHENTICATIONS))
 
 
-def _is_built_in(authenticator: Any) -> bool:
-    """Return whether an authenticator runs none of the application's code."""
+def _runs_application_code(authenticator: Any) -> bool:
     if isinstance(authenticator, Passwords) and type(authenticator._table) is not dict:
-        return False
-    return type(authenticator).__module__.startswith("covey.")
+        return True  # Another mapping may block in its lookups.
+    return not is_built_in(type(authenticator))
 
 
 @functools.cache
