@@ -117,10 +117,13 @@ class MeshOptions(Value):
         """Load the credentials and return the arguments for `Node`. Raises like `TrustOptions.choice`."""
         credentials = self.trust.choice(self.mesh)
         name = self.name if self.name_is_given else getattr(credentials, "name", self.name)
+        mesh = self.mesh if self.mesh_is_given else None
+        trust = "open" if credentials is None else credentials
+        ports = str(self.ports) if self.ports.is_explicit else None
         return {
             "name": name,
-            "mesh": self.mesh if self.mesh_is_given else None,
-            "trust": "open" if credentials is None else credentials,
+            "mesh": mesh,
+            "trust": trust,
             "interface": self.interfaces,
             "discover": self.discover or MEDIA,
             "seeds": self.seeds,
@@ -129,7 +132,7 @@ class MeshOptions(Value):
             "etcd": self.etcd,
             "relay": self.relay,
             "multicast": self.multicast,
-            "ports": str(self.ports) if self.ports.is_explicit else None,
+            "ports": ports,
             "evasive": self.evasive,
             "expired": self.expired,
         }

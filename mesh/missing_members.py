@@ -101,7 +101,7 @@ class MissingMembers:
         listed = set(map(fingerprint, self._connections.arrivals.expected()))
         return sorted(named) + sorted(listed - named)
 
-    def check_dispensable(self, *, spares_evasive: bool) -> bool:
+    def ask_and_check_dispensable(self, *, spares_evasive: bool) -> bool:
         """Ask about the missing members; return whether there are some, but only such that `get` can do without.
 
         Args:

@@ -164,7 +164,8 @@ class PrefixQueries:
             may_be_outdated = record.is_off_link and record.is_connected
             header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
             timing = record.path.timing
-            is_informative = header or record.is_evasive or timing.is_slow or self.has_pins
+            is_late = record.is_evasive or timing.is_slow
+            is_informative = bool(header) or is_late or self.has_pins
             if not is_informative:
                 continue
 

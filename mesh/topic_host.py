@@ -72,7 +72,7 @@ class NodeTopicHost(TopicHost):
     async def wait_for_publishers(self, snapshot: Snapshot) -> None:
         missing = self._discovery.missing_members
         await self._discovery.wait_for_anybody(
-            until=lambda: missing.check_dispensable(spares_evasive=snapshot.spares_evasive)
+            until=lambda: missing.ask_and_check_dispensable(spares_evasive=snapshot.spares_evasive)
         )
 
     async def wait_for_arrivals(self) -> None:

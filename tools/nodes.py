@@ -96,7 +96,7 @@ async def wait_until_found(node: Node, wait: float, *, spares_evasive: bool = Fa
     discovery = node._running.discovery
 
     def has_enough() -> bool:
-        return spares_evasive and discovery.missing_members.check_dispensable(spares_evasive=True)
+        return spares_evasive and discovery.missing_members.ask_and_check_dispensable(spares_evasive=True)
 
     with suppress(TimeoutError):
         async with timers.timeout(wait):

@@ -79,25 +79,36 @@ class Checker:
         """
         if check == "none":
             return {}, ""
-        needs_listeners = isinstance(check, tuple) or check == "listens"
-        listening = await self._listening() if is_local and needs_listeners else {}
         if isinstance(check, tuple):
-            try:
-                with _as_failure(check[0], timeout):
-                    async with timers.timeout(timeout):
-                        output = await _run_program(check)
-            except CheckFailed as failure:
-                return dict.fromkeys(hosts, failure), ""
-            # Programs usually ask the loopback address. Without a listener, the port is UDP or is forwarded.
-            if port not in listening:
-                return {}, output
-            return _without_listener(listening[port], hosts, port), output
-        if listening:
-            return _without_listener(listening.get(port, ()), hosts, port), ""
+            return await self._check_with_program(check, hosts, port, timeout, is_local=is_local)
+        return await self._check_port(check, hosts, port, timeout, is_local=is_local), ""
+
+    async def _check_with_program(
+        self, program: Sequence[str], hosts: Sequence[str], port: int, timeout: float, *, is_local: bool
+    ) -> tuple[dict[str, CheckFailed], str]:
+        listening = await self._listening() if is_local else {}
+        try:
+            with _as_failure(program[0], timeout):
+                async with timers.timeout(timeout):
+                    output = await _run_program(program)
+        except CheckFailed as failure:
+            return dict.fromkeys(hosts, failure), ""
+        # Programs usually ask the loopback address. Without a listener, the port is UDP or is forwarded.
+        if port not in listening:
+            return {}, output
+        return _without_listener(listening[port], hosts, port), output
+
+    async def _check_port(
+        self, check: str, hosts: Sequence[str], port: int, timeout: float, *, is_local: bool
+    ) -> dict[str, CheckFailed]:
+        if check == "listens" and is_local:
+            listening = await self._listening()
+            if listening:
+                return _without_listener(listening.get(port, ()), hosts, port)
         # Without a list of listeners, "listens" falls back to connecting, as "tcp" does.
         path = check if check.startswith("/") else ""
         results = await asyncio.gather(*(self._try(TcpAddress(host, port), path, timeout) for host in hosts))
-        return {host: result for host, result in zip(hosts, results, strict=True) if result is not None}, ""
+        return {host: result for host, result in zip(hosts, results, strict=True) if result is not None}
 
     async def _try(self, target: TcpAddress, path: str, timeout: float) -> CheckFailed | None:
         try:
@@ -219,7 +230,8 @@ async def _output_of(program: Sequence[str]) -> str:
             status = await process.wait()
             if status:
                 reason = f"{program[0]} {exit_text(status)}"
-                if last_line := _last_line(errors) or _last_line(end):
+                last_line = _last_line(errors) or _last_line(end)
+                if last_line:
                     reason += f": {last_line}"
                 raise CheckFailed(reason)
     except OSError as error:

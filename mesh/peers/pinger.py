@@ -76,7 +76,7 @@ class Pinger:
         return min(max(due, retry_at), record.silence.deadline)
 
     def probe(self, record: PeerRecord, *, needs_port: bool) -> None:
-        """Probe a peer's port; if it is suspect, also probe it indirectly."""
+        """Probe a peer's port; if it is evasive, also probe it indirectly."""
         if record.is_left_to_hub and not needs_port:
             return  # The hub is asked with each ping instead.
         if not record.is_on_tipc:
@@ -108,6 +108,7 @@ class Pinger:
             return
 
         around = self._ring.around(record.uuid) if record.health.is_on_ring else []
+        # With one to spare, the rotation below does not ask the same members every time.
         others = [other for other in around if not other.is_evasive][: _INDIRECT_PROBES + 1]
         if len(others) < _INDIRECT_PROBES:
             alive = (other for other in self._records.values() if other.state is PeerState.ALIVE)
@@ -119,7 +120,7 @@ class Pinger:
 
 
 def probe_timeout(schedule: PingSchedule, record: PeerRecord) -> float:
-    """Return the seconds until a probe fails. For a peer without datagrams, a report shortens that."""
+    """Return the seconds until a probe fails. They scale with `PingSchedule.interval`, which a report may shorten."""
     return max(PROBE_TIMEOUT * schedule.interval(record), schedule.delay)
 
 

@@ -46,7 +46,10 @@ class FailureReporter:
         self._repeats: deque[tuple[float, UUID]] = deque()
 
     def unreachable(self, record: PeerRecord, now: float) -> bool:
-        """Report a neighbour to everyone, and any other ring member to our neighbours; return False if it is unwise."""
+        """Report a neighbour to everyone, and any other ring member to our neighbours.
+
+        Return False, and report nothing, if this node's own network may be what has failed.
+        """
         if not self._is_credible(record, now):
             return False
         if record.health.is_neighbour:

@@ -1,7 +1,9 @@
 """The stages between a peer's silence and its exit, and the rules by which it is declared dead.
 
 A stage says what the failure detector has tried and learned since the peer's last packet. When the peer becomes evasive
-is a matter of time instead, and so is not in the table. Every transition is logged at debug level.
+is a matter of time instead, and so is not in the table.
+
+Changes of stage, except to PINGED, are logged at debug level.
 """
 
 from __future__ import annotations

@@ -180,9 +180,10 @@ class PatternIndex(Generic[P]):
     def add(self, owner: P, pattern: TopicPattern) -> None:
         """Add a pattern, replacing the owner's previous one."""
         self.remove(owner)
-        keys = _before_stars(_tails(pattern.text.encode())) if pattern.keys else ()
+        # Unlike `pattern.keys`, these run across slashes up to the next star, so fewer patterns share them.
+        level_starts = _before_stars(_tails(pattern.text.encode())) if pattern.keys else ()
         places = [(self._by_prefix, pattern.prefix)]
-        places += [(self._by_level, key) for key in keys]
+        places += [(self._by_level, start) for start in level_starts]
         places += [(self._by_end, key) for key in reversed(pattern.end_keys)]
         sizes = [len(buckets.by_key.get(key, ())) for buckets, key in places]
         buckets, key = places[sizes.index(min(sizes))]

@@ -125,7 +125,9 @@ def value_of(left: object, packet: SamplePacket) -> _Value | None:
         return tuple(item for item in found if isinstance(item, str | int))
     if isinstance(masked := left.get("&"), list) and len(masked) == 2:
         value = value_of(masked[0], packet)
-        return value if value == "syn" and "syn" in str(masked[1]) else None
+        # The only masked value that is known is the SYN flag of a new TCP connection.
+        keeps_syn = value == "syn" and "syn" in str(masked[1])
+        return value if keeps_syn else None
     payload = left.get("payload")
     return _payload(payload, packet) if isinstance(payload, dict) else None
 
@@ -326,29 +328,34 @@ def _follow(table: _Table, name: str, packet: SamplePacket, depth: int = 0) -> s
         return {_END}
     outcomes: set[str] = set()
     for statements in table.rules.get(name, ()):
-        if _matches_only_established(statements):
+        if _is_presumably_for_established(statements):
             continue
         results = [statement_matches(statement, packet, table.sets) for statement in statements]
         if False in results:
             continue
-        continues = True
+        leaves_chain = False
         for verdict, target in _verdicts(statements, packet, table.sets):
             found = {verdict}
             if verdict in ("jump", "goto"):
                 found = _follow(table, target, packet, depth + 1)
             elif verdict == "return":
                 found = {_END}
-            continues = verdict == "jump" and _END in found
-            if continues:
-                found = found - {_END}  # After a jump, the packet returns to this chain.
+            may_come_back = verdict == "jump" and _END in found
+            if may_come_back:
+                found = found - {_END}  # The end of the other chain leads to the next rule of this one.
             outcomes |= found
-        if not continues and None not in results:
+            leaves_chain = not may_come_back
+        surely_matches = None not in results
+        if surely_matches and leaves_chain:
             return outcomes
     return outcomes | {_END}
 
 
-def _matches_only_established(statements: _Rule) -> bool:
-    """Whether an iptables rule checks only connection state; one with a port is about new connections."""
+def _is_presumably_for_established(statements: _Rule) -> bool:
+    """Whether an iptables rule has a match on connection state, and no destination port.
+
+    nft's JSON omits which states it matches. Rules for new connections usually name a port.
+    """
     names = {statement["xt"].get("name") for statement in statements if isinstance(statement.get("xt"), dict)}
     if names.isdisjoint(STATE_MATCHES):
         return False

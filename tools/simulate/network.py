@@ -173,6 +173,7 @@ class Network:
             self.broadcasts[second] += 1
             self.broadcast_bytes[second] += len(datagram) + _HEADER_SIZE
             schedule.at(arrival, self._broadcast, host, datagram, mode)
+        # `Mode` has no member for unicast. Real sockets, too, report it as BROADCAST over IPv4.
         for place, datagram in packets.unicast:
             schedule.at(arrival, self._deliver, host, self._by_address[place.host], datagram, Mode.BROADCAST)
         if host.is_full:
@@ -223,9 +224,12 @@ class Network:
         round_trip = 2 * self.trip_time()
         step = timeout / _PROBE_ATTEMPTS
         is_answered = self.delivers(prober, target) and self.delivers(target, prober)
+        is_in_time = round_trip <= left * step
+        has_room = len(target.held) < self.backlog
+        connects = is_answered and is_in_time and has_room
         if not left:
             report(Evidence.SILENT)
-        elif not is_answered or round_trip > left * step or len(target.held) >= self.backlog:
+        elif not connects:
             self.schedule.after(step, self._attempt, prober, target, timeout, report, left - 1)
         elif target.is_alive and not self.is_running(target):
             target.held.append(report)

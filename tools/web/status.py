@@ -6,6 +6,7 @@ import time
 from collections import deque
 from collections.abc import Mapping, Sequence
 from itertools import count
+from typing import NamedTuple
 
 from covey.mesh.events import Entered, Exited, Refused, Shout, Whisper
 from covey.mesh.node import Node
@@ -20,6 +21,12 @@ _MAX_EVENTS = 200
 """Number of latest events to keep for the page."""
 _LOST_PEER_TTL = 600.0
 """Seconds for which the page shows a lost node."""
+
+
+class _LostPeer(NamedTuple):
+    peer: Peer
+    reason: str
+    at: float
 
 
 class Status:
@@ -45,7 +52,7 @@ class Status:
         self._since = time.time()
         self._numbers = count()
         self._recent: deque[tuple[str, Mapping[str, object]]] = deque(maxlen=_MAX_EVENTS)
-        self._lost: dict[str, tuple[Peer, str, float]] = {}
+        self._lost: dict[str, _LostPeer] = {}
         self._refused: dict[tuple[str, str, str], tuple[int, float]] = {}
         """The count and latest time of each kind of refusal."""
 
@@ -59,9 +66,9 @@ class Status:
             if isinstance(event, Entered):
                 self._lost.pop(event.peer.name, None)
             elif isinstance(event, Exited) and event.reason not in ORDERLY:
-                self._lost[event.peer.name] = event.peer, event.reason, now
+                self._lost[event.peer.name] = _LostPeer(event.peer, event.reason, now)
             elif isinstance(event, Refused):
-                self.refusals()
+                self._update_refusals()  # The time of a refusal is when its count is seen to change.
 
     @property
     def events(self) -> Mapping[str, Mapping[str, object]]:
@@ -71,18 +78,22 @@ class Status:
     def lost(self) -> list[tuple[Peer, str]]:
         """Return the peers that were lost in the last ten minutes, each with the reason."""
         begin = time.time() - _LOST_PEER_TTL
-        self._lost = {name: entry for name, entry in self._lost.items() if entry[2] > begin}
-        return [(peer, reason) for peer, reason, _ in self._lost.values()]
+        self._lost = {name: lost for name, lost in self._lost.items() if lost.at > begin}
+        return [(lost.peer, lost.reason) for lost in self._lost.values()]
 
     def refusals(self) -> list[dict[str, object]]:
         """Return the refusals: kind, source, reason, count and latest time."""
-        for what, times in self._node.statistics().refusals.items():
-            if self._refused.get(what, (0, 0.0))[0] != times:
-                self._refused[what] = times, time.time()
+        self._update_refusals()
         return [
             {"offence": offence, "source": source, "reason": reason, "count": times, "last": round(last, 1)}
             for (offence, source, reason), (times, last) in self._refused.items()
         ]
+
+    def _update_refusals(self) -> None:
+        for what, times in self._node.statistics().refusals.items():
+            known_times, _ = self._refused.get(what, (0, 0.0))
+            if times != known_times:
+                self._refused[what] = times, time.time()
 
     def node_fields(self) -> dict[str, object]:
         """Return the node's identity and settings."""

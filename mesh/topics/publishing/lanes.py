@@ -316,10 +316,10 @@ class Lanes:
             return True
         if flags >= WAITED:
             return True  # Its publisher has waited for room, so it must not be dropped.
-        if not flags & KEEP:
-            return False  # The reserve is only for kept values.
-        if topic in lane.lost:
-            return False  # It would need a report of the gap before it.
+        # This is `TopicSubscriber.may_use_reserve` for the lane's own gaps, inlined as it runs for each dropped entry.
+        may_use_reserve = flags & KEEP and topic not in lane.lost
+        if not may_use_reserve:
+            return False
         return lane.reserve.take(entry.messages, entry.size)
 
     def _exceeds(self, lane: Lane, share: float) -> bool:
