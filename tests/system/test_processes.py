@@ -40,3 +40,18 @@ async def test_killing_a_group_closes_its_pipes_whoever_holds_them(monkeypatch, 
             with suppress(ProcessLookupError):
                 os.kill(holder, signal.SIGKILL)
         await asyncio.wait_for(process.wait(), 60)
+
+
+@pytest.mark.parametrize("last_command", ["wait", "exit"])
+async def test_killing_a_child_closes_the_pipes_that_its_descendant_holds(monkeypatch, last_command):
+    monkeypatch.setattr(processes, "_PIPE_TIMEOUT", 0.1)
+    script = f"exec 3<&0; sleep 300 & echo started; {last_command}"
+    process = await start_detached(("sh", "-c", script), stdin=PIPE, stdout=PIPE)
+    pipes = [process._transport.get_pipe_transport(number).get_extra_info("pipe") for number in (0, 1)]
+    try:
+        await process.stdout.readline()
+        await until(lambda: last_command == "wait" or process.returncode is not None)
+        await asyncio.wait_for(processes.kill(process), 10)
+        assert [pipe.closed for pipe in pipes] == [True, True]
+    finally:
+        await kill_group(process)

@@ -136,13 +136,13 @@ def why_not_started(program: str, error: OSError) -> str:
 
 
 async def kill(process: Process) -> None:
-    """Kill the child if it is still running, and wait for it to exit."""
-    _signal(process, _KILL)
+    """Kill the child if it is still running, close its pipes, and wait for it to exit."""
+    await _kill_and_close(process)
     await process.wait()
 
 
 async def terminate(process: Process, seconds: float) -> None:
-    """Send SIGTERM, and kill the child if it has not exited after `seconds`."""
+    """Send SIGTERM, and kill the child if it has not exited after `seconds`. Its pipes are closed afterwards."""
     _signal(process, signal.SIGTERM)
     try:
         await _wait(process, seconds)
@@ -163,6 +163,10 @@ async def kill_group(process: Process) -> None:
     else:
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, _KILL)
+    await _kill_and_close(process)
+
+
+async def _kill_and_close(process: Process) -> None:
     _signal(process, _KILL)
     _drop_input(process)
     try:
