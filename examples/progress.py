@@ -4,6 +4,7 @@ python examples/progress.py serve
 python examples/progress.py watch
 """
 
+import signal
 import sys
 import time
 
@@ -18,6 +19,9 @@ def move(call):
     finally:
         print("the motor has stopped", flush=True)
 
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+signal.signal(signal.SIGINT, lambda *_: sys.exit(130))  # Ctrl-C leaves the blocks without a traceback.
 
 with covey.Node.from_environment() as node:
     if sys.argv[1] == "serve":

@@ -163,6 +163,9 @@ async def test_a_long_operation_reports_progress_and_is_cancelled(start):
     done = await (await start(EXAMPLES / "progress.py", "watch")).finish()
     assert (done.status, done.output.split()) == (0, ["0", "1", "2", "3"])
     assert await motor.readline() == "the motor has stopped"
+    motor.send_signal(signal.SIGINT)
+    assert await motor.wait() == 130
+    assert "Traceback" not in motor.errors()
 
 
 @pytest.mark.needs("opentelemetry")
