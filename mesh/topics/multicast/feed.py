@@ -494,7 +494,7 @@ class MulticastFeed:
         self._timer = None
         self._sockets.close_drained()
 
-        # The sender does no I/O, so it must be told about the link and the connections to judge those that lag.
+        # The sender does no I/O, so it needs the state of the link and the connections to judge those that lag.
         lagging = self.sender.lagging()
         is_link_busy = bool(lagging) and self._sockets.is_busy
         for member in lagging:

@@ -10,7 +10,7 @@ import functools
 import inspect
 import threading
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from time import monotonic
 from types import GeneratorType, GenericAlias, TracebackType
 from typing import Any, NoReturn, Self
@@ -458,6 +458,9 @@ def _with_lazy_messages(call: _Call, name: str) -> _Call:
         if type(messages) in (list, tuple):
             return call(self, arguments, options, timeout)
         options.pop("messages", None)
+        if isinstance(messages, Collection):
+            # All of its messages exist already, so they can take the fast path.
+            return call(self, (list(messages), *arguments[1:]), options, timeout)
         deadline = None if timeout is None else monotonic() + timeout
         count = 0
         for message in messages:
