@@ -19,6 +19,7 @@ from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from functools import cache
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
+from types import SimpleNamespace
 
 from .isolation import is_isolated
 
@@ -137,7 +138,10 @@ class ForkedProcess(_Forked):
     """The part of `asyncio.subprocess.Process` that the tests use. Create it with `start`."""
 
     def __init__(self) -> None:
-        self.pipes: list[asyncio.BaseTransport] = []
+        self.pipes: dict[int, asyncio.BaseTransport] = {}
+        """By the number of the standard stream; 3 is the report of the exit."""
+        # covey closes a child's pipes through this attribute of asyncio's processes.
+        self._transport = SimpleNamespace(get_pipe_transport=self.pipes.get)
 
     @classmethod
     async def start(
@@ -153,26 +157,26 @@ class ForkedProcess(_Forked):
         stdin, stdout, stderr, report = _fork(argv, host, cwd, env, streams)
         self = cls()
         self.stdin = None if stdin is None else await self._writer(stdin)
-        self.stdout = None if stdout is None else await self._reader(stdout)
-        self.stderr = None if stderr is None else await self._reader(stderr)
-        lines = await self._reader(report)
+        self.stdout = None if stdout is None else await self._reader(1, stdout)
+        self.stderr = None if stderr is None else await self._reader(2, stderr)
+        lines = await self._reader(3, report)
         self.pid = int(await lines.readline())
         self._exit = asyncio.create_task(self._read_status(lines))
         return self
 
-    async def _reader(self, descriptor: int) -> asyncio.StreamReader:
+    async def _reader(self, number: int, descriptor: int) -> asyncio.StreamReader:
         reader = asyncio.StreamReader(LINE_LIMIT)
         pipe = os.fdopen(descriptor, "rb", 0)
         protocol = asyncio.StreamReaderProtocol(reader)
         transport, _ = await asyncio.get_running_loop().connect_read_pipe(lambda: protocol, pipe)
-        self.pipes.append(transport)
+        self.pipes[number] = transport
         return reader
 
     async def _writer(self, descriptor: int) -> asyncio.StreamWriter:
         loop = asyncio.get_running_loop()
         pipe = os.fdopen(descriptor, "wb", 0)
         transport, protocol = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, pipe)
-        self.pipes.append(transport)
+        self.pipes[0] = transport
         return asyncio.StreamWriter(transport, protocol, None, loop)
 
     async def _read_status(self, lines: asyncio.StreamReader) -> int:
@@ -192,7 +196,7 @@ class ForkedProcess(_Forked):
     async def close(self) -> None:
         """Wait for the exit of a killed program, and close its pipes."""
         await self.wait()
-        for pipe in self.pipes:
+        for pipe in self.pipes.values():
             pipe.close()
 
 

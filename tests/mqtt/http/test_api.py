@@ -25,7 +25,7 @@ from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess, SecretPasswords, password_of
 from covey.mqtt.tls import client_context, own_certificate, server_context
 from tests.conftest import missing
-from tests.tools.web.browser import Browser
+from tests.tools.web.browser import own_browser
 from tests.waiting import until
 
 DASHBOARD = "https://dash.example.org"
@@ -467,7 +467,7 @@ async def test_the_example_page_of_a_permitted_site_shows_values_and_publishes_o
     async with (
         site({"/": lambda: text.replace("localhost:8670", f"127.0.0.1:{port}")}) as address,
         http(origins=(address,)) as (_, node, port),
-        Browser() as browser,
+        own_browser() as browser,
     ):
         await node.publish("temp/kitchen", 21.5, keep=True)
         page = await browser.open(f"{address}/")
@@ -504,7 +504,7 @@ async def test_a_page_speaks_mqtt_with_its_usual_library(http):
     async with (
         site({"/": lambda: MQTT_PAGE % port, "/mqtt.js": script}) as address,
         http(origins=(address,)) as (_, node, port),
-        Browser() as browser,
+        own_browser() as browser,
     ):
         page = await browser.open(f"{address}/")
         await page.until("got.includes('lamp/set on')", 20)
@@ -519,7 +519,7 @@ async def test_a_foreign_page_gets_nothing_and_changes_nothing(http):
     async with (
         site({"/": lambda: FOREIGN_PAGE % (port, port)}) as address,
         http() as (_, node, port),
-        Browser() as browser,
+        own_browser() as browser,
         node.subscribe("lamp/", own=True) as changes,
     ):
         await node.publish("lamp/set", "off", keep=True)
@@ -545,7 +545,7 @@ async def test_a_page_follows_topics_of_a_protected_mesh_with_a_token(http):
     async with (
         site({"/": lambda: LOGIN_PAGE % (port, login["Authorization"])}) as address,
         http(origins=(address,), **options) as (_, node, port),
-        Browser() as browser,
+        own_browser() as browser,
     ):
         await node.publish("temp/kitchen", b'{\n  "value": 21.5\n}', keep=True, encoding="any")
         page = await browser.open(f"{address}/")
