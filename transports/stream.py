@@ -19,8 +19,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from contextlib import suppress
-from struct import pack
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -28,7 +26,7 @@ from msgspec.structs import replace
 from covey.errors import CoveyError
 from covey.forked import close_in_children
 from covey.security.mechanism import AuthenticationReply
-from covey.system.sockets import unacknowledged
+from covey.system.sockets import reset_on_close, unacknowledged
 from covey.unexpected import note
 
 from .authentication import Spawner, authenticate_peer, without_port
@@ -50,7 +48,6 @@ _LARGE_MESSAGE_SIZE = 16 * 1024  # message size above which several reads are de
 _MIN_REPLY_SIZE = 4  # size of the headers of two short frames
 _UNTHROTTLED_READS = 16  # a handshake takes about six reads; further ones are increasingly delayed
 _READ_DELAY_STEP = 0.02  # seconds added to the delay by each further read
-_NO_LINGER = pack("@ii", 1, 0)  # value of SO_LINGER with which closing resets the connection
 
 
 class StreamLink(StreamSender):
@@ -379,8 +376,7 @@ class StreamLink(StreamSender):
 
     def reset_on_close(self) -> None:
         """Make `close` reset the connection, and discard the data that the kernel has not delivered yet."""
-        with suppress(OSError):  # The connection may have ended already.
-            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+        reset_on_close(self._sock)
 
     def close(self) -> None:
         """Close the socket immediately."""

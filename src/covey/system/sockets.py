@@ -37,6 +37,8 @@ _RETRANSMITS_AT: Final = 2
 """The offset of the number of consecutive retransmission timeouts in `tcp_info`."""
 _ROUND_TRIP: Final = struct.Struct("=68xI")
 """The smoothed round-trip time in `tcp_info`, in microseconds."""
+_NO_LINGER: Final = struct.pack("@ii", 1, 0)
+"""The value of SO_LINGER that turns it on with a time of zero."""
 _FIRST_UNPRIVILEGED_PORT: Final = 1024
 _PROTOCOLS: Final = "/proc/net/protocols"
 _ACK_TIMEOUT: Final = 1.0
@@ -79,7 +81,13 @@ def connect_unnoticed(sock: socket.socket) -> None:
     if sys.platform == "linux":
         with suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 1)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("@ii", 1, 0))
+            reset_on_close(sock)
+
+
+def reset_on_close(sock: socket.socket) -> None:
+    """Make closing a socket reset its connection, and discard the data that the kernel has not delivered yet."""
+    with suppress(OSError):  # The connection may have ended already.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
 
 
 def reserve_address(sock: socket.socket) -> None:
