@@ -320,8 +320,10 @@ class Dish(Receiver[bytes]):
         Raises:
             SocketClosed: the socket is closed and has no more messages.
         """
-        while not self._ready and not self._refill():
-            await self._wait_readable()
+        while not self._ready:
+            self._refill()
+            if not self._ready:
+                await self._wait_readable()
         entry = self._ready.popleft()
         group, body = getattr(entry, "entry", entry)
         return group_as_text(group), body

@@ -230,13 +230,14 @@ class Receiver(Socket, Generic[Item]):
     def _waiting_messages(self) -> int:
         return len(self._ready) + sum(len(pipe.inbox) for pipe in self._readable)
 
-    def _refill(self) -> bool:
-        """Move messages from the inboxes to the ready queue; return False if there are none."""
+    def _refill(self) -> None:
+        """Move messages from the inboxes to the ready queue, if there are any."""
         if self._unchecked is not None:
-            return self._refill_checked(self._unchecked)
+            self._refill_checked(self._unchecked)
+            return
         readable = self._readable
         if not readable:
-            return False
+            return
         if self.conflates():
             pipe = readable.popleft()  # Take only one, because newer messages may replace the others.
             self._ready.append(pipe.inbox.popleft())
@@ -248,7 +249,6 @@ class Receiver(Socket, Generic[Item]):
             pipe.inbox_consumed()
         else:
             self._interleave()
-        return True
 
     def _refill_or_raise(self) -> None:
         """Refill the empty ready queue; raise SocketClosed or WouldBlock if no message has arrived."""
@@ -259,9 +259,8 @@ class Receiver(Socket, Generic[Item]):
 
     def _refill_from_every_peer(self) -> None:
         """Complete a batch of a conflating socket, for which each `_refill` takes only one peer's message."""
-        has_refilled = True
-        while has_refilled:
-            has_refilled = self._refill()
+        while self._readable:
+            self._refill()
 
     def recheck(self) -> None:
         """Check every message that has already arrived with `is_wanted` before it is delivered."""
@@ -274,7 +273,7 @@ class Receiver(Socket, Generic[Item]):
         """Return whether the application may still receive a message that has arrived."""
         return True
 
-    def _refill_checked(self, unchecked: deque[Any]) -> bool:
+    def _refill_checked(self, unchecked: deque[Any]) -> None:
         """Like `_refill`, but drop unwanted messages: first among `unchecked`, and then in the inboxes."""
         self._unchecked = None  # This makes `_refill` read the inboxes.
         has_wanted = False
@@ -287,7 +286,6 @@ class Receiver(Socket, Generic[Item]):
             has_wanted = bool(self._ready)
         if self._readable:
             self._unchecked = deque()  # The rest of the inboxes must be checked, too.
-        return has_wanted
 
     def _wanted_among(self, entries: deque[Any]) -> deque[Any]:
         return deque(

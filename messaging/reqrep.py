@@ -68,8 +68,10 @@ class _Lockstep(Receiver[Any]):
     async def recv(self) -> bytes:
         """Return the next message, which must have one frame."""
         self.check_may_receive()
-        while not self._ready and not self._refill():
-            await self._wait_readable()
+        while not self._ready:
+            self._refill()
+            if not self._ready:
+                await self._wait_readable()
         message = self._ready.popleft()
         return message if type(message) is bytes else self._single_frame(message)
 

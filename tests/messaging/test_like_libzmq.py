@@ -73,7 +73,7 @@ async def test_no_hiccup_without_a_connection() -> None:
         async with asyncio.timeout(60):
             while dealer.statistics().handshakes_failed < 2:
                 await settled()
-        assert not dealer._refill()
+        assert dealer.recv_many_nowait() == []
 
 
 @pytest.mark.parametrize("rcvhwm", [1, 1000])
@@ -106,7 +106,7 @@ async def test_queued_messages_are_dropped_after_unsubscribing() -> None:
         await settled()
         sub.unsubscribe(b"a")
         assert [await soon(sub.recv()) for _ in range(3)] == [b"b0", b"b1", b"b2"]
-        assert not sub._refill()
+        assert sub.recv_many_nowait() == []
 
 
 async def test_queued_messages_are_dropped_after_leaving_a_group() -> None:
