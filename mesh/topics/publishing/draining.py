@@ -43,8 +43,8 @@ class Barrier:
         self._published = table.published
         self._tokens: dict[TopicSubscriber, int] = {}
 
-    def pending(self) -> list[Pipe]:
-        """Record who has acknowledged the barrier, and return the connections that have not, even new ones."""
+    def poll(self) -> list[Pipe]:
+        """Record acknowledgements, request one from each new subscriber, and return the connections that are behind."""
         self._table.flush()
         for subscriber, token in self._tokens.items():
             if subscriber.acknowledged >= token:
