@@ -220,13 +220,17 @@ def test_both(run: Callable[..., None], scenario: Callable[..., Any], tmp_path: 
     run(scenario, tmp_path)
 
 
-async def sending_from_a_generator(covey: Any, sender_type: str, receiver_type: str) -> None:
+async def sending_from_a_generator(
+    covey: Any, sender_type: str, receiver_type: str, error: type[Exception]
+) -> None:
     def generate() -> Iterator[object]:
         buffer = bytearray()
         for body in (b"1", b"2", b"3"):
             buffer[:] = body
             yield [b"receiver", buffer] if sender_type == "Router" else buffer
-        raise LookupError
+        if error is LookupError:
+            raise LookupError
+        yield None  # The socket refuses this with a TypeError.
 
     options = {"routing_id": b"receiver"} if receiver_type == "Dealer" else {}
     async with getattr(covey, sender_type)() as sender, getattr(covey, receiver_type)(**options) as receiver:
@@ -238,14 +242,16 @@ async def sending_from_a_generator(covey: Any, sender_type: str, receiver_type: 
         elif receiver_type == "Dish":
             receiver.join("")
             await sender.wait_joined()
-        with pytest.raises(LookupError):
+        with pytest.raises(error):
             await sender.send_many(generate())
-        await sender.send_many([[b"receiver", b"end"] if sender_type == "Router" else b"end"])
-        for body in (b"1", b"2", b"3", b"end"):
+        for body in (b"1", b"2", b"3"):
             assert await receiver.recv() == body
+        await sender.send_many([[b"receiver", b"end"] if sender_type == "Router" else b"end"])
+        assert await receiver.recv() == b"end"
 
 
 @pytest.mark.parametrize("run", [on_asyncio, on_blocking])
+@pytest.mark.parametrize("error", [LookupError, TypeError])
 @pytest.mark.parametrize(
     "types",
     [
@@ -258,8 +264,10 @@ async def sending_from_a_generator(covey: Any, sender_type: str, receiver_type: 
     ],
     ids="-".join,
 )
-def test_a_generator_may_reuse_its_buffer_and_fail(run: Callable[..., None], types: tuple[str, str]) -> None:
-    run(sending_from_a_generator, *types)
+def test_a_generator_may_reuse_its_buffer_and_fail(
+    run: Callable[..., None], types: tuple[str, str], error: type[Exception]
+) -> None:
+    run(sending_from_a_generator, *types, error)
 
 
 def test_the_names_are_the_same() -> None:

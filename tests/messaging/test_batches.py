@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from covey.errors import NotSupportedByType
-from covey.messaging import Dealer, Dish, Gather, Pair, Pub, Pull, Push, Radio, Rep, Req, Router, Scatter, Sub
+from covey.messaging import Dealer, Pair, Pub, Pull, Push, Rep, Req, Scatter, Sub
 from tests.messaging.helpers import connected, soon
 
 
@@ -99,32 +99,6 @@ async def test_a_generator_may_reuse_what_it_yields(sender_type, receiver_type, 
         assert await sender.send_many(generate()) == 3
         received = [await soon(receiver.recv_multipart()) for _ in range(3)]
         assert [frames[-1] for frames in received] == [b"1", b"2", b"3"]
-
-
-@pytest.mark.parametrize("error", [LookupError, TypeError])
-@pytest.mark.parametrize(
-    ("sender_type", "receiver_type"),
-    [(Push, Pull), (Scatter, Gather), (Pub, Sub), (Radio, Dish), (Router, Dealer)],
-)
-async def test_what_a_generator_yields_before_an_error_is_delivered(sender_type, receiver_type, error):
-    def generate():
-        for body in (b"1", b"2"):
-            yield [b"receiver", body] if sender_type is Router else body
-        if error is LookupError:
-            raise LookupError
-        yield None
-
-    options = {"routing_id": b"receiver"} if receiver_type is Dealer else {}
-    async with connected(sender_type(), receiver_type(**options)) as (sender, receiver):
-        if sender_type is Pub:
-            receiver.subscribe(b"")
-            await soon(sender.wait_subscribed())
-        elif sender_type is Radio:
-            receiver.join("")
-            await soon(sender.wait_joined())
-        with pytest.raises(error):
-            await sender.send_many(generate())
-        assert [await soon(receiver.recv()) for _ in range(2)] == [b"1", b"2"]
 
 
 @pytest.mark.parametrize("count", [2, 1100])
