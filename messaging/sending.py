@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
@@ -216,14 +216,19 @@ class BalancedSender(Socket):
                 await self._wait_writable()
         return done
 
-    def send_many_nowait(self, messages: Sequence[Payload | Sequence[Payload]]) -> int:
+    def send_many_nowait(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Queue messages as long as there is room, and return how many were queued.
 
+        An iterator is read only while `can_send` holds, so it keeps the remaining messages. If it fails or yields an
+        invalid message, the error is raised at once, and the earlier messages stay queued.
+
         Args:
-            messages: each bytes-like or a sequence of frames. An invalid one raises an error only if none was
-                queued; otherwise the call returns, and the next call with the remaining messages raises it.
+            messages: each bytes-like or a sequence of frames. An invalid one in a collection raises an error only if
+                none was queued; otherwise the call returns, and the next call with the remaining messages raises it.
         """
         upcoming = iter(messages)
+        if not isinstance(messages, (list, Collection)):  # A list is the usual case, and the cheaper test.
+            return self._push_singly(upcoming)
         count = 0
         while True:
             # Only what fits is converted, as a caller may offer the rest of a long backlog again and again.
@@ -242,6 +247,21 @@ class BalancedSender(Socket):
             is_full = sent < len(batch) or not self._writable
             if is_full or not batch:
                 return count
+
+    def _push_singly(self, messages: Iterator[Payload | Sequence[Payload]]) -> int:
+        """Write each message before reading the next, as an iterator may reuse its buffer and can take nothing back."""
+        self._check_open()
+        if not self.can_send:
+            return 0
+        count = 0
+        for data in messages:
+            is_queued = self._push(self._any_message(data))
+            if not is_queued:
+                raise WouldBlock("the queues filled up while the iterator produced its next message")
+            count += 1
+            if not self.can_send:
+                break
+        return count
 
     def _push_many(self, messages: list[Message]) -> int:
         """Write messages to the peers with room, and return how many were written."""

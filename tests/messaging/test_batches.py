@@ -4,8 +4,22 @@ from __future__ import annotations
 
 import pytest
 
-from covey.errors import NotSupportedByType
-from covey.messaging import Dealer, Pair, Pub, Pull, Push, Rep, Req, Scatter, Sub
+from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
+from covey.messaging import (
+    Channel,
+    Client,
+    Dealer,
+    Gather,
+    Pair,
+    Pub,
+    Pull,
+    Push,
+    Rep,
+    Req,
+    Scatter,
+    Server,
+    Sub,
+)
 from tests.messaging.helpers import connected, soon
 
 
@@ -99,6 +113,69 @@ async def test_a_generator_may_reuse_what_it_yields(sender_type, receiver_type, 
         assert await sender.send_many(generate()) == 3
         received = [await soon(receiver.recv_multipart()) for _ in range(3)]
         assert [frames[-1] for frames in received] == [b"1", b"2", b"3"]
+
+
+@pytest.mark.parametrize(
+    ("sender_type", "receiver_type"),
+    [(Push, Pull), (Dealer, Dealer), (Pair, Pair), (Scatter, Gather), (Client, Server), (Channel, Channel)],
+)
+async def test_a_generator_keeps_the_messages_that_do_not_fit(sender_type, receiver_type):
+    async def receive():
+        if receiver_type is Server:
+            _, body = await soon(receiver.recv_from())
+            return body
+        return await soon(receiver.recv())
+
+    messages = reusing_a_buffer()
+    async with sender_type(sndhwm=2, linger=0) as sender, receiver_type(linger=0) as receiver:
+        assert sender.send_many_nowait(messages) == 0
+        await sender.connect("inproc://batch")
+        assert sender.send_many_nowait(messages) == 2
+        assert sender.send_many_nowait(messages) == 0
+        await receiver.bind("inproc://batch")
+        assert [await receive() for _ in range(2)] == [b"1", b"2"]
+        assert sender.send_many_nowait(messages) == 1
+        assert await receive() == b"3"
+
+
+async def test_a_generator_keeps_its_next_request_until_the_reply_is_received():
+    requests = reusing_a_list()
+    async with connected(Req(), Rep()) as (req, rep):
+        for body in (b"1", b"2", b"3"):
+            assert req.send_many_nowait(requests) == 1
+            assert req.send_many_nowait(requests) == 0
+            assert await soon(rep.recv_multipart()) == [b"topic", body]
+            await rep.send(b"reply")
+            await soon(req.recv())
+
+
+async def test_an_iterator_loses_only_its_invalid_message():
+    messages = iter([b"1", None, b"2"])
+    async with connected(Push(), Pull()) as (push, pull):
+        with pytest.raises(TypeError):
+            push.send_many_nowait(messages)
+        assert push.send_many_nowait(messages) == 1
+        assert [await soon(pull.recv()) for _ in range(2)] == [b"1", b"2"]
+
+
+async def test_a_closed_socket_takes_nothing_from_an_iterator():
+    messages = iter([b"1"])
+    push = Push()
+    await push.close()
+    with pytest.raises(SocketClosed):
+        push.send_many_nowait(messages)
+    assert list(messages) == [b"1"]
+
+
+async def test_a_generator_that_fills_the_queue_itself_gets_an_error():
+    def generate():
+        push.send_nowait(b"1")
+        yield b"2"
+
+    async with Push(sndhwm=1, linger=0) as push:
+        await push.connect("inproc://batch")
+        with pytest.raises(WouldBlock):
+            push.send_many_nowait(generate())
 
 
 @pytest.mark.parametrize("count", [2, 1100])
