@@ -205,7 +205,7 @@ class Topics:
     def _count_reconnecting(self) -> int:
         """Return how many subscribers of `wait=True` messages have no connection, but may still open one."""
         table = self.publisher.table
-        # Those that have confirmed all messages count too, because deletions may have followed.
+        # Those that have confirmed everything count too: a catch-up or withdrawn last words may have followed.
         away = {absence.uuid for absence in table.away.values() if absence.got_reliable}
         connected = {subscriber.uuid for subscriber in table.subscribers.values() if subscriber.patterns}
         invited = {uuid for uuid, one in self.publisher.invitations.pending.items() if one.has_reliable}

@@ -40,7 +40,7 @@ class Barrier:
         self._table = table
         self._plain = plain
         self._only_reliable = only_reliable
-        self._published = table.published
+        self._changes = table.changes
         self._tokens: dict[TopicSubscriber, int] = {}
 
     def poll(self) -> list[Pipe]:
@@ -48,7 +48,7 @@ class Barrier:
         self._table.flush()
         for subscriber, token in self._tokens.items():
             if subscriber.acknowledged >= token:
-                subscriber.confirmed = max(subscriber.confirmed, self._published)
+                subscriber.confirmed = max(subscriber.confirmed, self._changes)
         pipes = [
             pipe
             for pipe, subscriber in list(self._table.subscribers.items())

@@ -346,6 +346,18 @@ async def test_a_confirmation_outlasts_a_reconnect(world, publishes_more):
     assert socket.lost_receivers == publishes_more
 
 
+@pytest.mark.parametrize("is_confirmed", [False, True])
+@simulated
+async def test_a_subscriber_that_dies_is_lost_if_it_has_not_confirmed_a_deletion(world, is_confirmed):
+    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
+    await publisher.run(publisher.node.forget("t"))
+    if is_confirmed:
+        await publisher.run(publisher.node.flush())
+    subscriber.kill()
+    await publisher.exit()
+    assert socket.lost_receivers == (0 if is_confirmed else 1)
+
+
 @simulated
 async def test_a_leaving_publisher_waits_through_a_brief_outage_even_after_a_flush(world):
     publisher, _, (subscriber,) = await start_reliable_publisher(world, "a")
