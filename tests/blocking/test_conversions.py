@@ -1,7 +1,7 @@
 """The application's serializers and validators never run under the loop's lock."""
 
 import itertools
-from collections import UserDict
+from collections import UserDict, deque
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -9,6 +9,7 @@ import pytest
 
 import covey.blocking as covey
 from covey.blocking.signals import Lock
+from covey.messaging.sending import BalancedSender
 
 SECRET = covey.Secret.generate()
 conversions = []
@@ -137,6 +138,23 @@ def test_iterators_are_read_outside_the_lock(node):
         assert push.send_many(messages=messages(), timeout=60) == 3
         assert pull.recv(timeout=60) == b"4"
     assert conversions == [False] * 3
+
+
+def test_a_deque_is_sent_as_one_batch(monkeypatch):
+    batches = []
+    send_many = BalancedSender.send_many
+
+    async def recording(socket, messages):
+        batches.append(list(messages))
+        return await send_many(socket, messages)
+
+    with covey.Pull() as pull, covey.Push() as push:
+        push.connect(pull.bind("inproc://deque"))
+        monkeypatch.setattr(BalancedSender, "send_many", recording)
+        assert push.send_many(deque([b"1", b"2"])) == 2
+        assert push.send_many(messages=deque([b"3", b"4"])) == 2
+        assert [pull.recv(timeout=60) for _ in range(4)] == [b"1", b"2", b"3", b"4"]
+    assert batches == [[b"1", b"2"], [b"3", b"4"]]
 
 
 def test_a_timeout_ends_an_endless_iterator():

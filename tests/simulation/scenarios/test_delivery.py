@@ -359,6 +359,23 @@ async def test_a_subscriber_that_dies_is_lost_if_it_has_not_confirmed_a_deletion
 
 
 @simulated
+async def test_a_leaving_publisher_waits_for_a_disconnected_subscriber_that_has_confirmed_everything(world):
+    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
+    await publisher.run(publisher.node.publish("map", 1, keep=True, wait=True))
+    await publisher.run(publisher.node.flush())
+    await asyncio.sleep(10)  # Until then, it would also wait for newcomers.
+    outage_until = world.now + 5
+    world.drop(lambda packet, _: packet.protocol is TCP and world.now < outage_until)
+    publisher.host.reset_connections()
+    subscriber.host.reset_connections()
+    await until(lambda: socket.table.away)
+    _, received = await listen(subscriber, "map")
+    await publisher.exit()
+    assert [message.value for message in received] == [1]
+    assert socket.lost_receivers == 0
+
+
+@simulated
 async def test_a_leaving_publisher_waits_through_a_brief_outage_even_after_a_flush(world):
     publisher, _, (subscriber,) = await start_reliable_publisher(world, "a")
     await publisher.run(publisher.node.last_words("status", "crashed"))

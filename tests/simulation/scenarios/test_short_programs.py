@@ -309,12 +309,17 @@ async def test_a_program_that_has_run_for_seconds_reports_a_silent_subscriber(wo
     assert ("1 member has not answered" in caplog.text) == (other == "subscribes")
 
 
-@simulated
-async def test_a_subscriber_of_an_earlier_release_gets_a_reading_after_a_slow_start(world, monkeypatch):
+def subscribe_like_an_earlier_release(monkeypatch):
+    """Make subscribers state the highest age of a first request instead of their true age."""
     for module in ("source", "requests"):
         monkeypatch.setattr(f"covey.mesh.topics.subscribing.{module}.NUMBERS_PROPERTY", "X-Unknown")
     frames = legacy.subscribe_frames
     monkeypatch.setattr(legacy, "subscribe_frames", lambda request: frames(replace(request, age=10_000)))
+
+
+@simulated
+async def test_a_subscriber_of_an_earlier_release_gets_a_reading_after_a_slow_start(world, monkeypatch):
+    subscribe_like_an_earlier_release(monkeypatch)
     values = await subscribe(await world.host("seed", world.backbone).start_node(gossip_bind=SEED))
     await asyncio.sleep(20)
     await report(world.host("sensor", world.link(nat="cone", latency=1, jitter=0.005)), seeds="seed")
@@ -358,3 +363,21 @@ async def test_a_new_member_that_has_stalled_does_not_hide_a_subscriber_that_it_
         await asyncio.sleep(0.1)
     await reporting
     assert values == [21.5]
+
+
+@simulated
+async def test_a_stall_gives_an_earlier_release_no_message_from_before_it_subscribed(world, monkeypatch):
+    subscribe_like_an_earlier_release(monkeypatch)
+    lan = world.link()
+    sensor = await world.host("sensor", lan).start_node()
+    await sensor.run(sensor.node.publish("reading", "before"))
+    await asyncio.sleep(1)
+    sensor.block(25)
+    await asyncio.sleep(10)
+    host = world.host("base", lan)
+    host.clock_offset = -100  # With a correct clock, its timestamp would exclude the message.
+    values = await subscribe(await host.start_node())
+    await asyncio.sleep(20)
+    await sensor.run(sensor.node.publish("reading", "after", wait=True))
+    await sensor.exit()
+    assert values == ["after"]
