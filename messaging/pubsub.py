@@ -36,6 +36,7 @@ def _in_chunks(messages: Iterable[Payload | Sequence[Payload]]) -> Iterator[list
     """
     upcoming = iter(messages)
     if isinstance(messages, (list, tuple)):
+        # Converting in bulk is about twice as fast, but does not tell which message is invalid.
         while items := list(islice(upcoming, _CHUNK)):
             try:
                 chunk = as_messages(items)

@@ -115,7 +115,8 @@ class BalancedSender(Socket):
             SocketClosed: the socket was closed.
         """
         pipe = self._only
-        # A small message joins a flush that is already scheduled. A helper would add a call for each message.
+        # A small message joins a flush that is already scheduled. This runs for each message, so it is one
+        # expression: naming a part makes it about a tenth slower, and a helper would add a call.
         if (
             pipe is not None
             and len(pipe.outbox) < pipe.open_until
@@ -175,6 +176,7 @@ class BalancedSender(Socket):
         Cancel: the last message taken from `messages` was not queued; all earlier ones were.
         """
         if type(messages) is list and messages and type(messages[0]) is list:
+            # Converting in bulk is faster, but does not tell which message is invalid.
             try:
                 batch = self._as_batch(messages)
             except _INVALID_MESSAGE:
