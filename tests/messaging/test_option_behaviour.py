@@ -197,6 +197,16 @@ async def test_conflate_keeps_the_newest_only() -> None:
         assert await soon(pull.recv()) == b"4"
 
 
+async def test_a_conflated_batch_has_the_newest_message_of_each_peer() -> None:
+    async with Pull(conflate=True) as pull:
+        endpoint = await pull.bind("inproc://conflated")
+        for newest in (b"a", b"b", b"c"):
+            async with Push() as push:
+                await push.connect(endpoint)
+                await push.send_many([b"old", newest])
+        assert await soon(pull.recv_many()) == [b"a", b"b", b"c"]
+
+
 async def test_immediate_queues_nothing_for_an_unconnected_peer() -> None:
     async with Push(immediate=True, linger=0, reconnect_ivl=5) as push:
         await push.connect("inproc://immediate")
