@@ -394,7 +394,7 @@ class FailureDetector:
         if record is None:
             return
         if has_fixed_times(record):
-            return  # No report shortens those.
+            return  # A report does not shorten fixed timeouts.
         silence = record.silence
         if reporter in silence.reporters:
             return  # Only independent reports count.
@@ -604,7 +604,7 @@ class FailureDetector:
         if record is None or not record.is_evasive:
             return
         if has_fixed_times(record):
-            return  # No other member prolongs those.
+            return  # An indirect ack does not extend fixed timeouts.
         silence = record.silence
         if silence.is_closed:
             return  # A closed port overrules other members.
@@ -623,8 +623,10 @@ class FailureDetector:
         silence.reporters = ()
         silence.indirect_ack_at = heard_at
         self._try_detour(record)
-        last = health.silent_since + self.grace.stall_time(record)
-        silence.deadline = max(silence.deadline, min(heard_at + self._timings.expired, last))
+        # The timeout restarts when the member heard it, but acks keep a peer no longer than a stalled one is kept.
+        limit = health.silent_since + self.grace.stall_time(record)
+        extended = min(heard_at + self._timings.expired, limit)
+        silence.deadline = max(silence.deadline, extended)
 
     # -- verdicts
 
@@ -671,7 +673,7 @@ class FailureDetector:
             return None  # Unanswered pings alone do not suffice.
         if now < self._kept_until(record):
             return None
-        # Only the time since a report counts towards its discount.
+        # Reports replace probes only once the peer has had time to refute them. Earlier silence does not count.
         is_verified = bool(silence.reporters) and now >= self._verified_at(record)
 
         if record.is_left_to_hub:
@@ -682,10 +684,12 @@ class FailureDetector:
             is_settled = self._is_corroborated(record, now) and self.schedule.was_pinged(record, _BRIEF_PINGS)
             return Verdict.MASS_FAILURE if is_settled else None
 
-        needed = _PROBES - len(silence.reporters) if is_verified else _PROBES
-        if silence.failed_probes < needed:
+        needed_probes = _PROBES
+        if is_verified:
+            needed_probes -= len(silence.reporters)
+        if silence.failed_probes < needed_probes:
             return None
-        if not self.schedule.was_pinged(record, needed * _PINGS_PER_PROBE):
+        if not self.schedule.was_pinged(record, needed_probes * _PINGS_PER_PROBE):
             return None
         return Verdict.REPORT_VERIFIED if is_verified else Verdict.PROBES_FAILED
 

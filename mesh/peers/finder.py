@@ -134,8 +134,10 @@ class Finder:
                     self.meet(uuid, now)
             # After a partition, public peers return a moment before the hub, and start a retry of all the others.
             is_udp_limited = can_forward or is_retry
-            if is_udp_limited and not self._udp_retries.take(now):
-                return
+            if is_udp_limited:
+                may_try_udp = self._udp_retries.take(now)
+                if not may_try_udp:
+                    return
 
         is_queried = self._query_by_datagram(sighting, now)
         if is_queried:
@@ -483,12 +485,13 @@ class Finder:
         if was_queried:
             self._block(record, now)
         elif needed_no_hub and record.is_suspect:
-            # Silence may extend to connections. A peer that just prefers the hub, as all do towards NAT, is no reason.
+            # Whatever has stopped its direct datagrams may block connections too. A peer that is not suspect needs
+            # no check: it only prefers the hub, as all peers of a node behind NAT do.
             self._recheck(record)
         self.retries.query_udp.add(uuid, now)
 
     def _recheck(self, record: PeerRecord) -> None:
-        """Check a peer's port again; that for topics if only those are relayed."""
+        """Check a peer's mailbox port again, or its topics port if only its topics are relayed."""
         path = record.path
         place = udp_place(record.endpoint)
         if place is None:

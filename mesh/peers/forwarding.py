@@ -227,7 +227,8 @@ class Forwarding(DatagramListener):
             self.monitor.entered(uuid)
         elif state is PeerState.EVASIVE:
             self._handle_silence(uuid, now)
-        elif reason not in (None, "restarted"):  # Otherwise it never entered, or is back at once.
+        elif reason not in (None, "restarted"):
+            # A node without a reason has never entered, and one that has restarted is back at once.
             self._handle_exit(uuid, reason, now)
 
     def _handle_silence(self, uuid: UUID, now: float) -> None:

@@ -295,7 +295,7 @@ class Membership(AnnouncementListener):
             self.finder.look_elsewhere(record, now)  # Its HELLO may be older than its address.
         self._send_changes(record, now)
         if record.path.is_direct and self._host.has_incoming(uuid):
-            # It may not know that it was dropped, which its next call would pay for.
+            # It may not know that this node has dropped it, and its next call would then fail.
             self._host.reach(uuid)
         self._host.flush()
         return True
@@ -509,7 +509,7 @@ class Membership(AnnouncementListener):
     def handle_indirect_ack(self, member: UUID, uuid: UUID, age: float) -> None:
         """Handle the reply to an indirect probe."""
         _log.debug("%s: heard by %s %.2f s ago", uuid, member, age)
-        # The ack was on its way, and so was what the member heard.
+        # `age` omits two one-way delays, the ack's and that of the peer's packet, which make about one round trip.
         delay = self.table.path_to(member).timing.typical
         self._detector.handle_indirect_ack(uuid, self._clock() - age - delay)
 

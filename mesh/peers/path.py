@@ -162,11 +162,15 @@ class Path:
     def connected(self, target: int, relay: Relay | None, *, is_direct: bool) -> None:
         """Record the route of a new connection. Only the mailbox's decides how later ones are tried."""
         self.failure = None
-        others = {other: hub for other, hub in self.relays.items() if other != target}
         if relay != self.relays.get(target):
             hub = None if relay is None else (relay.uuid or relay.host)
             _log.debug("%s: relay of connection %d -> %s", self.uuid, target, hub)
-        self.relays = others if relay is None else {**others, target: relay}
+        relays = dict(self.relays)
+        relays.pop(target, None)
+        if relay is not None:
+            relays[target] = relay
+        self.relays = relays
+
         if is_direct:
             self.change(Cause.PORT_OPEN)
         elif target == MAILBOX:

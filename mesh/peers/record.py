@@ -154,7 +154,7 @@ class Endpoints:
         self._tried: set[str] = set()
 
     def add(self, endpoint: str) -> bool:
-        """Add a possible endpoint, and return whether it is new; the newest few are kept."""
+        """Add a possible endpoint, and return whether it is new. In a full list, it replaces the last one."""
         if endpoint in self.candidates:
             return False
         self.candidates = [*self.candidates[: MAX_ENDPOINTS - 1], endpoint]
@@ -276,7 +276,7 @@ class PeerRecord:
 
     @property
     def is_off_link(self) -> bool:
-        """Whether it is off-link, so that neither node receives the other's broadcasts."""
+        """Whether its datagrams arrive from beyond the link, so that neither node receives the other's broadcasts."""
         return self.path.datagrams in _OFF_LINK
 
     @property

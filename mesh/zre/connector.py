@@ -70,7 +70,8 @@ class Connector:
 
     def connect(self, uuid: UUID, now: float, session: int = 0) -> None:
         """Connect to a node that has a record, unless it has a connection."""
-        if (record := self._table.records.get(uuid)) is not None and not record.is_connected:
+        record = self._table.records.get(uuid)
+        if record is not None and not record.is_connected:
             self._open(record, now, session)
             self._table.actions.append(Introduce(uuid))
 
@@ -159,15 +160,19 @@ class Connector:
 
     def greeted(self, record: PeerRecord, now: float) -> None:
         """Handle a greeting from a silent peer on a probe connection, which suggests that the old one is dead."""
-        if record.speaks_covey and record.connection.state is ConnectionState.UP and record.is_evasive:
+        if not record.speaks_covey:
+            return  # The session of a plain ZRE peer cannot move to a new connection.
+        if record.connection.state is ConnectionState.UP and record.is_evasive:
             self._reconnect(record, now)
 
     def answered(self, record: PeerRecord, ping: float, now: float) -> None:
         """Handle the reply to a PING. A new session counts as the reply to all of them."""
         connection = record.connection
-        # A connected peer may send no more datagrams that would correct a slow round trip.
-        if ping == connection.ping and (seconds := now - connection.checked_at) < record.path.timing.rtt:
-            record.path.timing.timed(seconds, now)
+        if ping == connection.ping:
+            round_trip = now - connection.checked_at
+            # A connected peer may send no more datagrams that would correct a slow round trip.
+            if round_trip < record.path.timing.rtt:
+                record.path.timing.timed(round_trip, now)
         if ping >= connection.ping:
             connection.answer_by = inf
             connection.had_outage = False

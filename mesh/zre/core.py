@@ -194,12 +194,19 @@ class ZreCore:
         uuid = sighting.uuid
         key = sighting.public_key if self._own.secret else None
         if now < self._departures.ignored_until.get(uuid, now):
-            return
+            return  # It has just left, or belongs to another mesh.
         if self._own.secret:
-            if key is None or not self._claims.claim(uuid, key):
+            if key is None:
+                return  # An encrypted connection needs the node's key.
+            is_claim_accepted = self._claims.claim(uuid, key)
+            if not is_claim_accepted:
                 return
-        elif sighting.via == "beacon" and not self._unknown_nodes.take(sighting.source or "", now):
-            return
+        elif sighting.via == "beacon":
+            # Anybody can forge the beacons of an open mesh, and each new node costs a connection.
+            is_within_limit = self._unknown_nodes.take(sighting.source or "", now)
+            if not is_within_limit:
+                return
+
         # A lost node's endpoint may have a new owner, whose handshake each retry would otherwise abort.
         is_lost = uuid in self.table.retries.find
         if not is_lost:
@@ -208,7 +215,8 @@ class ZreCore:
 
     def evidence(self, uuid: UUID, found: Evidence, now: float) -> None:
         """Handle the result of a `Probe`."""
-        if found is Evidence.GREETS and (record := self.table.records.get(uuid)) is not None:
+        record = self.table.records.get(uuid)
+        if record is not None and found is Evidence.GREETS:
             self.connector.greeted(record, now)
         self.table.detector.evidence(uuid, found, now)
 
@@ -493,5 +501,9 @@ def _can_resume(record: PeerRecord, hello: Hello, now: float) -> bool:
     """
     if not record.speaks_covey or not record.is_introduced:
         return False
-    is_up_to_date = record.session.is_confirmed and record.via == "beacon"
-    return hello.heard > 0 or is_up_to_date or now < record.met_at + _HELLO_GRACE
+    if hello.heard > 0:
+        return True  # It has a HELLO from this node.
+    if record.session.is_confirmed and record.via == "beacon":
+        return True  # Our announcements keep it up to date.
+    # Just after the first contact, it may only have missed our HELLO.
+    return now < record.met_at + _HELLO_GRACE
