@@ -357,7 +357,7 @@ class Announcer:
 
     def returned(self, uuid: UUID, now: float) -> None:
         """Count a node that is back after it was unreachable, or after it had dropped us."""
-        have_several_returned = self._returned.is_reached(uuid, now)
+        have_several_returned = self._returned.count(uuid, now)
         if have_several_returned:
             self.on_heal(now)
 
@@ -624,7 +624,7 @@ class Announcer:
 
         self.returned(uuid, now)
         self.listener.dropped_by(uuid)
-        was_offline = self._dropped_by.is_reached(uuid, now)  # Several nodes have dropped this one.
+        was_offline = self._dropped_by.count(uuid, now)  # Several nodes have dropped this one.
         if was_offline and self._rejoin_limit.take(now):
             self.listener.rejoined()
 

@@ -229,7 +229,7 @@ class Quorum:
     def __init__(self) -> None:
         self._events: BoundedTable[UUID, float] = BoundedTable(_QUORUM)
 
-    def is_reached(self, uuid: UUID, now: float) -> bool:
+    def count(self, uuid: UUID, now: float) -> bool:
         """Count an event; return True, and start over, if it completes the quorum."""
         self._events[uuid] = now
         oldest = next(iter(self._events.values()))

@@ -121,7 +121,7 @@ class BeaconCore:
         """Announce on all these routes, now and again shortly afterwards; call again when the routes change."""
         self._routes = tuple(routes)
         self._pace.start(now)
-        self._pace.is_due(now)
+        self._pace.is_due(now)  # This counts the beacon as sent.
         self._introduce(self._routes, now)
         self._fillers = []
         self._beacon_at = now
@@ -161,7 +161,7 @@ class BeaconCore:
             turn = self._next_mode()
             self._introduce([route for route in self._routes if route.mode in turn], now)
             self._plan_fillers(now)
-            if self._is_beacon_due(now):
+            if self._take_due_beacon(now):
                 modes = modes | turn
         self._announce(route for route in self._routes if route.mode in modes)
 
@@ -295,7 +295,7 @@ class BeaconCore:
         for route in routes:
             self._outgoing.append((route, self._codec.encode(self._announcement, departing=departing)))
 
-    def _is_beacon_due(self, now: float) -> bool:
+    def _take_due_beacon(self, now: float) -> bool:
         """Whether to send a plain beacon with an announcement: once per interval, or less often in large meshes.
 
         New nodes that send only beacons are always answered by a beacon.

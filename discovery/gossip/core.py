@@ -211,7 +211,7 @@ class GossipCore:
     def handle_timeout(self, now: float) -> None:
         """Send PINGs, refresh our tuples and drop expired ones, as due."""
         for number, remote in self._remotes.items():
-            if remote.is_ping_due(now):
+            if remote.take_due_ping(now):
                 if not remote.accepts_interest:
                     # czmq answers every PING, but refuses a tuple from a client that it has forgotten.
                     self._enqueue(number, islice(self.store.frames(now), 1))

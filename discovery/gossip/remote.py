@@ -64,7 +64,7 @@ class Remote:
         self.connected(now)
         return True
 
-    def is_ping_due(self, now: float) -> bool:
+    def take_due_ping(self, now: float) -> bool:
         """Return whether to send a PING now; if so, it counts as sent."""
         if now < self.ping_at:
             return False

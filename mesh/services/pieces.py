@@ -90,10 +90,10 @@ class Splitter:
     def _piece_size(self) -> int:
         return min(self.window.size // _PIECES_PER_WINDOW, _MAX_PIECE_SIZE)
 
-    def may_bypass(self, size: int) -> bool:
-        """Return whether a message may be sent whole and unacknowledged, and if so, count it as sent.
+    def try_bypass(self, size: int) -> bool:
+        """Count a message as sent whole and unacknowledged; return False if it must be queued instead.
 
-        Between two pieces, the size of one is allowed.
+        The messages that bypass the window between two pieces may together be as large as one piece.
         """
         if self.lanes or self._bypassed + size > self._piece_size:
             return False
@@ -134,7 +134,7 @@ class Splitter:
             self._unfinished += transfer.size + _OVERHEAD
         head = b""
         if transfer.offset == transfer.size:
-            head = transfer.head
+            head = transfer.head  # The head travels with the last piece, and marks it as the last.
             self._finish(transfer)
         self._serial += 1
         if not window.in_flight:  # The peer may be on another connection by now.
@@ -155,7 +155,9 @@ class Splitter:
         oldest = next(iter(self.lanes.values()))[0]
         smallest = self._by_size[0]
         transfer = oldest if self._serial % 2 else smallest
-        if transfer.offset or self._unfinished + transfer.size + _OVERHEAD <= _MAX_UNFINISHED:
+        if transfer.offset:
+            return transfer  # It has begun, so its room at the receiver is counted already.
+        if self._unfinished + transfer.size + _OVERHEAD <= _MAX_UNFINISHED:
             return transfer
         # The receiver has no room for another incomplete message, so one of those must finish first.
         return next(started for started in self._by_size if started.offset)

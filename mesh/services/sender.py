@@ -159,12 +159,12 @@ class Sender:
             outbox = self._outbox(uuid)
         is_bundled = size <= _BUNDLE_SIZE and outbox.accepts_bundles and type(message) in BUNDLED_TYPES
         if not is_bundled:
-            if not self._split(outbox, message, size):
+            if not self._try_split(outbox, message, size):
                 outbox.has_sent_large |= size > _BUNDLE_SIZE
                 self._send_bundle(outbox)
                 self._post(outbox, encode(message), 1)
             return
-        if outbox.is_splitting and self._split(outbox, message, size):
+        if outbox.is_splitting and self._try_split(outbox, message, size):
             return
         outbox.bundle.append(message)
         outbox.size += size
@@ -188,7 +188,7 @@ class Sender:
 
     # -- large messages
 
-    def _split(self, outbox: _Outbox, message: ServiceMessage, size: int) -> bool:
+    def _try_split(self, outbox: _Outbox, message: ServiceMessage, size: int) -> bool:
         """Send a message in pieces if it is large, or follows a large one of its call; return whether it does."""
         splitter = outbox.splitter
         if splitter is None or not isinstance(message, (Request, Answer, Failure, Items)):
@@ -199,7 +199,9 @@ class Sender:
         must_follow = is_about_one_call and lane in splitter.lanes
         if not must_follow:
             is_bulk = size > _BUNDLE_SIZE or isinstance(message, Items)
-            if not is_bulk or splitter.may_bypass(size + _WHISPER_OVERHEAD):
+            if not is_bulk:
+                return False  # Small messages pass the large ones of other calls.
+            if splitter.try_bypass(size + _WHISPER_OVERHEAD):
                 return False
         _prefix, head, *data = encode(message)  # A failure with a short reason has no data frame.
         splitter.add(lane, head, data[0] if data else b"")

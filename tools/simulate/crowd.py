@@ -56,7 +56,7 @@ class Crowd:
         now = self._network.schedule.now
         for side in self._sides(host):
             is_back = self._views[side].add(host) and host in self._dropped
-            if is_back and self._returned[side].is_reached(host.uuid, now) and now > self._healed_at[side]:
+            if is_back and self._returned[side].count(host.uuid, now) and now > self._healed_at[side]:
                 self._healed_at[side] = now + _HEAL_INTERVAL
                 self._announce_early(side, now)
 

@@ -24,7 +24,7 @@ class TopicAliases:
         """The topic whose alias the latest message introduces."""
 
     def shorten(self, batch: Batch, payload: bytes) -> Batch:
-        """Return one message with its topic alias applied; call `was_sent` after sending it."""
+        """Return one message with its topic alias applied; call `mark_sent` after sending it."""
         topic = batch.topic
         self._introduced = ""
         number = self._numbers.get(topic)
@@ -32,14 +32,14 @@ class TopicAliases:
             if len(self._numbers) >= self._limit or len(topic) > _MAX_TOPIC:
                 return batch.with_payloads([payload])
             number = len(self._numbers) + 1
-            # The alias counts only after `was_sent`, because the message may turn out too large for the client.
+            # The alias counts only after `mark_sent`, because the message may turn out too large for the client.
             self._introduced = topic
         else:
             topic = ""  # The client knows the alias.
         properties = encode_property(ALIAS, number) + batch.properties
         return Batch(topic, [payload], batch.qos, properties=properties, expires=batch.expires)
 
-    def was_sent(self) -> None:
+    def mark_sent(self) -> None:
         """Start using the alias that the latest message introduced."""
         if self._introduced:
             self._numbers[self._introduced] = len(self._numbers) + 1

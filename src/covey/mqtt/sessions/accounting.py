@@ -54,7 +54,9 @@ class Accounts:
     def drop(self, count: int, cause: str, detail: str = "") -> None:
         """Count lost messages, and log a rate-limited warning. `cause` must be a constant string; `detail` may vary."""
         self.dropped += count
-        if count and self._may_warn(cause):
+        if not count:
+            return
+        if self._take_warning(cause):
             _log.warning(
                 "MQTT messages were dropped: %s%s (%d so far for all causes)",
                 cause,
@@ -64,10 +66,11 @@ class Accounts:
 
     def warn_of_unknown_loss(self, cause: str, detail: str) -> None:
         """Like `drop`, for messages that this broker cannot count because it never receives them."""
-        if self._may_warn(cause):
+        if self._take_warning(cause):
             _log.warning("an unknown number of MQTT messages may be lost: %s: %s", cause, detail[:200])
 
-    def _may_warn(self, cause: str) -> bool:
+    def _take_warning(self, cause: str) -> bool:
+        """Return whether the rate limit allows a warning about a cause; if so, it counts as logged."""
         now = time.monotonic()
         if now <= self._warned_at.get(cause, -math.inf) + _WARNING_INTERVAL:
             return False

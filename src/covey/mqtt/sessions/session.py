@@ -466,7 +466,7 @@ class ClientSession:
             self._accounts.drop(1, "a message is larger than a client accepts", repr(self.client[:80]))
             return False
         if aliases is not None:
-            aliases.was_sent()
+            aliases.mark_sent()
         outlet.send(data)
         self._accounts.sent += 1
         return True
