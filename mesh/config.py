@@ -108,11 +108,15 @@ class Discover(Value):
 
     def announced(self, headers: Mapping[str, str]) -> Mapping[str, str]:
         """Return the headers to announce, with covey's version. A seed or hub adds the port on which it listens."""
-        bound = self.gossip_bind.rpartition(":")[2] if self.gossip_bind else _SEED_PORT
-        is_reachable = bound != "0" and "//127." not in self.gossip_bind
         announced = {**headers, HEADER_VERSION: __version__}
-        if is_reachable and (self.seeds or self.gossip_bind):
-            announced[HEADER_HUB] = bound
+        if self.gossip_bind:
+            port = self.gossip_bind.rpartition(":")[2]
+            is_ephemeral = port == "0"
+            is_loopback = "//127." in self.gossip_bind
+            if not is_ephemeral and not is_loopback:
+                announced[HEADER_HUB] = port
+        elif self.seeds:
+            announced[HEADER_HUB] = _SEED_PORT
         return announced
 
     @property

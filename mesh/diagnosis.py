@@ -122,7 +122,7 @@ class Diagnosis:
         with contained("the search for missing nodes"):
             self._report_full_tables()
             self._report_unreached()
-            if not self._has_peers() and (reason := self.explain()):
+            if reason := self.explain():
                 self._log_once(reason, f"no other node found: {reason}")
         self._backoff = min(2 * self._backoff, _MAX_BACKOFF)
         self._report_timer = asyncio.get_running_loop().call_later(self._backoff, self._report)
@@ -153,7 +153,9 @@ class Diagnosis:
             _log.warning("%s", text)
 
     def _own_certificate(self) -> str:
-        if self._trust is not None and (problem := self._trust.certificate_problem()):
+        if self._trust is None:
+            return ""
+        if problem := self._trust.certificate_problem():
             return f"this node has {problem}; ask the mesh's authority for a new certificate"
         return ""
 

@@ -192,11 +192,17 @@ def read_trust(
     has_chosen_security = mode == "open" or any(paths.values())
     if mesh == PLAYBACK_MESH and not has_chosen_security and not stored_modes(mesh):
         paths["secret_file"] = _playback_secret()
+
+    # Without an explicit mode, the one path that was given implies it, or else the stored credentials do.
     if mode is None:
         present = [key for key, path in paths.items() if path is not None]
         if len(present) > 1:
-            names = [f"--{key.replace('_', '-')}" if has_argument else VARIABLES[key] for key in present]
-            selector = "--trust" if has_argument else VARIABLES["mode"]
+            if has_argument:
+                names = [f"--{key.replace('_', '-')}" for key in present]
+                selector = "--trust"
+            else:
+                names = [VARIABLES[key] for key in present]
+                selector = VARIABLES["mode"]
             raise OptionError(
                 "trust", f"{' and '.join(names)} are mutually exclusive; give one of them, or {selector}"
             )
@@ -205,6 +211,7 @@ def read_trust(
                 "trust", "--keys needs --pinned DIR (COVEY_PINNED), the folder with the members' public keys"
             )
         mode = _IMPLIED_MODES[present[0]] if present else _stored_mode(mesh)
+
     if mode not in MODES:
         source = "must" if given.get("mode") is not None else f"{VARIABLES['mode']} must"
         raise OptionError("trust", f"{source} be open, secret, pinned or authority; got {mode!r}")
@@ -423,7 +430,10 @@ def warn_if_open(config: NodeConfig) -> None:
 
 def isolated(config: NodeConfig) -> NodeConfig:
     """Inside `covey.testing`, replace all discovery with beacons on the test's own loopback port."""
-    if config.test_port or not (port := isolation_port()):
+    if config.test_port:
+        return config  # It is isolated already.
+    port = isolation_port()
+    if not port:
         return config
     # Peers keep contacting a killed node. In the small default range, a node of another test would soon answer.
     ports = config.ports if config.ports.is_explicit else ANY_PORT

@@ -49,9 +49,18 @@ def distinct_names(tags: Iterable[str], convert: Callable[[str], str], separator
         if len(same) == 1 and name:
             names[same[0]] = name
             continue
-        ranks = {tag: (tag.replace("=", separator, 1) != name, "=" not in tag) for tag in same}
-        best, *others = sorted(ranks.values())
+
+        ranks = {}
         for tag in same:
-            keeps_name = ranks[tag] == best and others and others[0] != best
-            names[tag] = name if keeps_name else with_checksum(name or "tag", tag, separator)
+            needs_changes = tag.replace("=", separator, 1) != name
+            lacks_value = "=" not in tag
+            ranks[tag] = needs_changes, lacks_value  # The lowest rank wins, and False sorts first.
+        best, *others = sorted(ranks.values())
+        # A tag without rivals gets here only if its name is empty, which it cannot keep.
+        has_winner = bool(others) and others[0] != best
+        for tag in same:
+            if has_winner and ranks[tag] == best:
+                names[tag] = name
+            else:
+                names[tag] = with_checksum(name or "tag", tag, separator)
     return names

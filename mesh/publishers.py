@@ -76,7 +76,8 @@ def topics_endpoint(peer: Peer, *, is_in_cluster: bool = False) -> str | None:
         return None
     # A peer announces the transport by which it reaches this node, which may have found the peer by the other one.
     is_on_tipc = peer.endpoint.startswith(TIPC)
-    if announced.startswith(TIPC) and (is_on_tipc or is_in_cluster):
+    can_use_tipc = is_on_tipc or is_in_cluster
+    if can_use_tipc and announced.startswith(TIPC):
         return announced if is_valid_endpoint(announced) else None
     address, _, port_text = announced.rpartition(":")
     is_number = port_text.isascii() and port_text.isdigit() and len(port_text) <= 5

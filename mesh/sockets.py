@@ -194,7 +194,8 @@ class SocketNames:
         self._schedule_refresh()
 
     def _watch_alone(self) -> None:
-        if self.is_used and (trust := self._trust) is not None:
+        trust = self._trust
+        if self.is_used and trust is not None:
             trust.changed = self._recheck
             trust.added = lambda: None
             trust.list_changed = lambda: None

@@ -150,7 +150,9 @@ class NodeTopicHost(TopicHost):
 
     def whisper(self, uuid: UUID, frame: bytes, *, may_connect: bool) -> None:
         connections = self._connections
-        if uuid in connections.table and (may_connect or connections.is_connected(uuid)):
+        if uuid not in connections.table:
+            return
+        if may_connect or connections.is_connected(uuid):
             connections.send(uuid, (TOPICS_PREFIX, frame))
 
     def mark_leaving(self, uuid: UUID) -> None:

@@ -139,7 +139,10 @@ class Catalog:
             self._follow_routes()
 
     def _warn_if_incomplete(self) -> None:
-        if not self._has_warned and (missing := self._discovery.missing()):
+        if self._has_warned:
+            return
+        missing = self._discovery.missing()
+        if missing:
             self._has_warned = True
             _log.warning("the catalog may be incomplete: %s", "; ".join(missing))
 

@@ -149,7 +149,10 @@ class Checker:
             return {}
         loop = asyncio.get_running_loop()
         is_outdated = loop.time() > self._snapshot_at + _SNAPSHOT_AGE
-        if self._snapshot is None or (is_outdated and self._snapshot.done()):
+        # A scan that is still running is shared however old it is, so that slow scans do not pile up.
+        is_scanning = self._snapshot is not None and not self._snapshot.done()
+        needs_refresh = is_outdated and not is_scanning
+        if self._snapshot is None or needs_refresh:
             self._snapshot = loop.run_in_executor(None, listening_addresses)
             self._snapshot_at = loop.time()
         try:

@@ -110,8 +110,10 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
     if is_loopback(host) and not route.is_local:
         return Choice(reason=f"{host} can be used only on its own machine")
     is_heard_at_own_address = route.is_heard and route.seen in details.hosts
-    if route.is_local or route.port or is_heard_at_own_address:
-        return Choice((host,))
+    is_reached_directly = route.is_local or route.port or is_heard_at_own_address
+    if is_reached_directly:
+        return Choice((host,))  # This machine reaches the node, so it takes the user's word without a probe.
+
     address = ip_address(host)
     if _is_behind_nat(details, route):
         networks = (ip_interface(entry).network for entry in (*details.addresses, *details.inner))
@@ -119,10 +121,13 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
             return Choice(reason=BEHIND_NAT)
     # A link-local address of a distant node is some other device here, such as a cloud's metadata service.
     may_be_probed = route.is_on_link or not address.is_link_local
-    verdict = answers(host) if may_be_probed else False
-    if verdict:
-        return Choice((host,))
-    return Choice(reason=CHECKING if verdict is None else f"this machine cannot reach {host}")
+    if may_be_probed:
+        verdict = answers(host)
+        if verdict is None:
+            return Choice(reason=CHECKING)
+        if verdict:
+            return Choice((host,))
+    return Choice(reason=f"this machine cannot reach {host}")
 
 
 def _is_behind_nat(details: Details, route: Route) -> bool:

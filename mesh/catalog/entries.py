@@ -103,28 +103,38 @@ class NodeEntries:
         if HEADER_HOST in peer.headers:
             # A machine is listed like a port, with the empty name and port 0.
             offers.append(("", wire.OfferedPort("", 0, is_up=True)))
+
         live_state: State = "up" if peer.liveness is Liveness.ALIVE else "silent"
         shared_tags = tuple(sorted(tags))
         machine_id = self.details.id[:_MAX_MACHINE_ID] if self.details else ""
         instances = []
         used = set[str]()
         for offered, extra, hosts, choice in self._choose_all(peer, offers, networks):
-            state: State = live_state if offered.is_up else "down"
+            # The state is first what the node says about its port.
+            state: State
             if extra.failed:
                 state = "lost"
+            elif offered.is_up:
+                state = live_state
+            else:
+                state = "down"
             reason = "" if offered.is_up else wire.printable_reason(extra.why)
+
+            # Without a usable address, the port is hidden, unless one has worked before or could not be tested.
             addresses = choice.addresses
             if not addresses:
                 addresses = tuple(host for host in hosts if host in self._once_used)[:1]
                 # Behind a firewall, only a port that is up can show that its address works.
-                is_untested = not (offered.is_up or self.route.port or choice.reason == BEHIND_NAT)
-                if not (addresses or is_untested):
+                can_be_probed = offered.is_up or self.route.port
+                is_conclusive = can_be_probed or choice.reason == BEHIND_NAT
+                if is_conclusive and not addresses:
                     state = "hidden"
                     reason = choice.reason
                 elif state == "up":
                     state = "down"
                     reason = choice.reason
             used.update(addresses)
+
             own_tags = list(filter(permissions.may_shout_to, offered.tags))
             all_tags = tuple(sorted({*tags, *own_tags})) if own_tags else shared_tags
             instance = Instance(
@@ -154,6 +164,8 @@ class NodeEntries:
                 if (guess := _guess(peer, route, offered.address)) is not None:
                     yield offered, _NO_DETAILS, *guess
             return
+
+        # Ports at the same addresses share one choice, and with it the probes.
         hosts = details.hosts
         by_place: dict[int | str, list[tuple[wire.OfferedPort, wire.PortDetails]]] = {}
         for service, offered in offers:

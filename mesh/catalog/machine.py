@@ -175,7 +175,8 @@ class OwnMachine:
 
     def forget_port(self, offer: object) -> None:
         """Remove the details of an offer."""
-        if self._ports.pop(offer, None):
+        if offer in self._ports:
+            del self._ports[offer]
             self._announce()
 
     def _announce(self) -> None:

@@ -141,7 +141,8 @@ class Paths:
         return path.task is not None
 
     def _settle(self, node: UUID, path: _Path) -> None:
-        if self._fresh.pop(path, None) is not None:
+        if path in self._fresh:
+            del self._fresh[path]
             self._changed(node)
 
     async def _probe(self, node: UUID, host: str, path: _Path) -> None:

@@ -125,9 +125,12 @@ def host_address(text: str) -> str:
     except ValueError:
         return ""
     address = getattr(address, "ipv4_mapped", None) or address
-    needs_zone = address.version == 6 and (address.is_link_local or "%" in text)
-    if address.is_unspecified or address.is_multicast or needs_zone:
-        return ""
+    if address.is_unspecified or address.is_multicast:
+        return ""  # It does not name one host.
+    if address.version == 6:
+        needs_zone = address.is_link_local or "%" in text
+        if needs_zone:
+            return ""  # A zone names an interface, and so means nothing on another machine.
     return str(address)
 
 

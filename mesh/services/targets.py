@@ -28,7 +28,8 @@ def name_of(peer: Peer, authority: Trust | None) -> str:
     """Return the name under which a peer's answers are reported. A certificate overrides the chosen name."""
     if authority is None:
         return peer.name
-    return authority.name_of(peer.public_key or b"") or peer.uuid.hex
+    certified_name = authority.name_of(peer.public_key or b"")
+    return certified_name or peer.uuid.hex
 
 
 def matching(

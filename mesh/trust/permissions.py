@@ -200,7 +200,8 @@ class PermissionChecks:
         else:
             is_permitted = required == _SHOUT and permissions.may_shout_to(subject)
         if not is_permitted:
-            self.denied(required, subject, endpoint, self.trust.name_of(public_key or b"") or name)
+            certified_name = self.trust.name_of(public_key or b"")
+            self.denied(required, subject, endpoint, certified_name or name)
         return is_permitted
 
     def permits_peer(self, peer: Peer, request: type, subject: str) -> bool:
@@ -224,14 +225,14 @@ class PermissionChecks:
 
     def may_receive_from(self, sender: Peer, topic: bytes) -> bool:
         """Whether a peer may publish on a topic, and this node may subscribe to it."""
-        if len(topic) > MAX_MATCHED:  # too long for the cache
+        if len(topic) > MAX_MATCHED:  # It is too long for the cache.
             return self._may_receive(sender, topic)
         if self._generation != self.trust.generation or len(self._cache) >= _MAX_CACHED:
             self._generation = self.trust.generation
             self._cache.clear()
         key = (sender.public_key, topic)
         is_allowed = self._cache.get(key)
-        if not is_allowed:  # refusals are counted each time
+        if not is_allowed:  # A cached refusal is checked again, so that each one is counted.
             is_allowed = self._may_receive(sender, topic)
             self._cache[key] = is_allowed
         return is_allowed
