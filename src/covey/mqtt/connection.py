@@ -535,9 +535,13 @@ class ClientConnection(asyncio.Protocol):
         broker.admission.end(self)  # `authenticate` counts a failure itself.
         guest = broker.admission.authenticate(request.name, request.password, self.address)
         self.is_authenticated = True
-        # MQTT 3.1 requires an identifier. MQTT 3.1.1 cannot tell a client the assigned one, so it could never resume
-        # its session.
-        may_be_anonymous = request.version == 5 or (request.version == 4 and request.is_clean)
+        if request.version == 5:
+            may_be_anonymous = True
+        elif request.version == 4:
+            # MQTT 3.1.1 cannot tell a client its assigned identifier, so it could never resume its session.
+            may_be_anonymous = request.is_clean
+        else:
+            may_be_anonymous = False  # MQTT 3.1 requires an identifier.
         if not request.client and not may_be_anonymous:
             raise PacketRefused(BAD_CLIENT, "it has no client identifier")
         # The gate would refuse the will that a mosquitto bridge sets by default, and with it the connection.
@@ -581,10 +585,12 @@ class ClientConnection(asyncio.Protocol):
             granted[ASSIGNED_ID] = client
         if request.asks_for_node:
             granted[USER] = [(NODE_PROPERTY, broker.uuid.hex)]
-        exceeds_limit = limits.keep_alive and (keep_alive == 0 or keep_alive > limits.keep_alive)
-        if exceeds_limit and request.version == 5:  # Only MQTT 5 lets the server set the interval.
-            keep_alive = limits.keep_alive
-            granted[SERVER_KEEP_ALIVE] = keep_alive
+        if limits.keep_alive and request.version == 5:  # Only MQTT 5 lets the server set the interval.
+            is_unlimited = keep_alive == 0
+            if is_unlimited or keep_alive > limits.keep_alive:
+                keep_alive = limits.keep_alive
+                granted[SERVER_KEEP_ALIVE] = keep_alive
+
         self.session, existed = broker.sessions.open(request, client, guest, moved)
         self.max_packet = request.max_packet
         self._max_silence = _KEEP_ALIVE_TOLERANCE * keep_alive
@@ -593,6 +599,7 @@ class ClientConnection(asyncio.Protocol):
         self._reader.version = request.version
         self._reader.max_packet = limits.largest
         self._reader.max_aliases = limits.aliases
+
         properties = encode_properties(granted) if request.version == 5 else b""
         session_present = existed and request.version > 3  # MQTT 3.1 has no such flag.
         self.send(packet(CONNACK << 4, bytes((session_present, GRANTED)) + properties))

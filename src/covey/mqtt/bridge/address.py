@@ -45,8 +45,9 @@ class BrokerAddress(Value):
         user = unquote(parts.username) if parts.username else None
         if parts.password:
             password = unquote(parts.password)
-        password = password or None
-        if password and not user:
+        if not password:
+            password = None  # An empty password counts as none.
+        elif not user:
             _log.warning(
                 "the password is not used, as --broker has no user: %s://USER@%s", parts.scheme, host
             )

@@ -45,10 +45,13 @@ class UnflaggedValues:
         key = hash((message.topic, node))
         if message.kept:
             self._is_kept[key] = True
-        elif key not in self._is_kept and (pattern := self._route.outward_pattern(message.topic)):
-            self._is_kept[key] = False
-            self._pending.add(pattern)
-            self._has_pending.set()
+        elif key not in self._is_kept:
+            pattern = self._route.outward_pattern(message.topic)
+            if pattern:
+                # The topic counts as not kept until `run` has asked. The entry also prevents a second lookup.
+                self._is_kept[key] = False
+                self._pending.add(pattern)
+                self._has_pending.set()
         return self._is_kept.get(key, False)
 
     async def run(self, found: Callable[[TopicMessage[Any]], None]) -> None:

@@ -458,6 +458,7 @@ class BrokerFeed:
         if batch.retain:
             self._retention.note_published(batch, publisher, head.sent)
         elif self._lost and publisher in self._lost and not batch.will_of:
+            # The publisher has just died, so its queued messages end with its last words.
             self._retention.note_last_words(batch, publisher)
 
     def _may_overtake(self, message: _Message) -> bool:

@@ -337,19 +337,25 @@ class Retention:
             is_newer_elsewhere = known.keeper != broker and known.at > last_seen
             if is_presumed_already or is_newer_elsewhere:
                 return
-        if will.payloads[0] and not self.messages.has_room(will):
+        payload = will.payloads[0]  # An empty one clears the topic, which needs no room.
+        if payload and not self.messages.has_room(will):
             self._accounts.drop(1, _NO_ROOM)
             return
-        at = (self.messages.known_at(topic) or last_seen) - HALF_TICK
+
+        replaced_at = self.messages.known_at(topic) or last_seen
+        at = replaced_at - HALF_TICK
         if known is not None and known.keeper == self._uuid:
             self._forget(topic)
+
         seen = self._seen.get(hash(topic))
-        was_routed = seen is not None and seen.payload_hash == hash(will.payloads[0])
+        was_routed = seen is not None and seen.payload_hash == hash(payload)
         self._mark_seen(will, at)
         if not was_routed and self._router.has_subscribers(topic):
+            # The last words may still arrive, so subscribers get this copy only if they have not after a delay.
             loop = asyncio.get_running_loop()
             loop.call_later(_CORRECTION_DELAY, self._route_missed_will, will, self._seen[hash(topic)])
-        if will.payloads[0]:
+
+        if payload:
             self.messages.put(will, at, broker, presumed_dead=broker)
         else:
             self.messages.clear(topic, at)

@@ -211,7 +211,8 @@ class WebApi:
             sealed = urlsafe_b64decode(token + "==")  # `_issue_token` has stripped the padding.
             nonce = sealed[:_NONCE_SIZE]
             sealed = sealed[_NONCE_SIZE:]
-            if sealed and (content := self._token_key.open(sealed, b"", nonce)) is not None:
+            content = self._token_key.open(sealed, b"", nonce) if sealed else None
+            if content is not None:
                 expires, name, password = msgspec.msgpack.decode(content, type=tuple[float, str, bytes])
                 if time.time() < expires:
                     return name, password

@@ -117,9 +117,14 @@ def _first_wildcard(name: str) -> int:
 
 def explicit_prefix(pattern: str) -> str:
     """Spell a prefix that ends inside a level with wildcards, so that the node does not warn of what it matches."""
-    is_partial = pattern and "*" not in pattern and not pattern.endswith("/")
+    if "*" in pattern:
+        return pattern  # It is not a plain prefix.
+    if not pattern or pattern.endswith("/"):
+        return pattern  # It covers whole levels.
     explicit = f"{pattern}*/**"
-    return explicit if is_partial and len(explicit.encode()) <= _MAX_PATTERN else pattern
+    if len(explicit.encode()) > _MAX_PATTERN:
+        return pattern
+    return explicit
 
 
 def includes(wide: Levels, narrow: Levels) -> bool:

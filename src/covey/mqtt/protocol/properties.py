@@ -108,8 +108,11 @@ def for_brokers(batch: Batch) -> dict[str, str]:
         texts[_UID] = str(batch.uid)
     if batch.will_of:
         texts[_WILL_OF] = batch.will_of
-    if batch.retain and (batch.will_of or not batch.payloads[0]):
-        texts[_RETAIN] = "1"
+    if batch.retain:
+        # Other retained messages are published with `keep`, which carries the flag.
+        clears_topic = not batch.payloads[0]
+        if batch.will_of or clears_topic:
+            texts[_RETAIN] = "1"
     if batch.served:
         texts[_SERVED] = " ".join(batch.served[:_MAX_SERVED])
     return texts

@@ -153,6 +153,7 @@ class PacketReader:
         identifier_end = topic_end + (2 if qos else 0)
         # In MQTT 5, the length of the properties follows, which is one byte if there are none.
         body = identifier_end + 1 if self.version == 5 else identifier_end
+        # There is no QoS 3, and a message with QoS 0 is never retransmitted.
         has_invalid_flags = qos == 3 or (first & DUPLICATE and not qos)
         if has_invalid_flags or body > stop:
             raise PacketRefused(MALFORMED, "a PUBLISH has invalid flags or lengths")
