@@ -18,8 +18,9 @@ def _dataclass_fields(cls: type[msgspec.Struct]) -> dict[str, dataclasses.Field[
 
     names = cls.__struct_fields__
     defaults = cls.__struct_defaults__
-    specs: list[Any] = [(name, object) for name in names[: len(names) - len(defaults)]]
-    for name, default in zip(names[len(specs) :], defaults, strict=True):
+    required = len(names) - len(defaults)  # The defaults belong to the last fields.
+    specs: list[Any] = [(name, object) for name in names[:required]]
+    for name, default in zip(names[required:], defaults, strict=True):
         factory = getattr(default, "factory", None)  # msgspec wraps factories.
         options = {"default": default} if factory is None else {"default_factory": factory}
         specs.append((name, object, dataclasses.field(**options)))

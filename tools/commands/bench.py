@@ -148,12 +148,12 @@ def _with_parts(names: list[str], settings: dict[str, Any]) -> list[str]:
 def _plan(name: str, case: Case, chosen: tuple[str, ...], size: int, settings: dict[str, Any]) -> Plan:
     """Return a case's plan, using its defaults for omitted options."""
     spec = WorkerSpec(
-        name,
-        "server",
-        "",
-        size,
-        settings["seconds"],
-        settings["count"] or 0,
+        case=name,
+        role="server",
+        implementation="",
+        size=size,
+        seconds=settings["seconds"],
+        count=settings["count"] or 0,
         mixed=settings["mixed"] and case.is_stream,
         peers=settings["peers"] or case.peers,
         profile=settings["profile"] or "",

@@ -193,8 +193,8 @@ async def publish_all(
         if receivers < previous:
             # A subscriber whose connection broke can catch up only on the most recent messages.
             await node.wait_for_listeners()
+        receipt.note(receivers)
         previous = receivers
-        receipt.note(previous)
         if time.monotonic() > shown_at + _PROGRESS_INTERVAL and not sys.stdin.isatty():
             shown_at = time.monotonic()
             write_progress(f"{receipt.messages} messages published")

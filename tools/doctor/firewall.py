@@ -29,6 +29,8 @@ _MDNS = {4: "224.0.0.251", 6: "ff02::fb"}
 """The mDNS multicast groups (RFC 6762, section 3)."""
 _GROUPS = {"ip": "224.0.0.0/4", "ip6": "ff00::/8"}
 """The multicast addresses. covey sends to them with a hop limit that keeps packets on the link."""
+_LEGACY_OPTIONS = {"saddr": "-s", "daddr": "-d"}
+"""The options of iptables for nft's address fields."""
 _DOCTOR = "`covey doctor --answer`"
 _KERNEL = Path("/proc/sys/net")
 _ADDRESS = re.compile(r'"([0-9a-f:.]*[:.][0-9a-f:.]+)"')
@@ -60,24 +62,36 @@ def inspect_firewall(interfaces: Sequence[Interface], port: int, needs: PortNeed
     # A rule that blocks only one of the two affects only part of the network.
     found = [chain for chain in for_first_host if chain.what in for_last_host]
     known = {chain.what for chain in found}
+
+    # Rules may also single out a neighbour, by its IP address or its MAC.
     blocked_hosts = {}
     hosts = known_hosts(interfaces)
     macs = _resolve_all(hosts) if _MAC.search(ruleset) else {}
-    for link, host in list(_named_neighbours(interfaces, {*named, *hosts}))[:_MAX_NEIGHBOURS]:
-        packets = [
-            replace(packet, link=macs.get(host, "")) for packet in _sample_packets(link, port, host, needs)
-        ]
-        own = [
-            chain
-            for chain in blocking_chains(ruleset, packets)
-            if chain.what not in known and chain.packet.purpose != _DOCTOR
-        ]
-        if own:
-            blocked_hosts[host] = tuple(own)
+    neighbours = list(_named_neighbours(interfaces, {*named, *hosts}))
+    for interface, host in neighbours[:_MAX_NEIGHBOURS]:
+        mac = macs.get(host, "")
+        packets = [replace(packet, link=mac) for packet in _sample_packets(interface, port, host, needs)]
+        for_this_host = []
+        for chain in blocking_chains(ruleset, packets):
+            if chain.what in known:
+                continue  # It is reported for all hosts.
+            if chain.packet.purpose == _DOCTOR:
+                continue  # Nodes do not need that port.
+            for_this_host.append(chain)
+        if for_this_host:
+            blocked_hosts[host] = tuple(for_this_host)
+
     networks = dict.fromkeys(
         str(ip_interface(f"{row.address}/{row.prefix_length}").network) for row in interfaces
     )
-    return FirewallFacts(not is_partial, tuple(found), blocked_hosts, connections, tuple(networks), needs)
+    return FirewallFacts(
+        is_readable=not is_partial,
+        blocking_chains=tuple(found),
+        blocked_hosts=blocked_hosts,
+        connections=connections,
+        networks=tuple(networks),
+        needs=needs,
+    )
 
 
 def _named_neighbours(
@@ -175,13 +189,18 @@ def _chain_findings(facts: FirewallFacts, beacons: int) -> Iterator[Finding]:
     for chain in facts.blocking_chains:
         where, protocol, port, _ = chain.what
         is_fixed = chain.packet.purpose or port in (MDNS_PORT, beacons)
-        chains.setdefault((where, protocol, port if is_fixed else 0), []).append(chain)
-    node_ports = "-".join(map(str, dict.fromkeys(_bounds(facts.needs.ports))))
+        if not is_fixed:
+            port = 0  # The samples from the nodes' port range share one finding.
+        chains.setdefault((where, protocol, port), []).append(chain)
+    blocking_nodes = {where for where, _, port in chains if port in (0, beacons)}
+    first, last = _bounds(facts.needs.ports)
+    node_ports = str(first) if first == last else f"{first}-{last}"
+
     for (where, protocol, port), found in chains.items():
         packet = found[0].packet
         verdict = Verdict.WARNING
         if packet.purpose == _DOCTOR:
-            if not any(key[0] == where and key[2] in (0, beacons) for key in chains):
+            if where not in blocking_nodes:
                 continue  # Nodes work, so the host's owner has opened what they need.
             what = f"{protocol.upper()} port {port}, which only {_DOCTOR} needs"
             verdict = Verdict.NOTE
@@ -232,7 +251,8 @@ def _accept_ports_commands(
     protocol = packet.protocol
     chain_family = where.split()[0]
     if protocol == "arp":
-        yield f"nft insert rule {where} {'' if chain_family == 'arp' else 'ether type arp '}accept"
+        rule = "accept" if chain_family == "arp" else "ether type arp accept"
+        yield f"nft insert rule {where} {rule}"
         return
     other_end = packet.source if packet.is_incoming else packet.target
     for network in networks or (other_end,):
@@ -240,11 +260,14 @@ def _accept_ports_commands(
         if chain_family in ("ip", "ip6") and chain_family != family:
             continue
         ends = [("saddr" if packet.is_incoming else "daddr", network)]
-        if not packet.is_incoming and protocol == "udp" and ports.isdecimal():
+        # Beacons, mDNS and feeds each use a single UDP port, and are sent to groups outside the subnet.
+        may_be_multicast = protocol == "udp" and ports.isdecimal()
+        if may_be_multicast and not packet.is_incoming:
             ends.append(("daddr", _GROUPS[family]))
         for end, addresses in ends:
             if legacy := _legacy_command(where):
-                yield f"{legacy} -{end[0]} {addresses} -p {protocol} --dport {ports.replace('-', ':')} -j ACCEPT"
+                port_range = ports.replace("-", ":")
+                yield f"{legacy} {_LEGACY_OPTIONS[end]} {addresses} -p {protocol} --dport {port_range} -j ACCEPT"
             else:
                 yield f"nft insert rule {where} {family} {end} {addresses} {protocol} dport {ports} accept"
 
@@ -252,7 +275,7 @@ def _accept_ports_commands(
 def _accept_host_command(where: str, family: str, end: str, host: str) -> str:
     """Return the command that accepts packets from or to a host in a chain."""
     if legacy := _legacy_command(where):
-        return f"{legacy} {'-s' if end == 'saddr' else '-d'} {host} -j ACCEPT"
+        return f"{legacy} {_LEGACY_OPTIONS[end]} {host} -j ACCEPT"
     field = f"arp {end} ip" if family == "arp" else f"{family} {end}"
     return f"nft insert rule {where} {field} {host} accept"
 
