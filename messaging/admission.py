@@ -90,10 +90,11 @@ class Admission:
         known = self._sources.get(source)
         if known is None:
             return True
+        # The global limit applies only to sources that have failed repeatedly.
         is_exempt = known.recent_failures < _RECENT_FAILURE_LIMIT or now - known.since >= _RECENT_WINDOW
         self._refill(known, now)
         has_token = known.tokens >= 1.0
-        if has_token and (is_exempt or self._global_failures(now) <= GLOBAL_BURST):
+        if has_token and (is_exempt or self._decay_global_failures(now) <= GLOBAL_BURST):
             return True
         self.refused += 1
         known.unreported += 1
@@ -109,7 +110,7 @@ class Admission:
             known.since = now
             known.recent_failures = 0
         known.recent_failures += 1
-        self._failures = min(self._global_failures(now) + 1.0, 2.0 * GLOBAL_BURST)
+        self._failures = min(self._decay_global_failures(now) + 1.0, 2.0 * GLOBAL_BURST)
         if len(self._sources) > self._limit:
             del self._sources[next(iter(self._sources))]
 
@@ -131,8 +132,8 @@ class Admission:
         known.report_at = now + REPORT_INTERVAL
         return report
 
-    def _global_failures(self, now: float) -> float:
-        """Return the number of recent failures across all sources."""
+    def _decay_global_failures(self, now: float) -> float:
+        """Let the count of failures across all sources decay until now, and return it."""
         self._failures = max(0.0, self._failures - (now - self._at) * GLOBAL_RATE)
         self._at = now
         return self._failures

@@ -121,7 +121,7 @@ class BeaconCore:
         """Announce on all these routes, now and again shortly afterwards; call again when the routes change."""
         self._routes = tuple(routes)
         self._pace.start(now)
-        self._pace.is_due(now)  # This counts the beacon as sent.
+        self._pace.take_due(now)  # This counts the beacon as sent.
         self._introduce(self._routes, now)
         self._fillers = []
         self._beacon_at = now
@@ -151,7 +151,7 @@ class BeaconCore:
             return
         self._audience.forget_silent(now, self._settings.forget_after * self._pace.interval)
         self._count_nodes()
-        if not self._pace.is_due(now):
+        if not self._pace.take_due(now):
             return
         modes = self._unanswered
         self._unanswered = set()

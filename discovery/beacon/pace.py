@@ -148,10 +148,10 @@ class Pace:
         return max(self._settings.interval, self._heard / self._settings.answer_rate)
 
     def next_timeout(self) -> float:
-        """Return when to call `is_due` next."""
+        """Return when to call `take_due` next."""
         return min(self._regular, self._answer, self._burst[0] if self._burst else inf)
 
-    def is_due(self, now: float) -> bool:
+    def take_due(self, now: float) -> bool:
         """Return whether to send a beacon now; if so, it counts as sent."""
         burst_due = self._pop_due_burst(now)
         if now < self._regular and now < self._answer and not burst_due:

@@ -355,7 +355,7 @@ class _PeerTransport(TcpTransport):
         failure: OSError | None = None
         while True:
             try:
-                if self._dialing.may_dial_back(self._uuid):
+                if self._dialing.take_dial_back(self._uuid):
                     timeout = timeouts.DIAL_BACK.at(self._driver.table.round_trip(self._uuid))
                     sock, hub = await self._dialer.dial_back(self._uuid, self._target, timeout)
                     # Only a dial-back is progress: the kernel accepts direct connections even for a stopped program.

@@ -69,7 +69,7 @@ class Dialing:
             return 0.0, 0.0  # The direct attempt will probably fail again.
         return 0.0, head_start
 
-    def may_dial_back(self, uuid: UUID) -> bool:
+    def take_dial_back(self, uuid: UUID) -> bool:
         """Whether to request a dial-back now. Those to a reported node that has never answered back off."""
         record = self._table.records.get(uuid)
         if record is None:

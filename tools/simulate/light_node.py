@@ -123,7 +123,7 @@ class LightNode(AnnouncementListener):
     def start(self, now: float) -> None:
         """Start announcing in all modes."""
         self._pace.start(now)
-        self._pace.is_due(now)
+        self._pace.take_due(now)
         self._broadcast += [(mode, self.announcer.announcement(now)) for mode in _MODES]
         self._broadcast += [(mode, self._beacon) for mode in _MODES]
 
@@ -154,7 +154,7 @@ class LightNode(AnnouncementListener):
         if now < self._pace.next_timeout():
             return
         self._count_nodes(now)
-        if self._pace.is_due(now):
+        if self._pace.take_due(now):
             self._turn += 1
             mode = _MODES[self._turn % len(_MODES)]
             self._broadcast.append((mode, self.announcer.announcement(now)))

@@ -116,8 +116,8 @@ class PendingSources:
         self._waiting: dict[Key, tuple[float, float]] = {}
         """For each source, the time of its first packet, and that of the next request."""
 
-    def is_pending(self, key: Key, now: float) -> bool:
-        """Whether to ignore an unknown source's data until its SPM arrives."""
+    def await_spm(self, key: Key, now: float) -> bool:
+        """Wait for an unknown source's SPM, and return whether its data must still be ignored."""
         since, _ = self._waiting.setdefault(key, (now, now))
         if now - since < _SPM_TIMEOUT:
             if len(self._waiting) > self._limit:
@@ -126,7 +126,7 @@ class PendingSources:
         del self._waiting[key]
         return False
 
-    def is_due(self, key: Key, now: float) -> bool:
+    def take_request(self, key: Key, now: float) -> bool:
         """Whether to request the SPM now; if so, the caller must do it."""
         since, ask_at = self._waiting.get(key, (now, now))
         if now < ask_at:
@@ -278,7 +278,7 @@ class PgmReceiver:
         if source is None:
             self._ignored += len(run.sequences)
             return
-        if source.departure is not None and not self._is_revived(key, source, run.sequences[-1]):
+        if source.departure is not None and not self._try_revive(key, source, run.sequences[-1]):
             self._ignored += len(run.sequences)
             return
         source.handle_run(run, now)
@@ -304,7 +304,7 @@ class PgmReceiver:
             return
         if source.departure is not None:
             is_revived = (
-                isinstance(body, Data) and not header.flags and self._is_revived(key, source, body.sequence)
+                isinstance(body, Data) and not header.flags and self._try_revive(key, source, body.sequence)
             )
             if not is_revived:
                 self._ignored += 1
@@ -315,8 +315,8 @@ class PgmReceiver:
         self._dispatch(source, packet, now)
         self._dirty[key] = source
 
-    def _is_revived(self, key: Key, source: PgmSource, sequence: int) -> bool:
-        """Whether a source that sent FIN turns out to be still active."""
+    def _try_revive(self, key: Key, source: PgmSource, sequence: int) -> bool:
+        """Revive a source that sent FIN if this sequence number shows that it is active, and return whether it is."""
         if not source.revives(sequence):
             return False
         if self._left.pop(key, None) is not None:
@@ -361,9 +361,9 @@ class PgmReceiver:
 
     def _admit_by_data(self, key: Key, first: int, now: float) -> PgmSource | None:
         pending_sources = self._pending_sources
-        if pending_sources is None or not pending_sources.is_pending(key, now):
+        if pending_sources is None or not pending_sources.await_spm(key, now):
             return self._admit(key, first, now)
-        if pending_sources.is_due(key, now):
+        if pending_sources.take_request(key, now):
             self._outbox += self._writer(key).spmr()
         return None
 

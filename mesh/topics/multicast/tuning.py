@@ -19,6 +19,7 @@ MIN_MEMBERS = 4
 MIN_REMAINING = 2
 """Members with which a feed continues, and which start one if `multicast=True`."""
 MAX_FEEDS = 16
+"""Only this many of the largest groups get a feed."""
 MAX_AUDIENCES = 64
 """The sets of subscribers whose load is considered."""
 REVIEW_INTERVAL = 0.5
@@ -27,6 +28,7 @@ BUSY_LOAD = 20_000
 COST_OF_WRITE = 2000
 """A topic is busy with this load per interval. Each write adds this fixed cost to its size."""
 BUSY_FOR = 10.0
+"""How long a topic stays busy after such an interval, so that its feed outlasts a pause."""
 LOAD_DECAY = 0.8
 """The weight of earlier intervals in a topic's load."""
 SEARCH_WIDTH = 16
@@ -38,6 +40,7 @@ FIRST_RETRY = 1.0
 MAX_RETRY = 60.0
 """A former member gets no offer for a time that doubles between these, because each attempt delays the others."""
 INTERFACES_MAX_AGE = 3.0
+"""How long the list of this machine's interfaces is cached."""
 
 # -- starting a feed (`feeds.py`, `feed.py`)
 
@@ -118,7 +121,8 @@ LATE_REPORT_TICKS = 2
 larger window would only fill the queue in which its other subscriptions wait too (`test_turns.py`)."""
 MAX_RECORDS_AT_ONCE = 16
 LARGE_RECORD = 48 << 10
-"""Records that leave together wake the members only once (`40`). Only large ones show that the link takes them."""
+"""Records that leave together wake the members only once (scenario `40`). Only large ones show that the link takes
+them."""
 MIN_SEND_BUFFER = 16 << 10
 MAX_SEND_BUFFER = 128 << 10
 SHORT_BLOCK = 0.0025
@@ -129,7 +133,7 @@ REST_BYTES = 64 << 10
 """Small frames are resent in groups of this size, so that they occupy few places in a connection's queue."""
 WIDE_WINDOW = 768
 """The datagrams for which a member makes room once a message has exceeded its window. A megabyte then needs one round
-of reports instead of four (`40`)."""
+of reports instead of four (scenario `40`)."""
 COALESCE_DELAY = 0.003
 MIN_COALESCING_WINDOW = 512
 """Without receive offload, each datagram of a large message would wake a member. So one with such a window lets them

@@ -11,7 +11,7 @@ from covey.discovery.beacon.pace import BeaconSettings, Pace, phase_of
 def sent_times(pace: Pace, until: float) -> list[float]:
     times = []
     while (when := pace.next_timeout()) <= until:
-        if pace.is_due(when):
+        if pace.take_due(when):
             times.append(round(when, 3))
     return times
 
@@ -21,7 +21,7 @@ def settled(known: int = 0) -> Pace:
     pace = Pace(BeaconSettings(burst=()))
     pace.nodes_known(known, known)
     pace.start(99.0)
-    assert pace.is_due(99.0)
+    assert pace.take_due(99.0)
     return pace
 
 
@@ -44,7 +44,7 @@ def test_answers_a_newcomer_immediately() -> None:
     pace = settled()
     pace.newcomer_heard(99.5)
     assert pace.next_timeout() == 99.5
-    assert pace.is_due(99.5)
+    assert pace.take_due(99.5)
     assert pace.last_was_answer
 
 
@@ -53,7 +53,7 @@ def test_one_beacon_answers_all_simultaneous_newcomers() -> None:
     for step in range(50):
         pace.newcomer_heard(99.5 + step / 1000)
         while pace.next_timeout() <= 99.5 + step / 1000:
-            pace.is_due(99.5 + step / 1000)
+            pace.take_due(99.5 + step / 1000)
     assert sent_times(pace, 99.9) == [99.55]
 
 
@@ -67,7 +67,7 @@ def test_a_regular_beacon_serves_as_answer() -> None:
 def test_answers_grow_rarer_with_the_number_of_nodes() -> None:
     pace = settled(known=100)
     pace.newcomer_heard(99.5)
-    assert pace.is_due(99.5)
+    assert pace.take_due(99.5)
     pace.newcomer_heard(99.6)
     assert pace.next_timeout() == pytest.approx(100.0)
 
@@ -81,7 +81,7 @@ def test_interval_stretches_in_steps_so_that_a_segment_keeps_its_rate(known: int
 
 def test_a_late_timer_sends_once_not_for_every_missed_interval() -> None:
     pace = settled()
-    assert pace.is_due(500.0)
+    assert pace.take_due(500.0)
     assert pace.next_timeout() == 501.0
 
 
@@ -90,8 +90,8 @@ def crowd(known: int, phase: float) -> Pace:
     pace = Pace(BeaconSettings(burst=()), phase)
     pace.nodes_known(known, known)
     pace.start(0.0)
-    pace.is_due(0.0)
-    pace.is_due(1000.0)
+    pace.take_due(0.0)
+    pace.take_due(1000.0)
     return pace
 
 
@@ -115,12 +115,12 @@ def test_nodes_that_started_together_desynchronize() -> None:
     for phase in (0.0, 0.25, 0.75):
         pace = Pace(BeaconSettings(burst=(0.1,)), phase)
         pace.start(0.0)
-        pace.is_due(0.0)
+        pace.take_due(0.0)
         pace.nodes_known(1999, 1999)
-        assert not pace.is_due(0.1)
-        assert pace.is_due(0.2)
+        assert not pace.take_due(0.1)
+        assert pace.take_due(0.2)
         first = pace.next_timeout()
-        pace.is_due(first)
+        pace.take_due(first)
         regular.append((round(first, 3), round(pace.next_timeout() - first, 3)))
     assert regular == [(60.2, 60.0), (45.2, 60.0), (15.2, 60.0)]
 
@@ -143,7 +143,7 @@ def test_a_large_ring_announces_rarely_after_backing_off_and_early_again_after_a
 def test_the_burst_waits_while_many_nodes_answer() -> None:
     pace = Pace(BeaconSettings())
     pace.start(0.0)
-    assert pace.is_due(0.0)
+    assert pace.take_due(0.0)
     pace.nodes_known(0, 20)
     assert sent_times(pace, 0.5) == pytest.approx([0.2, 0.3])
 

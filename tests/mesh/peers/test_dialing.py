@@ -45,7 +45,7 @@ class Host(MembershipHost):
         for _ in range(seconds):
             self.now += 1
             self.dialing.failed(NODE, ConnectionRefusedError())
-            count += self.dialing.may_dial_back(NODE)
+            count += self.dialing.take_dial_back(NODE)
         return count
 
 
@@ -68,12 +68,12 @@ def test_only_dial_backs_to_a_node_that_was_never_heard_are_delayed(hello_size, 
 def test_a_delayed_dial_back_starts_on_news_of_the_node(news):
     host = Host()
     host.dial_backs(20)
-    assert not host.dialing.may_dial_back(NODE)
+    assert not host.dialing.take_dial_back(NODE)
     if news == "heard":
         host.record.hello_size = 100
     else:
         host.membership.sighted(Sighting(NODE, "gossip", ENDPOINT))
-    assert host.dialing.may_dial_back(NODE)
+    assert host.dialing.take_dial_back(NODE)
 
 
 @pytest.mark.parametrize("relay", [None, Relay(UUID(int=3), "10.0.0.3")], ids=["dialed back", "relayed"])
