@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, ClassVar, NoReturn, cast
 
 from covey.errors import HandshakeFailed
+from covey.marks import built_in
 
 from .mechanism import Authenticator, Mechanism, MechanismState, Security
 
@@ -49,6 +50,7 @@ class MechanismChoice(Mechanism):
         raise HandshakeFailed("the peer sent a command before its greeting")
 
 
+@built_in
 class ServerChoice:
     """Accepts clients over either of two mechanisms, whichever the client chooses.
 

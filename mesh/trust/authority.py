@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.errors import KeyFileError, OptionError, ProtocolError
+from covey.marks import built_in
 from covey.security.member_files import is_folder_name, system_store
 from covey.security.secret import Secret
 from covey.security.trust.announcement_secrets import EpochKeys, EpochSecret, secret_in
@@ -45,6 +46,7 @@ _STALE_LIST_AGE = 90 * 86_400
 """Seconds after which covey warns that a revocation list may be out of date."""
 
 
+@built_in
 class AuthorityTrust(KeyTrust):
     """Accepts nodes that hold a certificate issued by the authority."""
 

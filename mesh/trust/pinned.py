@@ -9,6 +9,7 @@ from hashlib import blake2s
 from uuid import UUID
 
 from covey.errors import OptionError
+from covey.marks import built_in
 from covey.security.trust.node_ids import belongs_to
 from covey.security.trust.pinned import Pin, PinKeys, Pinned, pinned_psk
 from covey.security.z85 import encode_z85
@@ -21,6 +22,7 @@ from .node_keys import KeyTrust
 _log = logging.getLogger(__name__)
 
 
+@built_in
 class PinnedTrust(KeyTrust):
     """Accepts nodes whose certificates are in a directory."""
 

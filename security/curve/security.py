@@ -101,6 +101,7 @@ class CurveServer:
         return f"CurveServer({self.keys!r}, authenticator={self.authenticator!r})"
 
 
+@built_in
 class GuestServer(CurveServer):
     """Accepts programs that use libzmq as guests of a mesh, on the ports where its members use NOISE.
 

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec.structs import replace
 
+from covey.marks import built_in
+
 from ..curve.keys import CurveKeys
 from ..mechanism import Authenticator
 from ..noise.security import NoiseClient, NoiseServer
@@ -25,6 +27,7 @@ Properties: TypeAlias = Callable[[], Mapping[str, bytes]]
 """Returns our current extra metadata, such as our certificate."""
 
 
+@built_in
 class KeyNoiseServer(NoiseServer):
     """Accepts members that have the `psk`, and sends them the properties that `own_properties` returns."""
 
