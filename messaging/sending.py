@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 _CHUNK = 1000
 _INVALID_MESSAGE = (TypeError, ValueError, NotSupportedByType)
 """The errors that converting a message may raise."""
+EAGER_COLLECTIONS = frozenset({list, tuple, deque, set, frozenset, type({}.values())})
+"""All messages in these exist already, so they may be read in bulk. Any other iterable may reuse one buffer."""
 
 Payload = bytes | bytearray | memoryview
 
@@ -221,15 +223,17 @@ class BalancedSender(Socket):
     def send_many_nowait(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Queue messages as long as there is room, and return how many were queued.
 
-        An iterator is read only while `can_send` holds, so it keeps the remaining messages. If it fails or yields an
-        invalid message, the error is raised at once, and the earlier messages stay queued.
+        An invalid message in a built-in collection, such as a list, raises an error only if none was queued. Otherwise
+        the call returns, and the next call with the remaining messages raises it.
+
+        Any other iterable is read only while `can_send` holds, so an iterator keeps the remaining messages. If it fails
+        or yields an invalid message, the error is raised at once, and the earlier messages stay queued.
 
         Args:
-            messages: each bytes-like or a sequence of frames. An invalid one in a collection raises an error only if
-                none was queued; otherwise the call returns, and the next call with the remaining messages raises it.
+            messages: each bytes-like or a sequence of frames.
         """
         upcoming = iter(messages)
-        if not isinstance(messages, (list, Collection)):  # A list is the usual case, and the cheaper test.
+        if type(messages) not in EAGER_COLLECTIONS:
             return self._push_singly(upcoming)
         count = 0
         while True:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -268,6 +268,39 @@ def test_a_generator_may_reuse_its_buffer_and_fail(
     run: Callable[..., None], types: tuple[str, str], error: type[Exception]
 ) -> None:
     run(sending_from_a_generator, *types, error)
+
+
+class LazySequence(Sequence):
+    """Reads each item into the same buffer."""
+
+    def __init__(self):
+        self._buffer = bytearray()
+
+    def __len__(self):
+        return 3
+
+    def __getitem__(self, index):
+        self._buffer[:] = (b"1", b"2", b"3")[index]
+        return self._buffer
+
+
+async def sending_a_lazy_sequence(covey, method):
+    async with covey.Push() as push, covey.Pull() as pull:
+        await push.connect(await pull.bind("inproc://lazy"))
+        if method == "send_many":
+            await push.send_many(LazySequence())
+        else:
+            push.send_many_nowait(LazySequence())
+        for body in (b"1", b"2", b"3"):
+            assert await pull.recv() == body
+
+
+@pytest.mark.parametrize(
+    ("run", "method"),
+    [(on_asyncio, "send_many"), (on_asyncio, "send_many_nowait"), (on_blocking, "send_many")],
+)
+def test_a_sequence_may_reuse_its_buffer(run, method):
+    run(sending_a_lazy_sequence, method)
 
 
 def test_the_names_are_the_same() -> None:

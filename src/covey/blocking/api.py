@@ -10,7 +10,7 @@ import functools
 import inspect
 import threading
 from collections import deque
-from collections.abc import Callable, Collection, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from time import monotonic
 from types import GeneratorType, GenericAlias, TracebackType
 from typing import Any, NoReturn, Self
@@ -19,6 +19,7 @@ from covey.draining import DEFAULT_DRAIN
 from covey.errors import ResourceError, StateError, WouldBlock
 from covey.marks import Role, built_in, fast_path_of, is_asynchronous, is_built_in, role_of
 from covey.messaging.authenticators import Asking, Passwords
+from covey.messaging.sending import EAGER_COLLECTIONS
 from covey.messaging.socket import Socket
 from covey.system import greenlets
 from covey.transports.authentication import with_authenticator
@@ -458,8 +459,7 @@ def _with_lazy_messages(call: _Call, name: str) -> _Call:
         if type(messages) in (list, tuple):
             return call(self, arguments, options, timeout)
         options.pop("messages", None)
-        if isinstance(messages, Collection):
-            # All of its messages exist already, so they can take the fast path.
+        if type(messages) in EAGER_COLLECTIONS:
             return call(self, (list(messages), *arguments[1:]), options, timeout)
         deadline = None if timeout is None else monotonic() + timeout
         count = 0
