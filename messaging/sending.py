@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
@@ -220,6 +220,7 @@ class BalancedSender(Socket):
                 await self._wait_writable()
         return done
 
+    @role("takes messages")
     def send_many_nowait(self, messages: Iterable[Payload | Sequence[Payload]]) -> int:
         """Queue messages as long as there is room, and return how many were queued.
 
@@ -232,9 +233,10 @@ class BalancedSender(Socket):
         Args:
             messages: each bytes-like or a sequence of frames.
         """
-        upcoming = iter(messages)
         if type(messages) not in EAGER_COLLECTIONS:
-            return self._push_singly(upcoming)
+            self._check_open()
+            return send_singly(self, messages)
+        upcoming = iter(messages)
         count = 0
         while True:
             # Only what fits is converted, as a caller may offer the rest of a long backlog again and again.
@@ -253,21 +255,6 @@ class BalancedSender(Socket):
             is_full = sent < len(batch) or not self._writable
             if is_full or not batch:
                 return count
-
-    def _push_singly(self, messages: Iterator[Payload | Sequence[Payload]]) -> int:
-        """Write each message before reading the next, as an iterator may reuse its buffer and can take nothing back."""
-        self._check_open()
-        if not self.can_send:
-            return 0
-        count = 0
-        for data in messages:
-            is_queued = self._push(self._any_message(data))
-            if not is_queued:
-                raise WouldBlock("the queues filled up while the iterator produced its next message")
-            count += 1
-            if not self.can_send:
-                break
-        return count
 
     def _push_many(self, messages: list[Message]) -> int:
         """Write messages to the peers with room, and return how many were written."""
@@ -379,3 +366,18 @@ def any_message(data: Payload | Sequence[Payload]) -> Message:
     if isinstance(data, (bytes, bytearray, memoryview, str)):
         return as_payload(data)  # This raises a clear error for a str.
     return as_message(data)
+
+
+def send_singly(socket: BalancedSender, messages: Iterable[Payload | Sequence[Payload]]) -> int:
+    """Queue each message before reading the next, as an iterator may reuse its buffer and can take nothing back."""
+    if not socket.can_send:
+        return 0
+    count = 0
+    for message in messages:
+        queued = socket.send_many_nowait([message])
+        if not queued:
+            raise WouldBlock("the queues filled up while the iterator produced its next message")
+        count += 1
+        if not socket.can_send:
+            break
+    return count

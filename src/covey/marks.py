@@ -10,7 +10,15 @@ from typing import Any, Literal, TypeVar
 
 T = TypeVar("T")
 Role = Literal[
-    "sends", "receives", "closes", "drains", "takes data", "takes handler", "takes jobs", "takes values"
+    "sends",
+    "receives",
+    "closes",
+    "drains",
+    "takes data",
+    "takes handler",
+    "takes jobs",
+    "takes messages",
+    "takes values",
 ]
 FastPath = Literal["next", "publish", "recv", "recv_multipart", "send"]
 

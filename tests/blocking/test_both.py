@@ -295,12 +295,29 @@ async def sending_a_lazy_sequence(covey, method):
             assert await pull.recv() == body
 
 
-@pytest.mark.parametrize(
-    ("run", "method"),
-    [(on_asyncio, "send_many"), (on_asyncio, "send_many_nowait"), (on_blocking, "send_many")],
-)
+@pytest.mark.parametrize("run", [on_asyncio, on_blocking])
+@pytest.mark.parametrize("method", ["send_many", "send_many_nowait"])
 def test_a_sequence_may_reuse_its_buffer(run, method):
     run(sending_a_lazy_sequence, method)
+
+
+async def offering_more_than_fits(covey):
+    messages = iter(LazySequence())
+    async with covey.Push(sndhwm=2) as push, covey.Pull() as pull:
+        await push.connect("inproc://offered")
+        assert push.send_many_nowait(messages) == 2
+        assert push.send_many_nowait(messages=messages) == 0
+        await pull.bind("inproc://offered")
+        for body in (b"1", b"2"):
+            assert await pull.recv() == body
+    with pytest.raises(covey.SocketClosed):
+        push.send_many_nowait(messages)
+    assert list(messages) == [b"3"]
+
+
+@pytest.mark.parametrize("run", [on_asyncio, on_blocking])
+def test_a_full_or_closed_socket_takes_nothing_from_a_generator(run):
+    run(offering_more_than_fits)
 
 
 def test_the_names_are_the_same() -> None:

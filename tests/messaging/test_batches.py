@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from covey.errors import NotSupportedByType, SocketClosed, WouldBlock
+from covey.errors import NotSupportedByType, WouldBlock
 from covey.messaging import (
     Channel,
     Client,
@@ -156,15 +156,6 @@ async def test_an_iterator_loses_only_its_invalid_message():
             push.send_many_nowait(messages)
         assert push.send_many_nowait(messages) == 1
         assert [await soon(pull.recv()) for _ in range(2)] == [b"1", b"2"]
-
-
-async def test_a_closed_socket_takes_nothing_from_an_iterator():
-    messages = iter([b"1"])
-    push = Push()
-    await push.close()
-    with pytest.raises(SocketClosed):
-        push.send_many_nowait(messages)
-    assert list(messages) == [b"1"]
 
 
 async def test_a_generator_that_fills_the_queue_itself_gets_an_error():

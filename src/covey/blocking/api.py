@@ -19,7 +19,7 @@ from covey.draining import DEFAULT_DRAIN
 from covey.errors import ResourceError, StateError, WouldBlock
 from covey.marks import Role, built_in, fast_path_of, is_asynchronous, is_built_in, role_of
 from covey.messaging.authenticators import Asking, Passwords
-from covey.messaging.sending import EAGER_COLLECTIONS
+from covey.messaging.sending import EAGER_COLLECTIONS, send_singly
 from covey.messaging.socket import Socket
 from covey.system import greenlets
 from covey.transports.authentication import with_authenticator
@@ -437,6 +437,8 @@ def _method(original: Callable[..., Any], role: Role | None) -> Callable[..., An
 
     if role == "sends" and "messages" in signature.parameters:
         call = _with_lazy_messages(call, name)  # type: ignore[assignment]
+    if role == "takes messages":
+        call = _with_lazy_messages_nowait(call)  # type: ignore[assignment]
     takes_type = "type" in signature.parameters and signature.parameters["type"].default is Any
     if takes_type or role in _TAKES_CODE:
         call = _with_code_outside_loop(call, role, signature, takes_type=takes_type)  # type: ignore[assignment]
@@ -470,6 +472,21 @@ def _with_lazy_messages(call: _Call, name: str) -> _Call:
             count += self._program.call_quickly(send, left, can_wait=True)
         self._program.run_pending()
         return count
+
+    return sending
+
+
+def _with_lazy_messages_nowait(call: _Call) -> _Call:
+    """Return a `send_many_nowait` that reads an iterator outside the lock, and only as far as there is room."""
+
+    def sending(self: Any, arguments: tuple[Any, ...], options: dict[str, Any], timeout: float | None) -> Any:
+        messages = arguments[0] if arguments else options.get("messages", ())
+        if type(messages) in EAGER_COLLECTIONS:
+            return call(self, arguments, options, timeout)
+        options.pop("messages", None)
+        # A call without messages raises the errors of a closed socket and of wrong arguments.
+        call(self, (iter(()), *arguments[1:]), options, timeout)
+        return send_singly(self, messages)
 
     return sending
 
