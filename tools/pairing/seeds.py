@@ -99,5 +99,10 @@ async def _request(seed: str, request: Callable[[bytes], bytes]) -> tuple[socket
                     return sock, await send_request(sock, request)
     except (OSError, EOFError, TimeoutError) as failed:
         error = failed
-    reason = os.strerror(error.errno).lower() if isinstance(error, OSError) and error.errno else "no answer"
+    if isinstance(error, socket.gaierror):
+        reason = "its name does not resolve"
+    elif isinstance(error, OSError) and error.errno:
+        reason = os.strerror(error.errno).lower()
+    else:
+        reason = "no answer"
     raise SeedRefused(f"{seed} cannot be reached, or does not relay invitations: {reason}") from error
