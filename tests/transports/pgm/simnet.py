@@ -40,6 +40,8 @@ class ReceiverHost:
     address: str
     receiver: PgmReceiver
     events: list[Event] = field(default_factory=list)
+    delivered: int = 0
+    """The number of messages that it has delivered."""
     buffer: int = 2600
     """Packets that its socket buffers while it is stalled."""
     unread: list[tuple[str, bytes]] = field(default_factory=list)
@@ -149,6 +151,8 @@ class SimNet:
                     self._send(receiver.address, upstream.destination, upstream.data)
             while (event := receiver.receiver.next_event()) is not None:
                 receiver.events.append(event)
+                if isinstance(event, Delivered):
+                    receiver.delivered += len(event.messages)
 
     def _awake(self) -> list[ReceiverHost]:
         return [receiver for receiver in self.receivers if not receiver.is_stalled]

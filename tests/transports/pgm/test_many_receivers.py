@@ -11,7 +11,7 @@ import pytest
 from covey.transports.pgm.events import SenderStatistics
 from covey.transports.pgm.settings import ParitySettings, ReceiverSettings, SenderSettings
 from tests.transports.pgm.lines import count_lines
-from tests.transports.pgm.simnet import Impairments, ReceiverHost, SimNet
+from tests.transports.pgm.simnet import Impairments, SimNet
 
 SIZE = 1024
 TICK = 0.01
@@ -50,15 +50,11 @@ class Stream:
         for tick in range(total // burst):
             batch = messages[tick * burst : (tick + 1) * burst]
             net.at(tick * TICK, lambda batch=batch: sender.put(batch))  # type: ignore[misc]
-        net.run(20.0, lambda: all(taken(receiver) >= total for receiver in net.receivers))
+        net.run(20.0, lambda: all(receiver.delivered >= total for receiver in net.receivers))
         for receiver in net.receivers:
             assert receiver.messages() == messages
             assert receiver.lost() == 0
         return net
-
-
-def taken(host: ReceiverHost) -> int:
-    return sum(len(event.messages) for event in host.events if hasattr(event, "messages"))
 
 
 def share(sent: SenderStatistics) -> float:
@@ -95,7 +91,7 @@ def test_without_parity_repairs_are_the_sum_of_all_losses() -> None:
     for index in range(0, len(messages), 20):
         batch = messages[index : index + 20]
         net.at(index * 0.0005, lambda batch=batch: net.senders[0].sender.put(batch))  # type: ignore[misc]
-    net.run(20.0, lambda: all(taken(receiver) >= len(messages) for receiver in net.receivers))
+    net.run(20.0, lambda: all(receiver.delivered >= len(messages) for receiver in net.receivers))
     assert all(receiver.messages() == messages for receiver in net.receivers)
     assert share(net.senders[0].sender.statistics()) > 0.25
 

@@ -37,7 +37,7 @@ def send_paced(net: SimNet, host: SenderHost, messages: list[Message], seed: int
 
 
 def all_delivered(receivers: list[ReceiverHost], count: int) -> bool:
-    return all(len(receiver.messages()) >= count for receiver in receivers)
+    return all(receiver.delivered >= count for receiver in receivers)
 
 
 def talk(
@@ -152,7 +152,7 @@ def test_a_late_joiner_may_request_history() -> None:
     host.sender.put(messages)
     net.run(0.5)
     late = net.add_receiver("10.0.0.2", ReceiverSettings(join_history=True))
-    net.run(9.0, lambda: len(late.messages()) == 40)
+    net.run(9.0, lambda: late.delivered == 40)
     assert late.messages() == messages
 
 
@@ -196,12 +196,12 @@ def test_a_restarted_sender_is_another_source() -> None:
     listener = net.add_receiver("10.0.0.2")
     net.run(0.1)
     first.sender.put([b"one"])
-    net.run(1.0, lambda: len(listener.messages()) == 1)
+    net.run(1.0, lambda: listener.delivered == 1)
     net.senders.remove(first)
     second = net.add_sender("10.0.0.1")
     net.run(0.1)
     second.sender.put([b"two"])
-    net.run(1.0, lambda: len(listener.messages()) == 2)
+    net.run(1.0, lambda: listener.delivered == 2)
     assert listener.messages(second.id) == [b"two"]
     assert [type(event) for event in listener.events if not hasattr(event, "messages")] == [SourceJoined] * 2
 
@@ -254,7 +254,7 @@ def test_the_end_of_a_burst_is_repaired_by_heartbeats() -> None:
     net.filter = lose_last
     for number in range(3):
         net.at(number * 0.001, lambda number=number: host.sender.put([b"%d" % number]))  # type: ignore[misc]
-    net.run(0.1, lambda: len(listener.messages()) == 3)
+    net.run(0.1, lambda: listener.delivered == 3)
     assert listener.messages() == [b"0", b"1", b"2"]
     assert net.now < 1000.2
 
@@ -316,7 +316,7 @@ def test_a_dead_receiver_does_not_stop_the_sender_for_long() -> None:
     alive = net.add_receiver("10.0.0.3")
     net.run(0.1)
     host.sender.put([bytes(1000)] * 1000)
-    net.run(3.0, lambda: len(alive.messages()) == 1000)
+    net.run(3.0, lambda: alive.delivered == 1000)
     assert len(alive.messages()) == 1000
     assert host.sender.statistics().receivers_given_up == 1
 
@@ -340,5 +340,5 @@ def test_the_rate_limit_is_enforced() -> None:
     net.run(0.1)
     host.sender.put([bytes(1000)] * 1000)
     before = net.now
-    net.run(10.0, lambda: len(listener.messages()) == 1000)
+    net.run(10.0, lambda: listener.delivered == 1000)
     assert 0.8 < net.now - before < 1.2

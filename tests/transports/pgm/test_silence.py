@@ -43,7 +43,7 @@ def test_late_first_reports_cause_delay_but_no_loss(seed: int, outage: float) ->
     net.filter = lambda _, target: target != host.address or net.now > begun + outage
     net.run(0.05 * (seed % 2))
     messages = flood(net, host, outage + 0.1)
-    net.run(10.0, lambda: net.now > begun + outage + 0.2 and len(listener.messages()) == len(messages))
+    net.run(10.0, lambda: net.now > begun + outage + 0.2 and listener.delivered == len(messages))
     assert listener.messages() == messages
     assert listener.lost() == 0
 
@@ -63,7 +63,7 @@ def test_a_receiver_starved_of_cpu_loses_nothing(seed: int, pause: float) -> Non
     listener.is_stalled = True
     net.run(pause)
     listener.wake(net.now)
-    net.run(10.0, lambda: len(listener.messages()) == len(messages))
+    net.run(10.0, lambda: listener.delivered == len(messages))
     assert listener.messages() == messages
     assert listener.lost() == 0
 
@@ -80,7 +80,7 @@ def test_one_of_two_receivers_starved_of_cpu_for_a_second_loses_nothing() -> Non
     hosts[1].is_stalled = True
     net.run(1.2)
     hosts[1].wake(net.now)
-    net.run(10.0, lambda: all(len(receiver_host.messages()) == len(messages) for receiver_host in hosts))
+    net.run(10.0, lambda: all(receiver_host.delivered == len(messages) for receiver_host in hosts))
     assert [receiver_host.messages() for receiver_host in hosts] == [messages] * 2
 
 
