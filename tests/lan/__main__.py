@@ -7,7 +7,7 @@
     python -m tests.lan [--hosts N] shell                          an interactive shell on the first host
     python -m tests.lan --loopback -- COMMAND...                   no LAN: a network with nothing but loopback
 
-On a host, `on h2 COMMAND...` runs a command on another one. `covey` is importable from the sources.
+On a host, `on h2 COMMAND...` runs a command on another one, in `/`. `covey` is importable from the sources.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from functools import cache
 from pathlib import Path
@@ -32,13 +32,13 @@ LINE_LIMIT = 1 << 24
 """Maximum line length in bytes."""
 
 
-def can_fork(argv: Sequence[str], extra_variables: Mapping[str, str]) -> bool:
+def can_fork(argv: Sequence[str], extra_variables: Iterable[str] = ()) -> bool:
     """Return whether this is a Python program that needs no interpreter with special settings."""
-    if (
-        len(argv) < 2
-        or argv[0] != sys.executable
-        or any(name.startswith(_READ_AT_START) for name in extra_variables)
-    ):
+    if not is_isolated():  # The server's children could not enter namespaces.
+        return False
+    if len(argv) < 2 or argv[0] != sys.executable:
+        return False
+    if any(name.startswith(_READ_AT_START) for name in extra_variables):
         return False
     first = str(argv[2 if argv[1] == "-P" else 1])
     return first in ("-c", "-m") or not first.startswith("-")
@@ -202,7 +202,7 @@ class ForkedProcess(_Forked):
 
 def python_popen(argv: Sequence[str], env: Mapping[str, str]) -> ForkedPopen | subprocess.Popen[str]:
     """Start a Python program, if possible with covey already imported. Its only pipe is the text of its output."""
-    if is_isolated() and can_fork(argv, {}):
+    if can_fork(argv):
         return ForkedPopen(argv, env)
     return subprocess.Popen(argv, env=env, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL, text=True)
 
@@ -219,7 +219,7 @@ async def python_process(
 ) -> AsyncIterator[ForkedProcess | asyncio.subprocess.Process]:
     """Run a Python program in a session of its own, if possible with covey already imported, and kill it at the end."""
     async with AsyncExitStack() as stack:
-        if is_isolated() and can_fork(argv, {}):
+        if can_fork(argv):
             process = await ForkedProcess.start(
                 argv, host=os.getpid(), cwd=Path.cwd() / cwd, env=env, streams=[stdin, stdout, stderr]
             )

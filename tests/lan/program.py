@@ -12,8 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from covey.system.processes import close_pipes
+
 from .forking import LINE_LIMIT, ForkedProcess, can_fork
-from .isolation import is_isolated
 
 __all__ = ["Completed", "Program", "ProgramFailed"]
 
@@ -61,7 +62,7 @@ class Program:
     @classmethod
     async def start_python(cls, argv: Sequence[str], env: Mapping[str, str]) -> Program:
         """Start a Python program next to the test, if possible with covey already imported."""
-        if is_isolated() and can_fork(argv, {}):
+        if can_fork(argv):
             return await cls.fork(os.getpid(), argv, env, os.getcwd())
         return await cls.start([], argv, env)
 
@@ -180,11 +181,9 @@ class Program:
         if isinstance(self._process, ForkedProcess):
             await self._process.close()
         else:
-            transport = self._process._transport  # type: ignore[attr-defined]
-            for descriptor in (0, 1):  # before the wait, which would last until that child ends
-                transport.get_pipe_transport(descriptor).close()
+            await close_pipes(self._process)  # Otherwise, the wait would last until that child ends.
             await self._process.wait()
-            transport.close()
+            self._process._transport.close()
         await asyncio.sleep(0)
         self._errors.close()
 

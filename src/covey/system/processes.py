@@ -107,7 +107,7 @@ async def _discard_output(process: Process) -> None:
         while await process.stdout.read(_READ_SIZE):
             pass
     finally:
-        await _close_pipes(process)
+        await close_pipes(process)
 
 
 def _drop_input(process: Process) -> None:
@@ -173,10 +173,11 @@ async def _kill_and_close(process: Process) -> None:
         # For a child that had already exited, this does not wait for the pipes.
         await _wait(process, _PIPE_TIMEOUT)
     finally:
-        await _close_pipes(process)
+        await close_pipes(process)
 
 
-async def _close_pipes(process: Process) -> None:
+async def close_pipes(process: Process) -> None:
+    """Close our ends of a child's pipes, which its descendants may still hold."""
     transport = process._transport  # type: ignore[attr-defined]  # asyncio has no public way to close them.
     # Closing the whole transport could reap the child before the loop's watcher does.
     for descriptor in range(3):
