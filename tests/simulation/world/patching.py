@@ -6,7 +6,7 @@ import importlib
 import pkgutil
 import sys
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from types import BuiltinFunctionType, FunctionType
 
 _PACKAGES = ("covey.mesh", "covey.discovery", "covey.messaging", "covey.transports", "covey.security")
@@ -31,7 +31,13 @@ def import_covey():
 
 
 def covey_modules():
-    return [module for name, module in list(sys.modules.items()) if name.partition(".")[0] == "covey"]
+    return [sys.modules[name] for name in _covey_names(tuple(sys.modules))]
+
+
+@lru_cache(maxsize=1)
+def _covey_names(names):
+    """Each world asks several times, and pytest has imported thousands of modules."""
+    return [name for name in names if name.partition(".")[0] == "covey"]
 
 
 @cache
