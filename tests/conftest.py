@@ -434,6 +434,15 @@ def unused_tcp_port() -> int:
 
 
 @pytest.fixture
+def short_secret_chain(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let an authority derive its announcement secrets with 1,000 hashes instead of 65,535.
+
+    Members cannot tell, but another process that opens the same authority derives different secrets.
+    """
+    monkeypatch.setattr("covey.security.trust.issuer.MAX_LISTS", 1000)
+
+
+@pytest.fixture
 def mount_read_only() -> Iterator[Callable[[str], None]]:
     """Return a function that makes a folder read-only even for root, like a container's secrets."""
     if not is_isolated():

@@ -29,7 +29,7 @@ from tests.mesh.timings import with_timings
 from tests.security.trust.helpers import next_list
 from tests.waiting import event_of, until
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("short_secret_chain")]
 
 Factory = Callable[..., Any]
 SENSOR = Permissions(Patterns(("temp/**",)), Patterns(("temp/*", "alarm")), Patterns(("sensors",)))

@@ -22,7 +22,7 @@ from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("short_secret_chain")]
 
 DAY = 86_400
 

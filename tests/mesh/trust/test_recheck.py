@@ -22,7 +22,7 @@ from tests.waiting import until
 
 __all__ = ["firewall"]
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("short_secret_chain")]
 
 CHANGES = ["revocation", "expiry", "narrower certificate", "key rotation", "unpinning"]
 _ROUNDS = 10

@@ -17,6 +17,8 @@ from covey.mesh.trust_mode import Trust
 from covey.security.secret import Secret
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 
+pytestmark = pytest.mark.usefixtures("short_secret_chain")
+
 
 @pytest.fixture(params=["secret", "pinned", "authority"])
 def join(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[str], Trust]:

@@ -25,7 +25,7 @@ from tests.mesh.key_helpers import CertificateAuthority, advance_clocks
 from tests.mesh.test_node import take
 from tests.waiting import event_of
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("short_secret_chain")]
 
 NARROW = Permissions(*(Patterns(("temp/**",)) for _ in range(5)))
 

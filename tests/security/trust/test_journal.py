@@ -74,6 +74,7 @@ def _fail(*_: object, **__: object) -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("at", range(3))
+@pytest.mark.usefixtures("short_secret_chain")
 def test_the_next_command_completes_a_restriction_that_was_interrupted(
     issuer: Issuer, monkeypatch: pytest.MonkeyPatch, at: int
 ) -> None:
@@ -198,6 +199,7 @@ def _swap(lines: list[bytes]) -> list[bytes]:
     ],
     ids=["changed", "removed", "cut", "swapped", "repeated", "inserted"],
 )
+@pytest.mark.usefixtures("short_secret_chain")
 def test_journal_tampering_is_detected(issuer: Issuer, tamper: Callable[[list[bytes]], list[bytes]]) -> None:
     for number in (1, 2):
         issuer.issue(certificate_for(keys_of(number), name=f"m{number}"))
@@ -213,6 +215,7 @@ def test_journal_tampering_is_detected(issuer: Issuer, tamper: Callable[[list[by
 
 @pytest.mark.integration
 @pytest.mark.parametrize("altered", ["m1", "m3", "m5"])
+@pytest.mark.usefixtures("short_secret_chain")
 def test_an_altered_line_is_the_only_one_rejected_among_rotations(issuer: Issuer, altered: str) -> None:
     for number in range(1, 7):
         issuer.issue(certificate_for(keys_of(number), name=f"m{number}"))

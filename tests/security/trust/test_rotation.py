@@ -20,6 +20,8 @@ from covey.security.trust.registry import MemberRegistry, Refusal, Rejection
 from covey.security.trust.signing import Signer
 from tests.security.trust.helpers import NOW, certificate_for, keys_of
 
+pytestmark = pytest.mark.usefixtures("short_secret_chain")
+
 CHEAP = Cost(1, 8)
 
 

@@ -5,9 +5,3 @@ import pytest
 def own_timeouts_only(monkeypatch):
     """Make all nodes ignore the silence that others announce, as older ones do. One can then drop a patient peer."""
     monkeypatch.setattr("covey.mesh.peers.table.silence_in", lambda _headers: (0.0, 0.0))
-
-
-@pytest.fixture
-def short_secret_chain(monkeypatch):
-    """Let an authority derive its announcement secrets with 100 hashes instead of 65,535. Members cannot tell."""
-    monkeypatch.setattr("covey.security.trust.issuer.MAX_LISTS", 100)

@@ -9,7 +9,6 @@ import shutil
 import stat
 import time
 from collections.abc import Callable
-from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -18,13 +17,14 @@ import pytest
 
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.security.curve.keys import load_public_key
-from covey.security.trust.announcement_secrets import EpochSecret
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
 from covey.security.trust.key_noise import CERTIFICATE_PROPERTY
 from covey.tools.certificates import save_revocation_list
 from covey.tools.main import run
 from tests.marks import not_on_windows, not_under_wine
+
+pytestmark = pytest.mark.usefixtures("short_secret_chain")
 
 Covey = Callable[..., "Outcome"]
 
@@ -42,21 +42,6 @@ class Outcome:
         """Its output, parsed as JSON."""
         found: dict[str, Any] = json.loads(self.output)
         return found
-
-
-@pytest.fixture(autouse=True)
-def remembered_chains(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Compute an authority's chain of 65,536 hashes once in a test, instead of once for each command."""
-    chain_back_to = EpochSecret.chain_back_to
-
-    @cache
-    def whole_chain(number: int, value: bytes) -> list[bytes]:
-        return chain_back_to(EpochSecret(number, value), 0)
-
-    def remembered(secret: EpochSecret, number: int) -> list[bytes]:
-        return whole_chain(secret.number, secret.value)[: secret.number - number + 1]
-
-    monkeypatch.setattr(EpochSecret, "chain_back_to", remembered)
 
 
 @pytest.fixture
