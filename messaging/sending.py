@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
@@ -232,10 +232,12 @@ class BalancedSender(Socket):
 
         Args:
             messages: each bytes-like or a sequence of frames.
+
+        Raises:
+            WouldBlock: the last peer left while an iterator produced a message. Only that message was not queued.
         """
         if type(messages) not in EAGER_COLLECTIONS:
-            self._check_open()
-            return send_singly(self, messages)
+            return self._send_singly(iter(messages))
         upcoming = iter(messages)
         count = 0
         while True:
@@ -255,6 +257,33 @@ class BalancedSender(Socket):
             is_full = sent < len(batch) or not self._writable
             if is_full or not batch:
                 return count
+
+    def _send_singly(self, messages: Iterator[Payload | Sequence[Payload]]) -> int:
+        """Queue each message before reading the next, as an iterator may reuse its buffer and can take nothing back."""
+        self._check_open()
+        if not self.can_send:
+            return 0
+        count = 0
+        for data in messages:
+            self._push_taken(data)
+            count += 1
+            if not self.can_send:
+                break
+        return count
+
+    def _push_taken(self, data: Payload | Sequence[Payload]) -> None:
+        """Queue a message that was taken from an iterator while there was room."""
+        message = data if type(data) is bytes else self._any_message(data)
+        if self._push(message):
+            return
+        self._check_open()
+        if not self._pipes or not self._may_bypass_push:
+            raise WouldBlock("no peer can take the message that the iterator has just produced")
+        # Another thread has used the room. One message beyond the high-water mark is better than a lost one.
+        pipe = max(self._pipes, key=lambda pipe: pipe.room)
+        pipe.write(message)
+        if not pipe.full:  # The write has flushed it.
+            self.pipe_writable(pipe)
 
     def _push_many(self, messages: list[Message]) -> int:
         """Write messages to the peers with room, and return how many were written."""
@@ -366,18 +395,3 @@ def any_message(data: Payload | Sequence[Payload]) -> Message:
     if isinstance(data, (bytes, bytearray, memoryview, str)):
         return as_payload(data)  # This raises a clear error for a str.
     return as_message(data)
-
-
-def send_singly(socket: BalancedSender, messages: Iterable[Payload | Sequence[Payload]]) -> int:
-    """Queue each message before reading the next, as an iterator may reuse its buffer and can take nothing back."""
-    if not socket.can_send:
-        return 0
-    count = 0
-    for message in messages:
-        queued = socket.send_many_nowait([message])
-        if not queued:
-            raise WouldBlock("the queues filled up while the iterator produced its next message")
-        count += 1
-        if not socket.can_send:
-            break
-    return count

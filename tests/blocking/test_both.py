@@ -320,6 +320,28 @@ def test_a_full_or_closed_socket_takes_nothing_from_a_generator(run):
     run(offering_more_than_fits)
 
 
+async def losing_the_room_to_another_sender(covey):
+    def generate():
+        push.send_nowait(b"1")  # Another thread could do this at the same point.
+        yield b"2"
+        yield b"3"
+
+    messages = generate()
+    async with covey.Push(sndhwm=1) as push, covey.Pull() as pull:
+        await push.connect("inproc://contested")
+        assert push.send_many_nowait(messages) == 1
+        assert push.send_many_nowait(messages) == 0
+        await pull.bind("inproc://contested")
+        await push.send_many(messages)
+        for body in (b"1", b"2", b"3"):
+            assert await pull.recv() == body
+
+
+@pytest.mark.parametrize("run", [on_asyncio, on_blocking])
+def test_a_message_is_not_lost_if_the_queue_fills_while_it_is_produced(run):
+    run(losing_the_room_to_another_sender)
+
+
 def test_the_names_are_the_same() -> None:
     assert set(covey.blocking.__all__) == set(covey.__all__)
     for name in covey.__all__:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from covey.errors import NotSupportedByType, WouldBlock
+from covey.errors import NotSupportedByType
 from covey.messaging import (
     Channel,
     Client,
@@ -158,15 +158,11 @@ async def test_an_iterator_loses_only_its_invalid_message():
         assert [await soon(pull.recv()) for _ in range(2)] == [b"1", b"2"]
 
 
-async def test_a_generator_that_fills_the_queue_itself_gets_an_error():
-    def generate():
-        push.send_nowait(b"1")
-        yield b"2"
-
-    async with Push(sndhwm=1, linger=0) as push:
-        await push.connect("inproc://batch")
-        with pytest.raises(WouldBlock):
-            push.send_many_nowait(generate())
+async def test_the_messages_of_an_iterator_share_a_write():
+    async with connected(Push(), Pull()) as (push, _):
+        (pipe,) = push._pipes
+        assert push.send_many_nowait(iter([b"1", b"2", b"3"])) == 3
+        assert len(pipe.outbox) == 3
 
 
 @pytest.mark.parametrize("count", [2, 1100])

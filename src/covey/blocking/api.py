@@ -19,7 +19,7 @@ from covey.draining import DEFAULT_DRAIN
 from covey.errors import ResourceError, StateError, WouldBlock
 from covey.marks import Role, built_in, fast_path_of, is_asynchronous, is_built_in, role_of
 from covey.messaging.authenticators import Asking, Passwords
-from covey.messaging.sending import EAGER_COLLECTIONS, send_singly
+from covey.messaging.sending import EAGER_COLLECTIONS, BalancedSender
 from covey.messaging.socket import Socket
 from covey.system import greenlets
 from covey.transports.authentication import with_authenticator
@@ -486,7 +486,24 @@ def _with_lazy_messages_nowait(call: _Call) -> _Call:
         options.pop("messages", None)
         # A call without messages raises the errors of a closed socket and of wrong arguments.
         call(self, (iter(()), *arguments[1:]), options, timeout)
-        return send_singly(self, messages)
+        upcoming = iter(messages)
+        if not self.can_send:
+            return 0
+        socket: BalancedSender = self._inner
+
+        async def push(message: Any) -> bool:
+            socket._push_taken(message)
+            return socket.can_send
+
+        count = 0
+        for message in upcoming:
+            self._settle()
+            has_room = self._program.call_quickly(functools.partial(push, message), None, can_wait=True)
+            count += 1
+            if not has_room:
+                break
+        self._program.run_pending()
+        return count
 
     return sending
 
