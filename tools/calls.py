@@ -58,7 +58,7 @@ def error_fields(error: Exception, reason: str) -> dict[str, str]:
 
 def answer_text(answer: object) -> str:
     """Return an answer as one readable line."""
-    from covey.mesh.topics.json_values import value_payload
+    from covey.mesh.values.json_values import value_payload
 
     return data_text(value_payload(answer))
 
@@ -67,7 +67,7 @@ def answer_fields(answer: object) -> dict[str, object]:
     """Return an answer as JSON fields; numbers, lists and dicts are also in `value`."""
     import json
 
-    from covey.mesh.topics.json_values import value_payload
+    from covey.mesh.values.json_values import value_payload
 
     payload = value_payload(answer)
     value = {} if isinstance(answer, bytes | str) else {"value": json.loads(payload)}

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from covey.errors import InvalidValue
-from covey.mesh.topics.json_values import to_builtins
-from covey.mesh.topics.values import Encoding
+from covey.mesh.values.codec import Encoding
+from covey.mesh.values.json_values import to_builtins
 
 from .advice import printable
 from .output import data_fields, data_text

@@ -257,7 +257,7 @@ def data_fields(data: bytes, key: str = "data") -> dict[str, str]:
     """Return a payload for JSON: as `key` if it is text, else in base64 as `key_base64`."""
     import base64
 
-    from covey.mesh.topics.json_values import as_text
+    from covey.mesh.values.json_values import as_text
 
     text = as_text(data)
     return {f"{key}_base64": base64.b64encode(data).decode("ascii")} if text is None else {key: text}

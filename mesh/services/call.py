@@ -14,7 +14,7 @@ from covey.values import Value
 
 from ..peer import Peer
 from ..topics.properties import Attributes
-from ..topics.values import decode_value, read_value
+from ..values.codec import decode_value, read_value
 
 T = TypeVar("T")
 

@@ -31,8 +31,8 @@ from covey.values import Value
 
 from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Withdrew
 from ..streams import EventBus
-from ..topics.values import EncodingName, read_value
 from ..trust_mode import Trust
+from ..values.codec import EncodingName, read_value
 from .client import Caller, NotStarted
 from .job_queue import JobQueue
 from .job_source import JobSource

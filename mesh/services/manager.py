@@ -19,8 +19,8 @@ from ..headers import HEADER_MESH
 from ..peer import Peer
 from ..streams import EventBus
 from ..topics.properties import encode_properties
-from ..topics.values import EncodingName, check_type, read_value
 from ..trust_mode import Trust
+from ..values.codec import EncodingName, check_type, read_value
 from .client import NOT_ITSELF, ItemHandler
 from .dispatcher import ServiceDispatcher
 from .messages import Answer

@@ -525,7 +525,7 @@ class Provider:
 
 def _as_bytes(encoding: int, data: bytes) -> tuple[int, bytes] | Failure:
     """Return an answer for a caller that supports only bytes."""
-    from ..topics.json_values import to_payload
+    from ..values.json_values import to_payload
 
     try:
         return 0, to_payload(encoding, data)

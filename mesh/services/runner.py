@@ -33,8 +33,8 @@ from covey.system.clock import boot_time
 from covey.system.loops import application_loop
 from covey.system.threads import ThreadCache
 
-from ..topics.deferred import Encoded
-from ..topics.values import encode_early
+from ..values.codec import encode_early
+from ..values.deferred import Encoded
 from .call import Call, CallState
 from .deadlines import Deadlines
 from .messages import BUSY, EXPIRED, FAILED, MAX_CAPACITY, NOT_PERMITTED, Failure

@@ -14,7 +14,7 @@ from covey.errors import CallFailed, StateError
 from covey.marks import asynchronous
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 
-from ..topics.values import read_value
+from ..values.codec import read_value
 from .client import Caller, ItemHandler, OpenCall
 from .messages import ITEM_OVERHEAD, STREAM_CREDIT, Answer, Credit, Items
 

@@ -8,7 +8,7 @@ from covey.errors import ServiceError
 
 from ..config import content
 from ..headers import MAX_FRAME_SIZE
-from ..topics.values import EncodingName, encode_value
+from ..values.codec import EncodingName, encode_value
 
 _log = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ from typing import Any
 from covey.errors import MessageTooLarge
 
 from ..headers import MAX_FRAME_SIZE
+from ..values.codec import EncodingName, encode_value
 from .properties import Attributes, join
-from .values import EncodingName, encode_value
 
 
 def encode_message(

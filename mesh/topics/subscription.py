@@ -23,13 +23,13 @@ from covey.messaging.waiting import ResumingQueue
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 from covey.unexpected import note
 
+from ..values.codec import MSGPACK, check_type, decode_value, decoder
+from ..values.deferred import DeferredType
 from .callback import CallbackRunner, check_callback, dispatch
-from .deferred import DeferredType
 from .ledger import Ledger
 from .losses import Losses
 from .message import Messages, T, TopicMessage, overhead_of, size_of
 from .pattern import PrefixWarnings, TopicPattern
-from .values import MSGPACK, check_type, decode_value, decoder
 from .wire import WANTS_HISTORY, WANTS_KEPT
 
 _log = logging.getLogger(__name__)

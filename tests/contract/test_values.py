@@ -13,7 +13,7 @@ import pytest
 from aiohttp import ClientSession, web
 
 import covey
-from covey.mesh.topics.values import Encoding, read_value
+from covey.mesh.values.codec import Encoding, read_value
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.http.api import WebApi
 from covey.mqtt.http.listener import HttpListener
@@ -21,7 +21,7 @@ from covey.mqtt.protocol.packets import CONTENT_TYPE
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
 from covey.tools.commands.serve import program_handler
-from tests.mesh.topics.test_models import every_kind
+from tests.mesh.values.test_models import every_kind
 from tests.mqtt.helpers import Client
 from tests.tools.cli import covey_command, covey_environment
 

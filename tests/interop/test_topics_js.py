@@ -12,7 +12,7 @@ import numpy
 import pytest
 
 from covey.mesh import Node
-from covey.mesh.topics.values import Encoding, decode_value
+from covey.mesh.values.codec import Encoding, decode_value
 from tests.conftest import missing
 
 MODULES = Path(__file__).parents[2] / "build/js/node_modules"

@@ -7,7 +7,7 @@ import pytest
 
 import covey.blocking
 from tests.blocking.both import on_asyncio, on_blocking
-from tests.mesh.topics.test_models import protobuf_message, pydantic_dataclass, pydantic_model
+from tests.mesh.values.test_models import protobuf_message, pydantic_dataclass, pydantic_model
 from tests.recording.messages import message, write
 
 pytestmark = pytest.mark.needs("pydantic", "google.protobuf")

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from covey.mesh.topics.message import TopicMessage
-from covey.mesh.topics.values import encode_value
+from covey.mesh.values.codec import encode_value
 from covey.recording.chunks import Channels, ChunkBuilder
 from covey.recording.mcap_file import McapFile
 from tests.tools.fakes import peer

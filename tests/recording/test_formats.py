@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from covey.mesh.topics.values import Encoding, encode_value
+from covey.mesh.values.codec import Encoding, encode_value
 from covey.recording.formats import RAW, pack, schema_of, unpack
 
 leaves = st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats() | st.text() | st.binary()

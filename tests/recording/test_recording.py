@@ -13,7 +13,7 @@ from mcap.writer import Writer
 import covey
 from covey.errors import InvalidValue
 from covey.mesh.topics.properties import encode_properties
-from covey.mesh.topics.values import Encoding
+from covey.mesh.values.codec import Encoding
 from tests.recording.messages import BEGIN, message, write
 from tests.tools.fakes import peer
 

@@ -26,7 +26,7 @@ from covey.mesh import (
 )
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
-from covey.mesh.topics.values import encode_value
+from covey.mesh.values.codec import encode_value
 from covey.tools.message_reports import message_fields, message_line
 from covey.tools.reports import (
     event_fields,

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from uuid import UUID
 
     from covey.mesh.node import Node
-    from covey.mesh.topics.values import EncodingName
+    from covey.mesh.values.codec import EncodingName
 
 
 @click.command(cls=MeshCommand, short_help="Call a service.")

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
     from covey.mesh.node import Node
     from covey.mesh.services.jobs import JobResult
-    from covey.mesh.topics.values import EncodingName
+    from covey.mesh.values.codec import EncodingName
 
 _READ_AHEAD = 16 << 20
 """Maximum bytes of input to read ahead, so that the progress bar knows the total."""

@@ -183,7 +183,7 @@ async def publish_all(
     node: Node, topic: str, messages: AsyncIterator[bytes], *, keep: bool = False, wait: bool = False
 ) -> Receipt:
     """Publish the messages in order, and return the receipt without its losses."""
-    from covey.mesh.topics.values import text_encoding
+    from covey.mesh.values.codec import text_encoding
 
     receipt = Receipt(topic)
     previous = 0

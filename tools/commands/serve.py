@@ -16,7 +16,7 @@ import click
 from covey.errors import InvalidValue, ServiceError
 from covey.mesh.headers import MAX_FRAME_SIZE
 from covey.mesh.services.server import Call, Handler
-from covey.mesh.topics.json_values import exact_payload, to_payload
+from covey.mesh.values.json_values import exact_payload, to_payload
 from covey.system.processes import kill_group, read_output, release_pipes, start_detached
 from covey.system.terminal import unbuffered
 from covey.system.threads import run_in_thread

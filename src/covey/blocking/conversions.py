@@ -15,10 +15,10 @@ from typing import Any, Self
 from msgspec.structs import replace
 
 from covey.errors import StateError
-from covey.mesh.topics.arrays import is_ndarray
-from covey.mesh.topics.deferred import DeferredType, Encoded, Unconverted
-from covey.mesh.topics.models import COLLECTIONS, PLAIN_TYPES
-from covey.mesh.topics.values import check_type, encode_early
+from covey.mesh.values.arrays import is_ndarray
+from covey.mesh.values.codec import check_type, encode_early
+from covey.mesh.values.deferred import DeferredType, Encoded, Unconverted
+from covey.mesh.values.models import COLLECTIONS, PLAIN_TYPES
 from covey.system.threads import ThreadedIterator, run_in_thread
 
 from .program import Program, program

@@ -117,8 +117,8 @@ def as_dict(properties: Any) -> Any:
 
 def _make_publish() -> Callable[..., int]:
     # Programs with only sockets do not import this.
-    from covey.mesh.topics.models import PLAIN_TYPES
-    from covey.mesh.topics.values import Encoding, encode_value
+    from covey.mesh.values.codec import Encoding, encode_value
+    from covey.mesh.values.models import PLAIN_TYPES
 
     names = {kind.value: kind.name.lower() for kind in Encoding}
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from covey import timers
 from covey.draining import DEFAULT_DRAIN
-from covey.mesh.topics.values import EncodingName
+from covey.mesh.values.codec import EncodingName
 from covey.security.trust.patterns import NOTHING
 from covey.security.trust.permissions import Permissions
 from covey.values import Value

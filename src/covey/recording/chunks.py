@@ -18,7 +18,7 @@ from mcap.opcode import Opcode
 from mcap.records import Channel, McapRecord, Schema
 
 from covey.mesh.topics.message import attributes_of
-from covey.mesh.topics.values import Encoding, text_encoding
+from covey.mesh.values.codec import Encoding, text_encoding
 
 from .formats import KEPT, MESSAGE, MISSED_TOPIC, OBJECT, RAW, RECORD, message_encoding_of, pack, schema_of
 

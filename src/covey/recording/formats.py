@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from covey.errors import InvalidValue
-from covey.mesh.topics.values import Encoding, decode_value
+from covey.mesh.values.codec import Encoding, decode_value
 
 # Forms of messages in the file.
 RAW = "raw"  # The unchanged data.

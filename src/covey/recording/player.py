@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, cast
 from covey import timers
 from covey.errors import InvalidValue, MessageTooLarge
 from covey.mesh.topics.message import attributes_of
-from covey.mesh.topics.values import Encoding, EncodingName
+from covey.mesh.values.codec import Encoding, EncodingName
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node

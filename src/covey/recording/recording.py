@@ -18,7 +18,7 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.message import TopicMessage, fields_for
 from covey.mesh.topics.pattern import PatternIndex, PrefixWarnings, TopicPattern
 from covey.mesh.topics.properties import Attributes
-from covey.mesh.topics.values import Encoding
+from covey.mesh.values.codec import Encoding
 
 from .bag import RecordedFile, files_of
 from .compression import ZSTD_MAGIC, decompress_message, decompressed

@@ -14,8 +14,8 @@ import pytest
 from covey.mesh.peer import Peer
 from covey.mesh.topics.message import MessageBlock, TopicMessage
 from covey.mesh.topics.subscription import MESSAGES_LIMIT, Subscription
-from covey.mesh.topics.values import Encoding
 from covey.mesh.topics.wire import BLOCK, encode_times, read_block
+from covey.mesh.values.codec import Encoding
 from tests.waiting import until
 
 SENDER = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1")

@@ -11,7 +11,7 @@ import numpy
 import pytest
 
 from covey import Call, ServiceError
-from covey.mesh.topics.values import encode_value
+from covey.mesh.values.codec import encode_value
 from covey.tools.commands.serve import program_handler, run
 from tests.tools.fakes import peer
 from tests.waiting import until

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError, PermissionDenied
-from covey.mesh.topics.json_values import to_payload
+from covey.mesh.values.json_values import to_payload
 from covey.unexpected import run_until_one_ends
 
 from ..protocol.filters import check_topic, matches

@@ -26,8 +26,8 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.errors import PermissionDenied
 from covey.mesh.internal import ping_publishers
-from covey.mesh.topics.json_values import to_payload
 from covey.mesh.topics.message import TopicMessage, all_properties
+from covey.mesh.values.json_values import to_payload
 from covey.security.trust.patterns import EVERYTHING
 from covey.timers import wait_event
 from covey.unexpected import contained, note

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from covey.errors import CoveyError
 from covey.mesh.internal import set_will_nowait, wait_for_will
-from covey.mesh.topics.values import EncodingName
+from covey.mesh.values.codec import EncodingName
 
 from ..protocol.messages import Batch
 from ..protocol.properties import for_brokers, to_mesh

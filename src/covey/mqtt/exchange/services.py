@@ -19,8 +19,8 @@ from covey import timers
 from covey.draining import drain
 from covey.errors import CallFailed, CoveyError, InvalidValue, ProviderGone, ServiceError
 from covey.mesh.services.messages import MAX_SERVICES
-from covey.mesh.topics.json_values import exact_payload, value_payload
-from covey.mesh.topics.values import EncodingName, decode_value, encode_value
+from covey.mesh.values.codec import EncodingName, decode_value, encode_value
+from covey.mesh.values.json_values import exact_payload, value_payload
 from covey.unexpected import contained
 
 from ..protocol.content_types import decode_content

@@ -22,9 +22,9 @@ from aiohttp import web
 from covey import timers
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, PermissionDenied
 from covey.mesh.internal import ping_publishers
-from covey.mesh.topics.json_values import to_payload, value_payload
 from covey.mesh.topics.message import size_of
-from covey.mesh.topics.values import EncodingName
+from covey.mesh.values.codec import EncodingName
+from covey.mesh.values.json_values import to_payload, value_payload
 from covey.security.sodium import AeadKey
 
 from ..exchange.feed import NO_TOPIC

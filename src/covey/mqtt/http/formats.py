@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from covey.errors import CallFailed, CoveyError
-from covey.mesh.topics.json_values import to_json, value_payload
-from covey.mesh.topics.values import Encoding
+from covey.mesh.values.codec import Encoding
+from covey.mesh.values.json_values import to_json, value_payload
 
 from ..protocol.content_types import detect_encoding
 

@@ -6,8 +6,8 @@ from encodings import normalize_encoding
 from encodings.aliases import aliases
 
 from covey.errors import InvalidValue
-from covey.mesh.topics.json_values import compact_json
-from covey.mesh.topics.values import EncodingName
+from covey.mesh.values.codec import EncodingName
+from covey.mesh.values.json_values import compact_json
 
 _FORM = "application/x-www-form-urlencoded"
 """The content type that `curl -d` declares, whatever it sends."""

@@ -14,7 +14,7 @@ import pytest
 from numpy.typing import NDArray
 
 from covey.errors import InvalidValue
-from covey.mesh.topics.values import Encoding, decode_value, decoder, encode_value
+from covey.mesh.values.codec import Encoding, decode_value, decoder, encode_value
 
 from .test_models import containers, protobuf_message, round_trip
 

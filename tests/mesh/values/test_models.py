@@ -16,7 +16,7 @@ import numpy
 import pytest
 
 from covey.errors import InvalidValue
-from covey.mesh.topics.values import Encoding, decode_value, decoder, encode_value, read_value
+from covey.mesh.values.codec import Encoding, decode_value, decoder, encode_value, read_value
 from tests.lan.host import environment
 
 pytestmark = pytest.mark.needs("pydantic", "google.protobuf")
@@ -303,7 +303,7 @@ def test_values_without_a_pydantic_dataclass_are_not_taken_apart(monkeypatch):
     class Table(msgspec.Struct):
         rows: list
 
-    monkeypatch.setattr("covey.mesh.topics.values.replace_dataclasses", None)
+    monkeypatch.setattr("covey.mesh.values.codec.replace_dataclasses", None)
     model = pydantic.create_model("Model", number=(int, 1))()
     row = {"at": datetime.datetime.now(datetime.UTC), "id": uuid.uuid4(), "parts": [(1, {2})], "model": model}
     for value in ([{"a": 1}] * 3, [row, row], Table([Row([row])])):
@@ -407,7 +407,7 @@ def test_the_base_classes_are_refused():
 def test_covey_imports_neither_package():
     program = """
 import dataclasses, sys
-from covey.mesh.topics.values import decode_value, encode_value
+from covey.mesh.values.codec import decode_value, encode_value
 Pose = dataclasses.make_dataclass("Pose", [("x", int)])
 assert decode_value(*encode_value(Pose(1)), Pose) == Pose(1)
 assert not [name for name in sys.modules if name.startswith(("pydantic", "google.protobuf"))]

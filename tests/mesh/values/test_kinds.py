@@ -9,7 +9,7 @@ import numpy
 import pytest
 from numpy.typing import NDArray
 
-from covey.mesh.topics.values import check_type
+from covey.mesh.values.codec import check_type
 
 
 class Plain:

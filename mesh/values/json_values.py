@@ -19,7 +19,7 @@ import msgspec
 from covey.errors import InvalidValue
 
 from .arrays import array_items
-from .values import Encoding, decode_value
+from .codec import Encoding, decode_value
 
 MAX_SIZE: Final = 32 << 20
 """Maximum bytes of JSON that a MessagePack value may expand to, or that escaping may add to text."""

@@ -15,7 +15,7 @@ import pytest
 from numpy.typing import NDArray
 
 from covey.errors import InvalidValue
-from covey.mesh.topics.values import Encoding, decode_value, encode_value
+from covey.mesh.values.codec import Encoding, decode_value, encode_value
 
 
 @dataclasses.dataclass

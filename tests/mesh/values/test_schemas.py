@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 import pytest
 
 from covey.errors import InvalidValue
-from covey.mesh.topics.values import decode_value, encode_value
+from covey.mesh.values.codec import decode_value, encode_value
 
 from .test_models import containers, round_trip
 

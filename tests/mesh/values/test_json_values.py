@@ -11,9 +11,9 @@ import numpy
 import pytest
 
 from covey.errors import InvalidValue
-from covey.mesh.topics import arrays, json_values
-from covey.mesh.topics.json_values import to_builtins, to_json, to_payload, value_payload
-from covey.mesh.topics.values import Encoding, decode_value, encode_value
+from covey.mesh.values import arrays, json_values
+from covey.mesh.values.codec import Encoding, decode_value, encode_value
+from covey.mesh.values.json_values import to_builtins, to_json, to_payload, value_payload
 
 VALUES = [
     ({"steps": 3}, {"steps": 3}),

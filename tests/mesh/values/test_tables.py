@@ -6,8 +6,8 @@ import importlib
 import numpy
 import pytest
 
-from covey.mesh.topics import tables
-from covey.mesh.topics.values import decode_value, encode_value
+from covey.mesh.values import tables
+from covey.mesh.values.codec import decode_value, encode_value
 
 pytestmark = [pytest.mark.needs("pandas", "polars", "xarray"), pytest.mark.xdist_group("tables")]
 TIME = 1_798_707_756_078_274_001
