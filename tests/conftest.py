@@ -46,9 +46,11 @@ settings.register_profile(
 settings.register_profile("covey-quick", settings.get_profile("covey"), max_examples=25)
 
 _TESTS = Path(__file__).parent
-_INTEGRATION_FOLDERS = tuple(_TESTS / name for name in ("interop", "lan", "platforms", "pyzmq", "tipc"))
+_INTEGRATION_FOLDERS = tuple(
+    _TESTS / name for name in ("interop", "lan", "platforms", "pyzmq", "simulation", "tipc")
+)
 """The unit tier does not even import these."""
-_INTEGRATION_MARKERS = frozenset({"integration", "interop", "lan", "needs", "slow"})
+_INTEGRATION_MARKERS = frozenset({"integration", "interop", "lan", "needs", "repetition", "slow"})
 _INTEGRATION_FIXTURES = frozenset({"lan", "mount_read_only", "remote", "root", "small_disk"})
 
 _OWN_VARIABLES = frozenset({"COVEY_REQUIRE_PEERS", "COVEY_TEST_KERNEL", "COVEY_TEST_NETWORK"})
@@ -72,6 +74,10 @@ _FOREIGN_VARIABLES = frozenset(
 _POSIX_IMPORT = re.compile(r"^import (fcntl|pty|resource|termios)$", re.MULTILINE)
 """Only a module in which no test can run on Windows may have such an import. Others import it in a function."""
 _TEARDOWN_TIMEOUT = 120
+_WORKERS_PER_PROCESSOR = 2
+"""Unit tests also wait for sockets and short timers, so one worker would leave its processor partly idle."""
+_MAX_WORKERS = 8
+"""Each worker collects all tests, which costs more than further workers would save."""
 
 _why_not_isolated = pytest.StashKey[str]()
 _home = pytest.StashKey[Path]()
@@ -82,6 +88,23 @@ _test_numbers = itertools.count()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--all-tiers", action="store_true", help="run the integration tests, too")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_cmdline_main(config: pytest.Config) -> Iterator[int]:
+    """Run the unit tier in parallel, unless `-n` is given or the developer needs the tests' terminal."""
+    option = config.option
+    needs_terminal = option.usepdb or option.trace or option.capture == "no"
+    is_decided = option.numprocesses is not None or hasattr(config, "workerinput")
+    if _runs_unit_tier(config) and not needs_terminal and not is_decided:
+        option.numprocesses = min(_WORKERS_PER_PROCESSOR * _processors(), _MAX_WORKERS)
+    return (yield)
+
+
+def _processors() -> int:
+    if sys.platform == "linux":
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
 
 
 def pytest_configure(config: pytest.Config) -> None:

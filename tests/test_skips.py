@@ -37,7 +37,7 @@ def test_skips_fail_only_where_everything_is_required(tmp_path: Path, required: 
     (tests / "test_functions.py").write_text(SAMPLE)
     (tests / "test_module.py").write_text('import pytest\npytest.importorskip("no_such_package")\n')
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "--color=no", "--continue-on-collection-errors"],
+        [sys.executable, "-m", "pytest", "-q", "-n0", "--color=no", "--continue-on-collection-errors"],
         cwd=tmp_path,
         env={**os.environ, "COVEY_REQUIRE_PEERS": required},
         capture_output=True,

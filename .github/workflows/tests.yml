@@ -20,7 +20,7 @@ jobs:
     steps:
       - uses: actions/checkout@v7
         with: {fetch-depth: 0} # Nodes of earlier commits join a mesh with the current one.
-      - run: .ci/run
+      - run: .ci/run full
 
   unit:
     name: Unit tests without root, Python ${{ matrix.python }}

@@ -71,6 +71,7 @@ def run(*command: str) -> str:
     return done.stdout
 
 
+@pytest.mark.repetition
 @pytest.mark.slow
 @pytest.mark.interop
 @pytest.mark.timeout(FREEZE_TIMEOUT)

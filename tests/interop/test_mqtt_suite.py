@@ -18,13 +18,14 @@ TESTS = Path(__file__).parents[2] / "build/paho"
 PARTS = 4
 
 
+@pytest.mark.repetition
 @pytest.mark.slow
 @pytest.mark.interop
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("part", range(PARTS))
 async def test_pahos_tests_of_brokers_pass(part: int) -> None:
     if not TESTS.exists():
-        missing("the tests of paho-mqtt; .ci/run fetches them")
+        missing("the tests of paho-mqtt; .ci/run full fetches them")
     port = free_port()
     arguments = (str(PEERS / "mqtt_suite.py"), str(TESTS), str(port), str(part), str(PARTS))
     suite = await Program.start([], [sys.executable, *arguments], environment())

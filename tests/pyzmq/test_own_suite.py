@@ -1,4 +1,4 @@
-"""pyzmq's test suite, which `.ci/run` takes from its sdist: every test that passes with libzmq must pass with covey."""
+"""pyzmq's test suite, which `.ci/run full` downloads: every test that passes with libzmq must pass with covey."""
 
 from __future__ import annotations
 
@@ -45,6 +45,7 @@ def _run(tests: list[str], backend: str) -> tuple[dict[str, str], str]:
     return dict(found) | {name: "PASSED" for name, outcome in found if outcome == "PASSED"}, report
 
 
+@pytest.mark.repetition
 @pytest.mark.slow
 @pytest.mark.interop
 @pytest.mark.timeout(600)

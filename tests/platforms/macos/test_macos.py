@@ -15,6 +15,8 @@ import covey
 from tests.lan.host import environment
 from tests.tools.cli import covey_command
 
+pytestmark = pytest.mark.repetition
+
 ROOT = Path(__file__).parents[3]
 MACOS = environment({"PYTHONPATH": f"{Path(__file__).parent}{os.pathsep}{ROOT / 'src'}"})
 ONLY_ON_LINUX = (

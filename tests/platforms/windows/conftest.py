@@ -30,6 +30,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
         if item.path in modules:
             item.add_marker(pytest.mark.xdist_group("windows"))
             item.add_marker(pytest.mark.interop)
+            item.add_marker(pytest.mark.repetition)
     return (yield)
 
 

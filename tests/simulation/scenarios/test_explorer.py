@@ -14,7 +14,8 @@ from tests.simulation.explorer.old_bugs import OLD_BUGS
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SEEDS = [
-    *(f"{first}-{first + 19}" for first in range(1, 100, 20)),
+    "1-20",
+    *(pytest.param(f"{first}-{first + 19}", marks=pytest.mark.repetition) for first in range(21, 100, 20)),
     "1-20 --trial",
     "1-20 --brief",
     "1-2 --nodes 2 --faults congest",
