@@ -27,20 +27,26 @@ from covey.transports.zmtp.constants import LISTENER
 from covey.unexpected import keep_running
 
 from ..events import is_application_message
-from ..peers.actions import Action, Connect, Disconnect, Redial, Send
+from ..peers.actions import Action, Connect, Disconnect, Redial, Release, Send
+from ..peers.session import MAX_IN_FLIGHT
 
 QUEUE_LIMIT = 3000
 """Queue length at which whispers to a peer wait and shouts skip it (RFC 36: 100 per second of expiry time).
 Once connected, the DEALER may queue as many again."""
-_MAX_QUEUED_BYTES = 256 << 20
-"""Queue size in bytes at which whispers wait and shouts skip the peer."""
+_MAX_HELD_BYTES = 320 << 20
+"""Bytes of queued and unacknowledged messages at which whispers wait and shouts skip the peer."""
 _MAX_DEALER_BYTES = 64 << 20
 """Maximum bytes that the DEALER queues."""
 _HARD_LIMIT = 2 * QUEUE_LIMIT
 """Queue length at which the peer exits as not responding: it requests replies but reads nothing."""
-_MAX_RETAINED = 1000
-_MAX_RETAINED_BYTES = 1 << 18
-"""Maximum messages and bytes retained for retransmission after the kernel has accepted them."""
+_MAX_HELD = 2 * MAX_IN_FLIGHT
+"""Number of held messages at which it exits likewise: it requests replies but acknowledges nothing."""
+_SHORT_SESSION = 1000
+_SHORT_SESSION_BYTES = 1 << 18
+"""Up to this many messages and bytes, acknowledged ones are retained too. They reach back to HELLO in a short
+session, so a peer that has dropped this node can resume it."""
+_LIGHT_LOAD = 1 << 18
+"""Bytes in flight that do not explain why a PING has no reply."""
 _HELLO_ID = b"\1"
 _ID_FIELD = slice(2, 3)
 """The id of HELLO, and its position in the first frame."""
@@ -117,7 +123,7 @@ class OutgoingConnection:
         self._queue: deque[list[bytes]] = deque()
         self._queued_bytes = 0
         self._sent: deque[list[bytes]] = deque()
-        """The retransmission buffer: the messages most recently passed to the DEALER, back to HELLO at most."""
+        """The retransmission buffer: the messages that were passed to the DEALER since HELLO, until `release`."""
         self._sent_bytes = 0
         self._retransmissions = 0
         """The number of queued messages that are retransmissions."""
@@ -136,12 +142,18 @@ class OutgoingConnection:
 
     @property
     def has_room(self) -> bool:
-        """Whether the queue is below its limits."""
-        return len(self._queue) < QUEUE_LIMIT and self._queued_bytes < _MAX_QUEUED_BYTES
+        """Whether the queue and the retransmission buffer are below their limits."""
+        queued = len(self._queue)
+        return (
+            queued - self._retransmissions < QUEUE_LIMIT
+            and queued + len(self._sent) < MAX_IN_FLIGHT
+            and self._queued_bytes + self._sent_bytes < _MAX_HELD_BYTES
+        )
 
     async def wait_for_room(self) -> None:
         """Wait until the queue has room, or is closed."""
         while not self.has_room and not self._closed:  # Other waiting tasks may have used the room.
+            self._writable.clear()
             await self._writable.wait()
 
     def post(self, frames: list[bytes], *, at_once: bool = False) -> bool:
@@ -151,12 +163,10 @@ class OutgoingConnection:
             self.messages += 1
             self.bytes_sent += size - len(frames[0])
         if not self._queue and self._send(frames, size, at_once=at_once):
-            return True
+            return len(self._sent) < _MAX_HELD
         self._queue.append(frames)
         self._queued_bytes += size
-        if not self.has_room and not self._closed:
-            self._writable.clear()
-        return len(self._queue) < _HARD_LIMIT
+        return len(self._queue) - self._retransmissions < _HARD_LIMIT
 
     def flush(self) -> None:
         """Send the queued messages."""
@@ -184,18 +194,27 @@ class OutgoingConnection:
             return False
         if at_once and pipe.outbox:  # Earlier messages had scheduled a flush.
             pipe.flush()
-        # The retransmission buffer holds all unsent messages and the latest sent ones.
-        retained = self._sent
         if frames[0][_ID_FIELD] == _HELLO_ID:
             self._clear_retained()
-        retained.append(frames)
+            self._writable.set()
+        self._sent.append(frames)
         self._sent_bytes += size
-        unsent = pipe.unsent
-        while len(retained) > unsent:
-            if len(retained) <= unsent + _MAX_RETAINED and self._sent_bytes <= _MAX_RETAINED_BYTES:
-                break
-            self._sent_bytes -= sum(map(len, retained.popleft()))
         return True
+
+    def release(self, in_flight: int) -> None:
+        """Release the messages that the peer has acknowledged, which are all but the last `in_flight`."""
+        acknowledged = len(self._sent) + len(self._queue) - in_flight
+        for _ in range(min(acknowledged, len(self._sent) + self._retransmissions)):
+            has_few = len(self._sent) + self._retransmissions <= _SHORT_SESSION
+            if has_few and self._sent_bytes + self._queued_bytes <= _SHORT_SESSION_BYTES:
+                break
+            if self._sent:
+                self._sent_bytes -= sum(map(len, self._sent.popleft()))
+            else:  # The previous connection has delivered it after all.
+                self._queued_bytes -= sum(map(len, self._queue.popleft()))
+                self._retransmissions -= 1
+        if self.has_room:
+            self._writable.set()
 
     def _clear_retained(self) -> None:
         self._sent.clear()
@@ -254,9 +273,16 @@ class OutgoingConnection:
             return False
         return endpoint == self.endpoint and self._dealer.is_handshaking
 
-    def can_retransmit(self, count: int) -> bool:
-        """Whether the connection is established, and a new one could retransmit the last `count` messages."""
-        return self._is_up and len(self._sent) + len(self._queue) >= count
+    def is_lightly_loaded(self, in_flight: int) -> bool:
+        """Whether the connection is established, and has written little of the last `in_flight` messages.
+
+        Otherwise a slow link may still be carrying them, and each new connection would start them over.
+        """
+        if not self._is_up:
+            return False
+        unacknowledged = max(0, in_flight - len(self._queue))
+        written = islice(reversed(self._sent), self._count_in_dealer(), unacknowledged)
+        return sum(len(frame) for frames in written for frame in frames) <= _LIGHT_LOAD
 
     def redial(self, endpoint: str) -> None:
         """Reconnect, and retransmit the messages that may not have arrived."""
@@ -430,6 +456,8 @@ class OutgoingConnections:
         match action:
             case Send(uuid=uuid, frames=frames):
                 self.post(uuid, frames)
+            case Release(in_flight=in_flight) if connection:
+                connection.release(in_flight)
             case Connect(endpoint=endpoint) if connection:
                 connection.switch_to(endpoint)
             case Connect():

@@ -133,7 +133,7 @@ class ZreIo:
         self.outgoing.perform(action)
 
     def _replace_stuck(self, action: Redial) -> bool:
-        """Replace unresponsive connections if that loses no message; return whether that was done.
+        """Replace unresponsive connections unless they may only be busy; return whether that was done.
 
         A hub acknowledges the data of relayed connections, so they never look dead to the kernel.
         """
@@ -145,7 +145,7 @@ class ZreIo:
         if connection is None:
             return False
         may_be_stuck = record.connection.had_outage or Target.MAILBOX in record.path.relays
-        if not may_be_stuck or not connection.can_retransmit(record.session.in_flight):
+        if not may_be_stuck or not connection.is_lightly_loaded(record.session.in_flight):
             return False
         connection.redial(action.endpoint)
         if Target.TOPICS in record.path.relays:

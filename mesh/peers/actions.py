@@ -93,6 +93,13 @@ class Send(Value):
     frames: list[bytes]
 
 
+class Release(Value):
+    """Release the messages that a peer has acknowledged: all that were sent to it, except the last `in_flight`."""
+
+    uuid: UUID
+    in_flight: int
+
+
 class Introduce(Value):
     """Send a known peer, after connecting to it, the information that only connections carry."""
 
@@ -100,5 +107,14 @@ class Introduce(Value):
 
 
 Action: TypeAlias = (
-    SendPing | SendIndirectProbe | SendReport | Probe | Connect | Redial | Disconnect | Send | Introduce
+    SendPing
+    | SendIndirectProbe
+    | SendReport
+    | Probe
+    | Connect
+    | Redial
+    | Disconnect
+    | Send
+    | Release
+    | Introduce
 )

@@ -1,8 +1,9 @@
 """The state of one session with a peer: sequence numbers, duplicate detection and acknowledgements.
 
 A session begins with a HELLO from each side and outlives its connections. When a connection breaks, or dies
-because an address changed, the sender retransmits its latest messages on the next one, and the receiver skips
-duplicates. covey sends a session number in HELLO. Plain ZRE has none, so every HELLO starts a new session.
+because an address changed, the sender retransmits all unacknowledged messages on the next one, and the receiver skips
+duplicates. The reply to a PING acknowledges everything before it. covey sends a session number in HELLO. Plain ZRE
+has none, so every HELLO starts a new session.
 
 The first frame of every other message also ends with the session number, because an abandoned connection may
 deliver old messages seconds after the next session has begun.
@@ -25,16 +26,21 @@ _PYRE_MODULUS = _MODULUS - 1
 _MAX_RETAINED = 64 << 20
 """Maximum bytes of messages retained until it is known whether a peer wraps like pyre."""
 _NUMBER = struct.Struct("!I")
-_DUPLICATE_WINDOW = 1 << 14
-"""How far back a duplicate's sequence may be; larger than the retransmission buffer."""
+_DUPLICATE_WINDOW = _MODULUS // 2
+"""How far back a duplicate's sequence may be. The other half of the numbers shows a gap."""
+MAX_IN_FLIGHT = 30_000
+"""Unacknowledged messages at which whispers wait. The rest of the duplicate window is left for protocol messages."""
+_PING_AFTER_MESSAGES = 1000
+_PING_AFTER_BYTES = 4 << 20
+"""A PING follows this many messages or bytes. A busy session has no other, and could release nothing without them."""
 
 
 class _Checkpoint(NamedTuple):
-    """The number of a PING, and how many messages its reply acknowledges."""
+    """The sequence of a PING, and how many messages its reply acknowledges."""
 
-    ping: int = 0
-    messages: int = 0
-    app_messages: int = 0
+    sequence: int
+    messages: int
+    app_messages: int
 
 
 class PeerSession:
@@ -68,9 +74,10 @@ class PeerSession:
         self._confirmed = 0
         self._last_content = 0
         self.pings_sent = 0
-        self._unanswered: list[int] = []
-        """The sequences of the PINGs that have no reply yet."""
-        self._awaited = _Checkpoint()
+        self._unanswered: list[_Checkpoint] = []
+        """The PINGs that have no reply yet."""
+        self._count_at_ping = 0
+        self._bytes_since_ping = 0
         self._app_sent = 0
         self._app_acked = 0
         """Application messages sent, and how many of them the peer has acknowledged."""
@@ -154,28 +161,35 @@ class PeerSession:
     def pinged(self) -> int:
         """Count a sent PING and return its number. Its reply acknowledges all earlier messages."""
         self.pings_sent += 1
-        self._unanswered.append(self._sent)
-        if self.has_answered(self._awaited.ping):
-            self._awaited = _Checkpoint(self.pings_sent, self._count, self._app_sent)
+        self._unanswered.append(_Checkpoint(self._sent, self._count, self._app_sent))
+        self._count_at_ping = self._count
+        self._bytes_since_ping = 0
         return self.pings_sent
+
+    def count_bytes(self, size: int) -> bool:
+        """Count the bytes of a sent message; return whether a PING has to follow it."""
+        self._bytes_since_ping += size
+        if self._bytes_since_ping >= _PING_AFTER_BYTES:
+            return True
+        return self._count - self._count_at_ping >= _PING_AFTER_MESSAGES
 
     def answered(self, echo: int | None) -> int:
         """Count a reply and return the number of its PING. `echo` is the sequence of that, if the peer states it."""
-        before = self._last_answered
-        is_expected = bool(self._unanswered) if echo is None else echo in self._unanswered
+        sequences = [checkpoint.sequence for checkpoint in self._unanswered]
+        is_expected = bool(sequences) if echo is None else echo in sequences
         if not is_expected:
-            return before  # It answers a PING of an earlier session.
+            return self._last_answered  # It answers a PING of an earlier session.
         # Replies arrive in order, but a peer that drops its record of this node loses those that it had queued.
-        covered = 1 if echo is None else 1 + self._unanswered.index(echo)
-        del self._unanswered[:covered]
+        position = 0 if echo is None else sequences.index(echo)
+        checkpoint = self._unanswered[position]
+        del self._unanswered[: position + 1]
         ping = self._last_answered
         if ping == self._retained_until:
             self.retained = None
-        if before < self._awaited.ping <= ping:
-            self._app_acked = self._awaited.app_messages
-            self._confirmed = self._awaited.messages
-            if self._confirmed >= self._last_content:
-                self._last_content = 0
+        self._app_acked = checkpoint.app_messages
+        self._confirmed = checkpoint.messages
+        if self._confirmed >= self._last_content:
+            self._last_content = 0
         return ping
 
     def has_answered(self, ping: int) -> bool:

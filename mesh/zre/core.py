@@ -37,7 +37,7 @@ from covey.unexpected import note
 from ..events import Shout, Whisper
 from ..headers import HEADER_KEY, HEADER_MESH
 from ..peer import EVASIVE_AFTER, Peer, Timings
-from ..peers.actions import Action, Evidence, Introduce, SendIndirectProbe, SendPing
+from ..peers.actions import Action, Evidence, Introduce, Release, SendIndirectProbe, SendPing
 from ..peers.ping_schedule import has_fixed_times
 from ..peers.record import ConnectionState, OwnGroups, PeerRecord
 from ..peers.session import FIRST_SEQUENCE, PeerSession
@@ -416,6 +416,7 @@ class ZreCore:
                 self.connector.pinged(record, now)
             case PingOk(echo=echo):
                 self.connector.answered(record, record.session.answered(echo), now)
+                table.actions.append(Release(record.uuid, record.session.in_flight))
             case IndirectProbe(uuid=uuid):
                 if (heard_at := table.detector.handle_indirect_probe(uuid, record.uuid, now)) is not None:
                     self.outbound.send(record, IndirectAck(uuid, max(0.0, now - heard_at)))

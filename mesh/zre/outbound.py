@@ -13,9 +13,11 @@ from ..peers.record import OwnGroups, PeerRecord
 from ..peers.session import FIRST_SEQUENCE, LAST_SEQUENCE, PeerSession
 from ..peers.table import PeerTable
 from .identity import HELLO_BUDGET, SMALL_HELLO, OwnNode
-from .messages import Hello, Join, Leave, Message, Ping, ShoutMessage, WhisperMessage, decode, encode
+from .messages import Goodbye, Hello, Join, Leave, Message, Ping, ShoutMessage, WhisperMessage, decode, encode
 
 _CONTENT = (WhisperMessage, ShoutMessage)
+_NEVER_FOLLOWED = (Ping, Goodbye)
+"""Messages that need no PING behind them: one asks for the acknowledgement itself, and the other is the last."""
 Post = Callable[[UUID, list[bytes]], None]
 
 
@@ -51,6 +53,9 @@ class Outbound:
             post(record.uuid, frames)
         if not speaks_covey:
             self._retain_across_wrap(record, message, sequence)
+        needs_ping = session.count_bytes(sum(map(len, frames)))
+        if needs_ping and not isinstance(message, _NEVER_FOLLOWED):
+            self.ping(record)
 
     def _retain_across_wrap(self, record: PeerRecord, message: Message, sequence: int) -> None:
         """Retain messages that a plain ZRE peer may skip: pyre drops this node when it sees sequence 65535."""

@@ -10,6 +10,7 @@ import pytest
 
 from covey.mesh.connections.outgoing import QUEUE_LIMIT, OutgoingConnection, OutgoingConnections
 from covey.mesh.peers.actions import Connect, Disconnect, Send
+from covey.mesh.peers.session import MAX_IN_FLIGHT
 from covey.messaging import Router
 from tests.waiting import until
 
@@ -119,7 +120,8 @@ async def test_a_new_connection_retransmits_everything_since_hello(router: tuple
     await running
 
 
-async def test_the_retransmission_buffer_keeps_the_latest_messages(router: tuple[Router, str]) -> None:
+@pytest.mark.parametrize(("in_flight", "first"), [(100, 0), (60, 40), (0, 74)])
+async def test_all_unacknowledged_messages_are_retransmitted(router, in_flight, first):
     socket, endpoint = router
     connection = connection_to(endpoint, Link())
     running = asyncio.create_task(connection.run())
@@ -127,9 +129,32 @@ async def test_the_retransmission_buffer_keeps_the_latest_messages(router: tuple
         for number in range(100):
             connection.post([b"ZR\x02", bytes([number]) * 10_000])
             assert (await socket.recv_multipart())[2][0] == number
+        connection.release(in_flight)
         connection.redial(endpoint)
-        again = [(await socket.recv_multipart())[2][0] for _ in range(26)]
-    assert again == list(range(74, 100))
+        again = [(await socket.recv_multipart())[2][0] for _ in range(first, 100)]
+    assert again == list(range(first, 100))
+    connection.close()
+    await running
+
+
+async def test_senders_wait_for_acknowledgements_and_retransmissions_do_not_fill_the_queue(router):
+    socket, endpoint = router
+    connection = connection_to(endpoint, Link())
+    running = asyncio.create_task(connection.run())
+    async with asyncio.timeout(60):
+        for _ in range(MAX_IN_FLIGHT // 1000):
+            assert connection.has_room
+            assert all(connection.post([b"ZR\x02"]) for _ in range(1000))
+            for _ in range(1000):
+                await socket.recv_multipart()
+        assert not connection.has_room
+        waiting = asyncio.create_task(connection.wait_for_room())
+        connection.redial("tcp://127.0.0.1:1")
+        assert connection.post([b"ZR\x02"])
+        await asyncio.sleep(0)
+        assert not waiting.done()
+        connection.release(MAX_IN_FLIGHT // 2)
+        await waiting
     connection.close()
     await running
 

@@ -520,6 +520,32 @@ class Drills:
             self._expect_at_most("the small call", self._world.now - began_at, 1 + self._invariants.slack)
             self._expect("the error", await large, None)
 
+    @_drill
+    async def reconnection(self):
+        """Replacing a connection ends no peer and no call, however much of an answer or a stream is in flight."""
+        layout = self._scenario.layout
+        if layout.is_slow:
+            return
+        runs = caller, worker = await self._start([], [programs.work])
+        kind = self._random.choice(("reset", "move")) if layout.is_local else "reset"
+        for count, size in ((1, 3_000_000), (30, 100_000)):
+            received = 0
+            is_halfway = asyncio.Event()
+
+            def watch(packet, to, is_halfway=is_halfway):
+                nonlocal received
+                received += len(packet.data) * (to is caller.host)
+                if received > 1_500_000:
+                    is_halfway.set()
+
+            with self._world.drop(watch):
+                reading = caller.do(caller.requests.stream(count, 0, timeout=_PATIENCE, size=size))
+                await is_halfway.wait()
+            await self._faults.apply(kind, self._random.choice(runs).member, 0)
+            self._expect("the error", await reading, None)
+            await self._settle()
+        self._expect("the exits", caller.losses[worker.name] + worker.losses[caller.name], 0)
+
     # Steps
 
     async def _start(self, *chosen, options=({}, {}, {})):

@@ -237,6 +237,15 @@ def cut_off_call_runs_again():
     _wrap("covey:Node.call", retry)
 
 
+@_bug("reconnection", "--drills reconnection")
+def unacknowledged_messages_are_released():
+    def forgetfully(redial, connection, endpoint):
+        connection.release(0)
+        redial(connection, endpoint)
+
+    _wrap("covey.mesh.connections.outgoing:OutgoingConnection.redial", forgetfully)
+
+
 @_bug("draining", "--drills draining")
 def services_are_not_drained():
     _wrap(

@@ -1,0 +1,88 @@
+"""Replacing a connection ends no peer and no call, and loses no message, however much is in flight."""
+
+import asyncio
+
+import pytest
+
+from covey.mesh.events import Whisper
+from tests.simulation import simulated
+from tests.simulation.meshes import Mesh
+
+pytestmark = pytest.mark.integration
+
+MIB = 1 << 20
+
+
+async def interrupt(world, member, fault):
+    if fault == "move":
+        member.host.interface.change_address()
+    elif fault == "reset":
+        member.host.reset_connections()
+    else:
+        with world.drop(lambda packet, to: member.host in (packet.sender, to)):
+            await asyncio.sleep(7)
+
+
+async def pair(world, layout, bandwidth):
+    mesh = await Mesh(world, layout, expired=20).start(2)
+    await mesh.call_each_other()
+    for member in mesh.members:
+        member.host.interface.bandwidth = bandwidth
+    return mesh, *mesh.members
+
+
+@pytest.mark.parametrize("victim", [0, 1])
+@pytest.mark.parametrize("fault", ["move", "reset", "outage"])
+@pytest.mark.parametrize("layout", ["link", "nat"])
+@simulated
+async def test_large_answers_and_streams_survive(world, layout, fault, victim):
+    mesh, caller, provider = await pair(world, layout, 12 * MIB)
+
+    async def frames(_call):
+        for number in range(20):
+            yield bytes([number]) * 200_000
+
+    async def read():
+        return [frame[0] async for frame in caller.node.stream("frames", b"", timeout=60)]
+
+    await provider.enter(provider.node.serve("file", lambda _call: bytes(6 * MIB)))
+    await provider.enter(provider.node.serve("frames", frames))
+    await caller.run(caller.node.wait_for_service("frames"))
+    answer = caller.run(caller.node.call("file", bytes(MIB), timeout=60))
+    stream = caller.run(read())
+    await asyncio.sleep(0.5)
+    assert not answer.done()
+    await interrupt(world, mesh.members[victim], fault)
+    assert len(await answer) == 6 * MIB
+    assert await stream == list(range(20))
+    assert not mesh.exits_among_members()
+
+
+@pytest.mark.parametrize(("count", "size"), [(35_000, 4), (6, MIB)])
+@pytest.mark.parametrize("fault", ["move", "reset"])
+@simulated
+async def test_whispers_in_both_directions_arrive_once_and_in_order(world, fault, count, size):
+    mesh, one, other = await pair(world, "link", 2 * MIB)
+
+    async def send(member, peer):
+        for number in range(count):
+            await member.node.whisper(peer.name, number.to_bytes(4).ljust(size))
+
+    async def receive(member):
+        numbers = []
+        async for event in member.node.events():
+            if isinstance(event, Whisper):
+                numbers.append(int.from_bytes(event.frames[0][:4]))
+                if len(numbers) == count:
+                    break
+        return numbers
+
+    receiving = [member.run(receive(member)) for member in mesh.members]
+    await asyncio.sleep(0.1)
+    one.run(send(one, other))
+    other.run(send(other, one))
+    await asyncio.sleep(0.2)
+    await interrupt(world, one, fault)
+    async with asyncio.timeout(60):
+        assert await asyncio.gather(*receiving) == [list(range(count))] * 2
+    assert not mesh.exits
