@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 from collections.abc import Callable, Iterable
 from importlib import import_module
 from time import monotonic
@@ -19,6 +18,7 @@ from types import FrameType, ModuleType
 from typing import Any
 from weakref import WeakSet
 
+from covey.internals import innermost_frames
 from covey.native import native
 
 _TIMEOUT = 10.0
@@ -65,7 +65,7 @@ def _is_importing(frame: FrameType | None) -> bool:
         module = str(frame.f_globals.get("__name__"))
         if is_in_import and module.startswith("covey."):
             return True
-        if module.startswith(("importlib", "_frozen_importlib")):
+        if module.startswith("importlib"):
             is_in_import = True
         frame = frame.f_back
     return False
@@ -81,7 +81,7 @@ def _before_fork() -> None:
             held.append(lock)  # noqa: PERF401 - Ctrl-C must not lose the list.
     deadline = monotonic() + _TIMEOUT
     while monotonic() < deadline:
-        others = [frame for thread, frame in sys._current_frames().items() if thread != this_thread]
+        others = [frame for thread, frame in innermost_frames().items() if thread != this_thread]
         if _importing <= {this_thread} and not any(map(_is_importing, others)):
             return
         native("time", "sleep")(_POLL_INTERVAL)

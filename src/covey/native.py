@@ -13,6 +13,8 @@ from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final
 
+from covey.errors import StateError
+
 POLLIN: Final = 1
 POLLPRI: Final = 2
 POLLOUT: Final = 4
@@ -25,6 +27,16 @@ def is_patched() -> bool:
     """Return whether gevent has replaced Python's threads or sockets. gunicorn does so after importing the program."""
     patched = getattr(sys.modules.get("gevent.monkey"), "saved", ())
     return "threading" in patched or "socket" in patched
+
+
+def check_not_eventlet() -> None:
+    """Raise StateError if eventlet has replaced Python's threads or `select`, because waits would then never end."""
+    patcher = sys.modules.get("eventlet.patcher")
+    if patcher is not None and any(map(patcher.is_monkey_patched, ("thread", "select"))):
+        raise StateError(
+            "covey cannot run in a program that eventlet has patched; use gevent or plain threads instead, "
+            "as with `gunicorn --worker-class gevent` or `celery worker --pool gevent`"
+        )
 
 
 def native(module: str, name: str) -> Any:
@@ -40,11 +52,6 @@ def start_thread(target: Callable[[], object], name: str) -> None:
         native("_thread", "start_new_thread")(target, ())
     else:
         threading.Thread(target=target, name=name, daemon=True).start()
-
-
-def socket_pair() -> tuple[Any, Any]:
-    """Return two connected sockets."""
-    return native("_socket" if is_patched() else "socket", "socketpair")()  # type: ignore[no-any-return]
 
 
 def in_thread(

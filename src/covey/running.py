@@ -9,6 +9,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from covey.system.loops import running_loop
 from covey.system.signals import StopSignals
 
 T = TypeVar("T")
@@ -37,7 +38,7 @@ def run(
         debug: asyncio's debug mode, in which Ctrl-C prints a traceback.
         loop_factory: creates the event loop, such as `uvloop.new_event_loop`.
     """
-    if asyncio._get_running_loop() is not None:
+    if running_loop() is not None:
         raise RuntimeError(
             "covey.run() cannot be called from a running event loop; await the coroutine instead"
         )

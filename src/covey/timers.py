@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import cached_property
 from math import inf
 from types import TracebackType
-from typing import Self
 
 _MIN_STALL = 0.1
 """Seconds by which a timer must be late to show a stall."""
@@ -135,17 +134,20 @@ class StallTimer:
             self.start()
 
 
-class _Timeout(asyncio.Timeout):  # type: ignore[misc]  # It is final only for type checkers.
-    async def __aenter__(self) -> Self:
-        await super().__aenter__()
+class _Timeout:
+    def __init__(self, when: float | None) -> None:
+        self._limit = asyncio.timeout_at(when)
+
+    async def __aenter__(self) -> asyncio.Timeout:
+        await self._limit.__aenter__()
         self._earlier_cancellations = _cancellations()
-        return self
+        return self._limit
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await super().__aexit__(kind, error, trace)
-        is_own_cancellation = self.expired() and _cancellations() <= self._earlier_cancellations
+        await self._limit.__aexit__(kind, error, trace)
+        is_own_cancellation = self._limit.expired() and _cancellations() <= self._earlier_cancellations
         if kind is asyncio.CancelledError and is_own_cancellation:
             raise TimeoutError from error
 
@@ -159,7 +161,7 @@ def _time_after(seconds: float | None) -> float | None:
     return None if seconds is None else asyncio.get_running_loop().time() + seconds
 
 
-def timeout(seconds: float | None) -> asyncio.Timeout:
+def timeout(seconds: float | None) -> AbstractAsyncContextManager[asyncio.Timeout, None]:
     """Like `asyncio.timeout`, but it also raises TimeoutError during the cleanup of a cancelled task.
 
     Before Python 3.11.3, and so on Debian 12, asyncio's raises CancelledError there, which skips the remaining cleanup.
@@ -167,7 +169,7 @@ def timeout(seconds: float | None) -> asyncio.Timeout:
     return _Timeout(_time_after(seconds))
 
 
-def timeout_at(when: float | None) -> asyncio.Timeout:
+def timeout_at(when: float | None) -> AbstractAsyncContextManager[asyncio.Timeout, None]:
     """Like `timeout`, with a loop time."""
     return _Timeout(when)
 

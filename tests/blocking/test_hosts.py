@@ -160,3 +160,75 @@ gc.collect()
 time.sleep(0.2)
 """
     run(program)
+
+
+DICT_CONFIG = """
+import logging, logging.config, time
+import covey.blocking as covey
+
+options = {"secret": covey.Secret.generate(), "interface": "lo"}
+
+class TopicHandler(logging.Handler):
+    def __init__(self):
+        super().__init__()
+        self.node = covey.Node(**options).open()
+        time.sleep(0.4)  # Meanwhile, the helper thread needs the lock of the logging module.
+        self.node.wait_subscribed("log", timeout=60)
+
+    def emit(self, record):
+        self.node.publish("log", record.getMessage())
+
+    def close(self):
+        self.node.close()
+        super().close()
+
+with covey.Node(**options) as reader, reader.subscribe("log") as lines:
+    for text in ("first", "second"):  # The second configuration closes the handler of the first.
+        handlers = {"mesh": {"()": TopicHandler}}
+        logging.config.dictConfig({"version": 1, "handlers": handlers, "loggers": {"app": {"handlers": ["mesh"]}}})
+        logging.getLogger("app").warning(text)
+        print(lines.next(timeout=60).value)
+"""
+
+
+@pytest.mark.parametrize(
+    "first_line",
+    ["", pytest.param("from gevent import monkey; monkey.patch_all()", marks=pytest.mark.needs("gevent"))],
+    ids=["threads", "gevent"],
+)
+def test_a_log_handler_may_open_and_close_its_node_in_dict_config(first_line):
+    assert run(first_line + DICT_CONFIG) == "first\nsecond\n"
+
+
+@pytest.mark.needs("eventlet")
+@pytest.mark.parametrize("earlier", ["", "import covey.blocking; covey.blocking.Push().close()"])
+def test_eventlet_is_refused_with_a_remedy(earlier):
+    program = f"""
+import logging, warnings
+warnings.simplefilter("ignore")
+logging.disable()
+{earlier}
+import eventlet; eventlet.monkey_patch()
+import covey.blocking as covey
+try:
+    covey.Node(interface="lo").open()
+except covey.StateError as error:
+    print(error)
+"""
+    assert "use gevent" in run(program)
+
+
+def test_a_forked_child_keeps_its_exit_status_and_leaves_the_parents_objects_open():
+    program = """
+import os, sys, warnings
+import covey.blocking as covey
+warnings.simplefilter("ignore", DeprecationWarning)
+with covey.Node(secret=covey.Secret.generate(), interface="lo") as node, covey.Pull() as pull:
+    with node.subscribe("t", own=True) as heard, node.serve("echo", print) as service:
+        if (child := os.fork()) == 0:
+            heard.aclose(), service.close(), pull.close()
+            sys.exit(7)
+        node.publish("t", os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+        print(heard.next(timeout=60).value)
+"""
+    assert run(program) == "7\n"

@@ -140,3 +140,44 @@ def test_handlers_may_use_the_api_and_end_a_wait() -> None:
                 print(error)
         """
     assert run(program) == "from the handler\nthe time is over\n"
+
+
+@pytest.mark.integration
+@not_on_windows("`faulthandler.register` is missing there")
+@pytest.mark.parametrize("calls", [1, 3000])
+@pytest.mark.parametrize("is_first", [True, False])
+def test_the_handlers_of_c_libraries_stay_in_place(calls: int, is_first: bool) -> None:
+    """`faulthandler` stands in for ROS 2. Its handler writes a stack, and then calls the previous one."""
+    program = f"""
+        import faulthandler, signal, tempfile, time
+        from covey.blocking.signals import Lock, signals
+        log, lock = tempfile.TemporaryFile(buffering=0), Lock()
+        def register():
+            faulthandler.register(signal.SIGINT, log, chain=True)
+            faulthandler.register(signal.SIGURG, log)
+        def interrupt():
+            signal.raise_signal(signal.SIGURG)
+            signal.raise_signal(signal.SIGINT)
+        def interrupt_a_call():
+            with lock:
+                interrupt()
+                print("deferred")
+        if {is_first}:
+            register()
+        for _ in range({calls}):
+            with lock:
+                pass
+        if not {is_first}:
+            register()
+        while signals._keeps_wrappers:
+            time.sleep(0.01)
+        for act in (interrupt_a_call, interrupt):
+            try:
+                act()
+            except KeyboardInterrupt:
+                print("raised")
+        log.seek(0)
+        print(log.read().count(b"Current thread"))
+        log.close()
+        """
+    assert run(program).split() == ["deferred", "raised", "raised", "4"]

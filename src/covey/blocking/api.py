@@ -21,6 +21,7 @@ from covey.marks import Role, built_in, fast_path_of, is_asynchronous, is_built_
 from covey.messaging.authenticators import Asking, Passwords
 from covey.messaging.sending import EAGER_COLLECTIONS, BalancedSender
 from covey.messaging.socket import Socket
+from covey.native import check_not_eventlet
 from covey.system import greenlets
 from covey.transports.authentication import with_authenticator
 
@@ -104,6 +105,8 @@ class Blocking:
         timeout: float | None,
     ) -> Any:
         """Call a coroutine method of the asynchronous object, and wait for its result."""
+        if (role == "closes" or name == "aclose") and not self._program.is_usable:
+            return 0 if role == "closes" else None  # As in `_leave`. A socket has dropped no messages.
         self._settle(timeout if role == "sends" else 0)
         method = getattr(self._inner, name)
         args, kwargs = _unwrap_all(arguments, options)
@@ -159,6 +162,7 @@ class Blocking:
     def _enter(self, timeout: float | None) -> Self:
         inner = self._inner
         running = self._program
+        check_not_eventlet()  # It may have patched the program since the loop was created.
         if threading.current_thread() is threading.main_thread():
             running.watch_signals()
         if is_node(inner) and greenlets.can_switch():
@@ -186,6 +190,10 @@ class Blocking:
     def _leave(self, reason: tuple[Any, Any, Any], timeout: float | None) -> bool | None:
         inner = self._inner
         running = self._program
+        if not running.is_usable:
+            # The end of the program has closed the object, or it belongs to the parent of this process. An error would
+            # replace the exit status.
+            return None
 
         async def leave() -> bool | None:
             try:

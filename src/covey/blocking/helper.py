@@ -14,7 +14,8 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final, Protocol
 
-from covey.native import native, socket_pair
+from covey.internals import socket_pair
+from covey.native import native
 from covey.unexpected import note
 
 TICK: Final = 0.01

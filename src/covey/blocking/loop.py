@@ -26,8 +26,10 @@ from types import TracebackType
 from typing import Any, Final, TypeVar, TypeVarTuple
 
 from covey.errors import StateError
-from covey.native import in_thread, is_patched, native
+from covey.internals import call_without_logging_lock, enter_task, leave_task, set_running_loop
+from covey.native import check_not_eventlet, in_thread, is_patched, native
 from covey.system import greenlets
+from covey.system.loops import running_loop
 
 from . import logs
 from .helper import TICK, helper
@@ -83,6 +85,7 @@ class Loop(NativeLoop):
     """Whether waits let other greenlets run. Those of the pyzmq backend must not, because libzmq's do not."""
 
     def __init__(self) -> None:
+        check_not_eventlet()
         greenlets.main_hub()  # Other threads cannot look it up.
         logs.install()
         self.lock = Lock()
@@ -154,7 +157,7 @@ class Loop(NativeLoop):
         self.lock.__enter__()
         self.uses += 1
         self._outer.append(_suspend_outer_loop())
-        asyncio._set_running_loop(self)
+        set_running_loop(self)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -303,7 +306,8 @@ class Loop(NativeLoop):
                         if monotonic() >= until:
                             return False
                         self._followers[gate] = is_done
-                    gate.wait(None if until == _NEVER else max(0.0, until - monotonic()))
+                    left = None if until == _NEVER else max(0.0, until - monotonic())
+                    call_without_logging_lock(gate.wait, left)
                 finally:
                     with self.lock:
                         self._followers.pop(gate, None)
@@ -549,22 +553,22 @@ _Outer = tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]
 
 def _suspend_outer_loop() -> _Outer:
     """Suspend this thread's running loop and current task, because asyncio allows only one of each."""
-    loop = asyncio._get_running_loop()
+    loop = running_loop()
     if loop is None:
         return None, None
     task = asyncio.current_task(loop)
     if task is not None:
-        asyncio.tasks._leave_task(loop, task)
-    asyncio._set_running_loop(None)
+        leave_task(loop, task)
+    set_running_loop(None)
     return loop, task
 
 
 def _resume_outer_loop(outer: _Outer) -> None:
     """Undo `_suspend_outer_loop`."""
     loop, task = outer
-    asyncio._set_running_loop(loop)
+    set_running_loop(loop)
     if loop is not None and task is not None:
-        asyncio.tasks._enter_task(loop, task)
+        enter_task(loop, task)
 
 
 def _noop() -> None:

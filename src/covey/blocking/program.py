@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary
 
 from covey import timers
 from covey.errors import ResourceError, StateError
+from covey.internals import call_at_end_of_child
 from covey.marks import role_of
 from covey.system.signals import is_failure
 from covey.system.threads import run_in_thread
@@ -80,14 +81,7 @@ class Program(Loop):
         self.main_blocks: set[int] = set()
         self.hand_to_helper()  # Other event loops may use it before any thread does.
         threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
-        if (multiprocessing := sys.modules.get("multiprocessing.util")) is not None:
-            self._add_finalizer()
-            # A child of a fork server imports the main module, and then discards all finalizers.
-            multiprocessing.register_after_fork(self, Program._add_finalizer)
-
-    def _add_finalizer(self) -> None:
-        """Prepare for the end of a child of `multiprocessing`, which runs only its finalizers before `os._exit`."""
-        sys.modules["multiprocessing.util"].Finalize(None, self._send_held, exitpriority=0)
+        call_at_end_of_child(self, Program._send_held)
 
     def _send_held(self) -> None:
         """Run the loop for a moment, so that it writes the end of a burst."""
@@ -407,7 +401,8 @@ def _reset_after_fork() -> None:
 def _end() -> None:
     if _program is not None:
         # Normally, no Python code is left. Qt ends the interpreter from within a slot that calls `sys.exit`.
-        _program.end_program(is_aborted=sys._getframe().f_back is not None)
+        frame = inspect.currentframe()
+        _program.end_program(is_aborted=frame is not None and frame.f_back is not None)
 
 
 atexit.register(_end)

@@ -6,8 +6,8 @@ addition. A callback replaces only one that an earlier *run* attached: another e
 
 from __future__ import annotations
 
-import dis
 import gc
+import inspect
 import logging
 import re
 import sys
@@ -16,6 +16,8 @@ from dataclasses import dataclass
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakSet, ref
+
+from covey.internals import assigned_variable, innermost_frames
 
 _log = logging.getLogger(__name__)
 _MAX_LEFT_OPEN = 2
@@ -45,9 +47,9 @@ class Run:
 
 def current_run() -> Run | None:
     """Return the top-level statement that this thread is executing, if any."""
-    for frame in _stack(sys._getframe()):
+    for frame in _stack(inspect.currentframe()):
         if frame.f_code.co_name == "<module>":
-            return Run(frame, _assigned_variable(frame), _streamlit_session())
+            return Run(frame, assigned_variable(frame), _streamlit_session())
     return None
 
 
@@ -55,14 +57,6 @@ def _stack(frame: FrameType | None) -> Iterator[FrameType]:
     while frame is not None:
         yield frame
         frame = frame.f_back
-
-
-def _assigned_variable(frame: FrameType) -> str | None:
-    """Return the variable that gets the result of the call that a frame is making."""
-    for instruction in dis.get_instructions(frame.f_code):
-        if instruction.offset > frame.f_lasti and instruction.opname != "EXTENDED_ARG":
-            return instruction.argval if instruction.opname in ("STORE_NAME", "STORE_GLOBAL") else None
-    return None
 
 
 def _streamlit_session() -> object:
@@ -92,7 +86,7 @@ def _is_abandoned(wrapper: object, run: Run, earlier: Run) -> bool:
     Reference counts cannot tell, because the object's own handlers and callbacks often refer to it, and IPython keeps
     a cell's last value in `Out` and `_`.
     """
-    is_running = any(earlier.frame in _stack(frame) for frame in sys._current_frames().values())
+    is_running = any(earlier.frame in _stack(frame) for frame in innermost_frames().values())
     if is_running or run.session != earlier.session:
         return False
     variables = list(run.frame.f_globals.items())

@@ -18,7 +18,9 @@ from types import FrameType
 from typing import Any, ClassVar, Final, TypeVar
 from weakref import ref
 
+from covey.internals import call_without_logging_lock, get_signal_handler, ownership_test, set_signal_handler
 from covey.native import is_patched, native
+from covey.system.signal_actions import c_handler, replace_python_handler
 
 T = TypeVar("T")
 Handler = Callable[[int, FrameType | None], object]
@@ -38,8 +40,6 @@ _PAUSE: Final = 0.05
 """Seconds without a call after which a program has paused."""
 _FINALIZER_TIME: Final = 0.05
 """Seconds for the main thread to leave a finalizer."""
-_get_handler = native("_signal", "getsignal")
-_set_handler = native("_signal", "signal")
 _get_ident = native("_thread", "get_ident")
 _start_thread = native("_thread", "start_new_thread")
 _sleep = native("time", "sleep")
@@ -61,6 +61,12 @@ class _DeferringHandler:
         signals.arrived(number, frame, self.handler)
 
 
+def _wrapped(handler: Any) -> Any:
+    """Return a wrapper for a result of `signal.getsignal`, if it is a function of the program."""
+    is_plain_function = callable(handler) and type(handler) is not _DeferringHandler
+    return _DeferringHandler(handler) if is_plain_function else handler
+
+
 class Signals:
     """The handlers of this process. Only its main thread may call the methods.
 
@@ -80,8 +86,13 @@ class Signals:
         """Deferred handlers by signal; as in Python itself, each is called only once."""
         self._depth = 0
         self.may_interrupt = False
+        self._found: list[Any] = []
+        """The handlers of all signals before the wrappers were installed. They rarely change between two calls."""
         self._installed: list[Any] = []
-        """The handlers of all signals after the wrappers were installed."""
+        """The same with the wrappers."""
+        self._wrappers: list[tuple[int, _DeferringHandler]] = []
+        self._notification_handler: int | None = None
+        """The C function that was installed for notifications."""
         self._keeps_wrappers = False
         """Whether the wrappers stay installed between calls."""
         self._allows_interrupts = False
@@ -96,18 +107,24 @@ class Signals:
         """Start deferring handlers; calls may be nested."""
         self._depth += 1
         try:
-            if self._depth == 1 and [*map(_get_handler, _DEFERRED_SIGNALS)] != self._installed:
-                self._replace()
+            if (
+                self._depth == 1
+                and (found := [*map(get_signal_handler, _DEFERRED_SIGNALS)]) != self._installed
+            ):
+                if found != self._found:
+                    self._make_wrappers(found)
+                for number, wrapper in self._wrappers:
+                    replace_python_handler(number, wrapper)
         except BaseException:  # It comes from a handler that was not replaced yet.
             self.release()
             raise
 
-    def _replace(self) -> None:
-        for number in _DEFERRED_SIGNALS:
-            handler = _get_handler(number)
-            if callable(handler) and type(handler) is not _DeferringHandler:
-                _set_handler(number, _DeferringHandler(handler))
-        self._installed = [*map(_get_handler, _DEFERRED_SIGNALS)]
+    def _make_wrappers(self, found: list[Any]) -> None:
+        installed = [*map(_wrapped, found)]
+        pairs = zip(_DEFERRED_SIGNALS, installed, strict=True)
+        self._wrappers = [(number, wrapper) for number, wrapper in pairs if callable(wrapper)]
+        self._installed = installed
+        self._found = found
 
     def release(self) -> None:
         """Call the deferred handlers, unless an outer `hold` is still active."""
@@ -119,17 +136,13 @@ class Signals:
             self._detect_burst()
         try:
             if not self._keeps_wrappers:
-                self._restore_handlers()
+                for number, wrapper in self._wrappers:
+                    if get_signal_handler(number) is wrapper:
+                        replace_python_handler(number, wrapper.handler)
         finally:  # The handler of a signal that has just arrived may raise.
             self._depth = 0
             if self.has_deferred:
                 self._call_deferred()
-
-    def _restore_handlers(self) -> None:
-        for number in _DEFERRED_SIGNALS:
-            handler = _get_handler(number)
-            if type(handler) is _DeferringHandler:
-                _set_handler(number, handler.handler)
 
     def _detect_burst(self) -> None:
         """Keep the wrappers installed if the most recent calls were a burst."""
@@ -144,14 +157,20 @@ class Signals:
 
     def _listen(self) -> bool:
         """Install the handler for notifications; return False if the signal is missing, or the program uses it."""
-        if _NOTIFY_SIGNAL is None or _get_handler(_NOTIFY_SIGNAL) not in (_DEFAULT, self._notified):
+        if _NOTIFY_SIGNAL is None:
             return False
-        _set_handler(_NOTIFY_SIGNAL, self._notified)
+        handler = get_signal_handler(_NOTIFY_SIGNAL)
+        if handler == self._notified:
+            return True
+        if handler != _DEFAULT or c_handler(_NOTIFY_SIGNAL) is not None:  # Libraries in Go use this signal.
+            return False
+        set_signal_handler(_NOTIFY_SIGNAL, self._notified)
+        self._notification_handler = c_handler(_NOTIFY_SIGNAL)
         return True
 
     def _stop_listening(self) -> None:
-        if not self._allows_interrupts:
-            _set_handler(_NOTIFY_SIGNAL, _DEFAULT)
+        if not self._allows_interrupts and c_handler(_NOTIFY_SIGNAL) == self._notification_handler:
+            set_signal_handler(_NOTIFY_SIGNAL, _DEFAULT)
 
     def enable_interrupts(self) -> bool:
         """Prepare for `interrupt_wait`; return False if it cannot work."""
@@ -160,7 +179,7 @@ class Signals:
 
     def interrupt_wait(self) -> None:
         """Make the main thread run its pending handlers, even if it sleeps. Any thread may call this."""
-        if sys.platform != "win32" and self.main and _get_handler(_NOTIFY_SIGNAL) == self._notified:
+        if sys.platform != "win32" and self.main and get_signal_handler(_NOTIFY_SIGNAL) == self._notified:
             signal.pthread_kill(self.main, _NOTIFY_SIGNAL)
 
     def _watch(self) -> None:
@@ -247,6 +266,8 @@ signals: Final = Signals()
 class Lock:
     """A reentrant lock. Signal handlers are deferred while the main thread holds it.
 
+    Its holder may log, so a thread never waits for it, or for the loop, with the lock of the logging module held.
+
     Attributes:
         is_contended: whether a thread is waiting for it.
     """
@@ -259,7 +280,7 @@ class Lock:
         lock = native("_thread", "RLock")()
         self._acquire = lock.acquire
         self._release = lock.release
-        self._is_held = lock._is_owned
+        self._is_held = ownership_test(lock)
         self._instances.add(ref(self, self._instances.discard))
 
     @classmethod
@@ -294,7 +315,7 @@ class Lock:
             signals.hold()
         if not self._acquire(False):
             self.is_contended = True
-            self._acquire()
+            call_without_logging_lock(self._acquire)
             self.is_contended = False
 
     def __exit__(self, *_: object) -> None:
@@ -308,6 +329,9 @@ class Lock:
         Raises:
             Interrupted: a signal arrived. Its handler is called as soon as this thread releases the lock.
         """
+        return call_without_logging_lock(self._wait, function, arguments)
+
+    def _wait(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         is_main = _get_ident() == signals.main
         self._release()
         try:

@@ -14,11 +14,12 @@ from weakref import WeakSet
 
 from covey import timers
 from covey.errors import SocketClosed, StateError, WouldBlock
+from covey.internals import socket_pair
 from covey.messaging.pipe import ReceivedMessage
 from covey.messaging.reqrep import Rep, Req
 from covey.messaging.sending import BalancedSender
 from covey.messaging.socket import Socket
-from covey.native import POLLIN, native, socket_pair
+from covey.native import POLLIN, native
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 

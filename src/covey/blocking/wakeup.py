@@ -18,6 +18,7 @@ import threading
 from contextlib import suppress
 from typing import Final
 
+from covey.internals import handled_exception
 from covey.native import is_patched
 
 from .signals import signals
@@ -80,9 +81,7 @@ def _interrupt(loop: asyncio.AbstractEventLoop, notifications: int, delays: tupl
 
 def _is_cleaning_up() -> bool:
     """Return whether the main thread is already ending. A driver that it stops may not expect to be interrupted."""
-    handled: object = sys._current_exceptions().get(signals.main or 0)
-    if isinstance(handled, tuple):  # Python 3.11 returns the form of `sys.exc_info`.
-        handled = handled[1]
+    handled = handled_exception(signals.main or 0)
     return isinstance(handled, (KeyboardInterrupt, SystemExit)) or not threading.main_thread().is_alive()
 
 

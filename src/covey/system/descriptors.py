@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-import selectors
 import socket
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol, TypeVar
+
+from covey.internals import uses_select
 
 from .limits import FILE_LIMIT_REMEDY, file_limit, raise_file_limit
 
@@ -97,7 +98,7 @@ def _raise_limit() -> bool:
 def _loop_uses_select() -> bool:
     """Whether a descriptor above 1023 would crash the running event loop."""
     try:
-        return isinstance(getattr(asyncio.get_running_loop(), "_selector", None), selectors.SelectSelector)
+        return uses_select(asyncio.get_running_loop())
     except RuntimeError:
         return False
 

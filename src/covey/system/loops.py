@@ -25,12 +25,15 @@ class OtherLoop(Protocol):
 
 def application_loop() -> OtherLoop | None:
     """Return the loop for the application's coroutines if the running one holds the lock of `covey.blocking`."""
-    return getattr(asyncio._get_running_loop(), "application", None)
+    return getattr(running_loop(), "application", None)
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
     """Return this thread's running event loop, if it has one."""
-    return asyncio._get_running_loop()
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 def check_loop(owner: asyncio.AbstractEventLoop | None) -> None:
@@ -38,8 +41,13 @@ def check_loop(owner: asyncio.AbstractEventLoop | None) -> None:
 
     The call would wait forever, because nothing wakes a loop when another thread completes its future.
     """
-    running = asyncio._get_running_loop()
-    if running is owner or running is None or owner is None:
+    try:
+        running = (
+            asyncio.get_running_loop()
+        )  # Each message comes here, so this avoids calling `running_loop`.
+    except RuntimeError:
+        return
+    if running is owner or owner is None:
         return
     raise StateError(
         "this object belongs to another event loop; from a thread, use "
@@ -55,7 +63,7 @@ def check_loop_to_close(owner: asyncio.AbstractEventLoop | None) -> None:
 
 def warn_from_finalizer(text: str, category: type[Warning], source: Any = None) -> None:
     """Issue a warning. `showwarning` belongs to the application, so it runs outside the lock of `covey.blocking`."""
-    call_unlocked = getattr(asyncio._get_running_loop(), "call_unlocked", None)
+    call_unlocked = getattr(running_loop(), "call_unlocked", None)
     if call_unlocked is None:
         warnings.warn(text, category, stacklevel=3, source=source)
     else:

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from covey import timers
+from covey.internals import subprocess_transport
 
 _KILL: signal.Signals = getattr(signal, "SIGKILL", signal.SIGTERM)  # On Windows, SIGTERM kills immediately.
 _NEW_GROUP: int = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)
@@ -178,7 +179,7 @@ async def _kill_and_close(process: Process) -> None:
 
 async def close_pipes(process: Process) -> None:
     """Close our ends of a child's pipes, which its descendants may still hold."""
-    transport = process._transport  # type: ignore[attr-defined]  # asyncio has no public way to close them.
+    transport = subprocess_transport(process)
     # Closing the whole transport could reap the child before the loop's watcher does.
     for descriptor in range(3):
         if pipe := transport.get_pipe_transport(descriptor):

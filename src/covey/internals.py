@@ -1,0 +1,124 @@
+"""Every private or undocumented name of CPython and asyncio that covey uses, and why nothing public will do.
+
+A new version of Python may change any of them. `tests/test_internals.py` has a test for each, and checks that no other
+module uses one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dis
+import logging
+import selectors
+import sys
+from collections.abc import Callable
+from types import FrameType
+from typing import Any, Final, TypeVar
+
+from covey.native import is_patched, native
+
+T = TypeVar("T")
+
+# -- asyncio
+
+set_running_loop: Final = asyncio._set_running_loop
+"""Makes a loop the running one of this thread. Otherwise only `run_forever` does that, at the cost of an iteration."""
+
+
+def leave_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
+    """Let a running task stop being the current one. From Python 3.14, no other loop can run in its thread before."""
+    asyncio.tasks._leave_task(loop, task)
+
+
+def enter_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
+    """Undo `leave_task`."""
+    asyncio.tasks._enter_task(loop, task)
+
+
+def uses_select(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether a loop waits with `select`, which fails for descriptors above 1023."""
+    return isinstance(getattr(loop, "_selector", None), selectors.SelectSelector)
+
+
+def subprocess_transport(process: asyncio.subprocess.Process) -> asyncio.SubprocessTransport:
+    """Return the transport of a child process, without which its output pipes cannot be closed."""
+    return process._transport  # type: ignore[attr-defined, no-any-return]
+
+
+# -- signals and sockets
+
+get_signal_handler: Final[Callable[[int], Any]] = native("_signal", "getsignal")
+set_signal_handler: Final[Callable[[int, Any], Any]] = native("_signal", "signal")
+"""These are `signal.getsignal` and `signal.signal` without the conversion to enums, which takes most of their time."""
+
+
+def socket_pair() -> tuple[Any, Any]:
+    """Return two connected sockets. Under gevent, even the original `socket.socketpair` returns gevent's."""
+    return native("_socket" if is_patched() else "socket", "socketpair")()  # type: ignore[no-any-return]
+
+
+# -- locks
+
+
+def ownership_test(lock: Any) -> Callable[[], bool]:
+    """Return a function that tells whether its caller holds a reentrant lock."""
+    return lock._is_owned  # type: ignore[no-any-return]
+
+
+def call_without_logging_lock(function: Callable[..., T], *arguments: Any) -> T:
+    """Call a function with the lock of the logging module released, if this thread holds it.
+
+    `logging.config` holds that lock while it creates and closes handlers, and loggers need it in every thread. So a
+    handler that waits for another thread there would wait forever.
+    """
+    lock = logging._lock  # type: ignore[attr-defined]  # gevent replaces it, so it is looked up each time.
+    depth = 0
+    try:
+        while lock._is_owned():
+            depth += 1
+            lock.release()
+        return function(*arguments)
+    finally:
+        for _ in range(depth):
+            lock.acquire()
+
+
+# -- threads and frames
+
+
+def innermost_frames() -> dict[int, FrameType]:
+    """Return the frame that each thread is executing, by the thread's identifier."""
+    return sys._current_frames()
+
+
+def handled_exception(thread: int) -> object:
+    """Return the exception that another thread is handling, or None."""
+    handled: object = sys._current_exceptions().get(thread)
+    return (
+        handled[1] if isinstance(handled, tuple) else handled
+    )  # Python 3.11 returns a tuple like `sys.exc_info`.
+
+
+def assigned_variable(frame: FrameType) -> str | None:
+    """Return the global variable that gets the result of the call that a frame is making. Only its bytecode tells."""
+    for instruction in dis.get_instructions(frame.f_code):
+        if instruction.offset > frame.f_lasti and instruction.opname != "EXTENDED_ARG":
+            return instruction.argval if instruction.opname in ("STORE_NAME", "STORE_GLOBAL") else None
+    return None
+
+
+# -- multiprocessing
+
+
+def call_at_end_of_child(owner: T, function: Callable[[T], object]) -> None:
+    """Call `function(owner)` when this process ends, if it is a child of `multiprocessing`, which skips `atexit`."""
+    util = sys.modules.get("multiprocessing.util")
+    if util is None:
+        return
+
+    def add_finalizer(owner: T) -> None:
+        util.Finalize(None, lambda: function(owner), exitpriority=0)
+
+    add_finalizer(owner)
+    # A child of a fork server imports the main module, and then discards all finalizers.
+    util.register_after_fork(owner, add_finalizer)
