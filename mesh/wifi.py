@@ -56,7 +56,11 @@ def _possibly_wireless() -> list[tuple[Interface, bool]]:
     with suppress(OSError):  # The process has no free descriptors.
         # IPv4 comes first, because temporary IPv6 addresses could fill the header.
         for interface in sorted(interface_addresses(), key=lambda interface: interface.family):
-            if interface.hardware != Hardware.ETHERNET or not interface.has(Flag.RUNNING):
+            if (
+                interface.part_of
+                or interface.hardware != Hardware.ETHERNET
+                or not interface.has(Flag.RUNNING)
+            ):
                 continue
             if interface.index not in answers:
                 answers[interface.index] = is_wireless(interface)

@@ -293,9 +293,12 @@ def seeds_of(mesh: str) -> tuple[str, ...]:
 
 
 def seeds_in(folder: str) -> tuple[str, ...]:
-    """Return the seeds in a membership's folder."""
+    """Return the seeds in a membership's folder. In their file, `#` starts a comment."""
     path = os.path.join(folder, SEEDS_FILE)
-    return tuple(read_key_file(path, secret=False).split()) if os.path.lexists(path) else ()
+    if not os.path.lexists(path):
+        return ()
+    lines = read_key_file(path, secret=False).splitlines()
+    return tuple(seed for line in lines for seed in line.partition("#")[0].split())
 
 
 def save_seeds(mesh: str, seeds: Sequence[str], store: Store | None = None) -> None:

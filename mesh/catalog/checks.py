@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import re
+import socket
 import ssl
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import AsyncIterable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache
 from typing import TypeAlias
@@ -17,7 +19,7 @@ from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress
 from covey.errors import OptionError
 from covey.system.listening_ports import listening_addresses
-from covey.system.processes import exit_text, running, why_not_started
+from covey.system.processes import close_pipes, exit_text, read_output, running, why_not_started
 from covey.system.subprocess_loop import with_subprocesses
 
 Check: TypeAlias = "str | tuple[str, ...]"
@@ -31,7 +33,19 @@ _SNAPSHOT_AGE = 0.05
 """Seconds for which checks share one list of the listening ports."""
 _MAX_WEB_SERVERS = 4096
 _BAD_REQUEST = 400
+_INTERIM = range(100, 200)
+_TLS_ALERT = re.compile(r"(SSL|TLS)V\d+_")
+"""Matches OpenSSL's names for the alerts that a peer sends, such as `TLSV1_UNRECOGNIZED_NAME`."""
 _STATUS_LINE = re.compile(rb"HTTP/1\.\d (\d{3})\b")
+
+
+class _Protocol(enum.Enum):
+    """The ways to ask a web server, in the order in which they are tried."""
+
+    HTTP = enum.auto()
+    HTTPS = enum.auto()
+    HTTPS_WITH_NAME = enum.auto()
+    """With this machine's name (SNI). Some servers require a name, whereas others refuse one that they do not know."""
 
 
 class CheckFailed(Exception):
@@ -66,7 +80,7 @@ class Checker:
     def __init__(self) -> None:
         self._snapshot: asyncio.Future[dict[int, set[str]]] | None = None
         self._snapshot_at = 0.0
-        self._uses_tls: BoundedTable[tuple[str, int], bool] = BoundedTable(_MAX_WEB_SERVERS)
+        self._protocols: BoundedTable[tuple[str, int], _Protocol] = BoundedTable(_MAX_WEB_SERVERS)
 
     async def run(
         self, check: Check, hosts: Sequence[str], port: int, timeout: float, *, is_local: bool
@@ -126,19 +140,24 @@ class Checker:
     async def _require_success(self, target: TcpAddress, path: str) -> None:
         """Require a 2xx response over HTTP or HTTPS, and remember which of them the server speaks."""
         key = target.host, target.port
-        uses_tls = self._uses_tls.get(key, False)
-        status = await _get(target, path, uses_tls=uses_tls)
-        # nginx and Go answer plain HTTP on an HTTPS port with status 400.
-        may_need_tls = status == _BAD_REQUEST and not uses_tls
-        is_in_doubt = not status or may_need_tls
-        if is_in_doubt:
-            other_status = await _get(target, path, uses_tls=not uses_tls)
-            if other_status:
-                status = other_status
-                self._uses_tls[key] = not uses_tls
-        if not 200 <= status < 300:
-            answer = f"status {status}" if status else "no HTTP response"
-            raise CheckFailed(f"GET {path} got {answer}")
+        answer = "no HTTP response"
+        for protocol in dict.fromkeys((self._protocols.get(key, _Protocol.HTTP), *_Protocol)):
+            try:
+                status = await _get(target, path, protocol)
+            except ssl.SSLError as error:
+                answer = f"a TLS alert ({error.reason}); if the server needs a certain name, check it with a program"
+                continue
+            if not status:
+                continue
+            self._protocols[key] = protocol
+            if 200 <= status < 300:
+                return
+            answer = f"status {status}"
+            # nginx and Go answer plain HTTP on an HTTPS port with status 400.
+            may_need_tls = status == _BAD_REQUEST and protocol is _Protocol.HTTP
+            if not may_need_tls:
+                break
+        raise CheckFailed(f"GET {path} got {answer}")
 
     async def _listening(self) -> dict[int, set[str]]:
         """Return the listening ports. Connecting instead would fill server logs, and make MySQL block this host.
@@ -190,25 +209,43 @@ def _without_listener(found: Collection[str], hosts: Sequence[str], port: int) -
     return dict.fromkeys(unserved, CheckFailed(reason, is_conclusive=True))
 
 
-async def _get(target: TcpAddress, path: str, *, uses_tls: bool) -> int:
-    """Return the status of a GET request; 0 if the server does not speak this protocol."""
+async def _get(target: TcpAddress, path: str, protocol: _Protocol) -> int:
+    """Return the status of a GET request; 0 if the server does not speak this protocol.
+
+    Raises:
+        ssl.SSLError: the server speaks TLS, but refuses this client.
+    """
+    name = socket.gethostname() if protocol is _Protocol.HTTPS_WITH_NAME else None
     reader, writer = await asyncio.open_connection(target.host, target.port)
     try:
-        if uses_tls:
-            await writer.start_tls(_tls_context())
-        headers = f"Host: {target}\r\nUser-Agent: covey health check\r\nConnection: close\r\n"
+        if protocol is not _Protocol.HTTP:
+            await writer.start_tls(_tls_context(), server_hostname=name)
+        host = f"{name}:{target.port}" if name else target
+        headers = f"Host: {host}\r\nUser-Agent: covey health check\r\nConnection: close\r\n"
         writer.write(f"GET {path} HTTP/1.1\r\n{headers}\r\n".encode())
-        status = _STATUS_LINE.match(await reader.readline())
-        if status is None:
-            return 0
-        with suppress(OSError, EOFError):  # Closing with unread data would make the server log a reset.
-            async with timers.timeout(_BODY_TIMEOUT):
-                await reader.readexactly(_MAX_OUTPUT)
-        return int(status[1])
-    except (OSError, ValueError):  # The connection was reset, or the line is too long.
+        status = await _final_status(reader)
+        if status:
+            with suppress(OSError, EOFError):  # Closing with unread data would make the server log a reset.
+                async with timers.timeout(_BODY_TIMEOUT):
+                    await reader.readexactly(_MAX_OUTPUT)
+        return status
+    except (OSError, ValueError) as error:  # The connection was reset, or a line is too long.
+        if isinstance(error, ssl.SSLError) and _TLS_ALERT.match(error.reason or ""):
+            raise
         return 0
     finally:
         writer.transport.abort()
+
+
+async def _final_status(reader: asyncio.StreamReader) -> int:
+    """Return the status of a response, after interim ones such as `103 Early Hints`; 0 if it is not HTTP."""
+    while status_line := _STATUS_LINE.match(await reader.readline()):
+        status = int(status_line[1])
+        if status not in _INTERIM:
+            return status
+        while (await reader.readline()).strip():
+            pass
+    return 0
 
 
 @cache
@@ -227,11 +264,13 @@ async def _run_program(program: Sequence[str]) -> str:
 async def _output_of(program: Sequence[str]) -> str:
     try:
         async with running(program, stdin=DEVNULL, stdout=PIPE, stderr=PIPE) as process:
-            assert process.stdout is not None
-            assert process.stderr is not None
-            (output, end), (_, errors) = await asyncio.gather(_read(process.stdout), _read(process.stderr))
-            status = await process.wait()
-            if status:
+            (output, end), (_, errors) = await asyncio.gather(
+                _read(read_output(process)), _read(read_output(process, stderr=True))
+            )
+            await close_pipes(
+                process
+            )  # Otherwise each run that leaves a background process would cost two descriptors.
+            if status := process.returncode:
                 reason = f"{program[0]} {exit_text(status)}"
                 last_line = _last_line(errors) or _last_line(end)
                 if last_line:
@@ -242,11 +281,11 @@ async def _output_of(program: Sequence[str]) -> str:
     return output.decode(errors="replace")
 
 
-async def _read(stream: asyncio.StreamReader) -> tuple[bytes, bytes]:
+async def _read(chunks: AsyncIterable[bytes]) -> tuple[bytes, bytes]:
     """Return the start and the end of a program's output."""
     start = b""
     end = b""
-    while chunk := await stream.read(_MAX_OUTPUT):
+    async for chunk in chunks:
         start += chunk[: _MAX_OUTPUT - len(start)]
         end = (end + chunk)[-_MAX_OUTPUT:]
     return start, end

@@ -14,6 +14,7 @@ from covey.security.member_files import (
     config_folder,
     make_folder,
     member_folder,
+    seeds_in,
     seeds_of,
     stored_modes,
     stores,
@@ -169,3 +170,8 @@ def test_a_user_further_behind_root_prevents_an_open_mesh(machine, monkeypatch, 
     join(machine, "machine")
     with machine.user(0, **variables):
         assert used() == SECRETS["machine"]
+
+
+def test_comments_in_the_seeds_file_are_not_seeds(tmp_path):
+    (tmp_path / "seeds").write_text("# seeds of the lab\n10.9.0.2  # cellar\r\n# 10.9.0.3\n\nhub:7000#roof")
+    assert seeds_in(str(tmp_path)) == ("10.9.0.2", "hub:7000")

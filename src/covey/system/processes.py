@@ -63,17 +63,18 @@ async def running(program: Sequence[str], **options: Any) -> AsyncIterator[Proce
             await kill_group(process)
 
 
-async def read_output(process: Process) -> AsyncGenerator[bytes]:
-    """Yield the standard output of a child until it has exited.
+async def read_output(process: Process, *, stderr: bool = False) -> AsyncGenerator[bytes]:
+    """Yield the standard output of a child, or its standard error, until it has exited.
 
     The end of the pipe does not tell when that is, because a background process may keep the pipe open.
     """
-    assert process.stdout is not None
+    stream = process.stderr if stderr else process.stdout
+    assert stream is not None
     while process.returncode is None:
         chunk = b""
         with suppress(TimeoutError):
             async with timers.timeout(_EXIT_POLL_INTERVAL):
-                chunk = await process.stdout.read(_READ_SIZE)
+                chunk = await stream.read(_READ_SIZE)
                 if not chunk:
                     await process.wait()
         if chunk:
@@ -82,7 +83,7 @@ async def read_output(process: Process) -> AsyncGenerator[bytes]:
     for _ in range(_POLLS_AFTER_EXIT):
         with suppress(TimeoutError):
             async with timers.timeout(_EXIT_POLL_INTERVAL):
-                while chunk := await process.stdout.read(_READ_SIZE):
+                while chunk := await stream.read(_READ_SIZE):
                     rest += chunk
                 break
     if rest:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import socket
 import ssl
 import sys
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
@@ -206,3 +207,49 @@ async def test_a_name_may_have_several_ports_but_each_only_once(node):
         with pytest.raises(StateError, match="already offers port 80"):
             await node.offer("web", 80).__aenter__()
         assert [instance.port for instance in node.instances()] == [80, 81]
+
+
+async def check_once(check, port=1):
+    failures, output = await Checker().run(check, ["127.0.0.1"], port, 30, is_local=False)
+    return str(failures.get("127.0.0.1", "")), output
+
+
+@pytest.mark.parametrize(("status", "problem"), [(200, ""), (503, "GET /health got status 503")])
+async def test_interim_responses_are_skipped(status, problem):
+    hints = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n"
+    async with http_server(port := free_port(), [2 * hints + b"HTTP/1.1 %d X\r\n\r\n" % status]):
+        assert await check_once("/health", port) == (problem, "")
+
+
+@pytest.mark.integration
+async def test_a_server_that_requires_a_name_gets_that_of_this_machine(tls):
+    refusal = ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
+    tls.sni_callback = lambda _, name, __: None if name == socket.gethostname() else refusal
+    async with http_server(port := free_port(), [b"HTTP/1.1 200 OK\r\n\r\n"], tls):
+        assert await check_once("/health", port) == ("", "")
+
+
+@pytest.mark.integration
+async def test_a_server_that_requires_another_name_is_down_with_advice(tls):
+    tls.sni_callback = lambda *_: ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
+
+    def refuse(server):  # Unlike other servers, those of asyncio send no alert.
+        for _ in range(3):
+            with suppress(OSError):
+                tls.wrap_socket(server.accept()[0], server_side=True)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(30)
+        (problem, _), _ = await asyncio.gather(
+            check_once("/health", server.getsockname()[1]), asyncio.to_thread(refuse, server)
+        )
+    assert "UNRECOGNIZED_NAME); if the server needs a certain name" in problem
+
+
+@pytest.mark.integration
+@pytest.mark.skipif(sys.platform == "win32", reason="it needs a shell")
+@pytest.mark.parametrize("redirection", ["", ">/dev/null", "2>/dev/null"])
+async def test_a_program_may_leave_a_background_process(redirection):
+    problem, pid = await check_once(("sh", "-c", f"sleep 600 {redirection} & echo $!"))
+    assert problem == ""
+    os.kill(int(pid), signal.SIGKILL)
