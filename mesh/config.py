@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Literal, TypeAlias, TypedDict, get_args
 from uuid import UUID
 
 from covey.discovery.sighting import new_uuid
+from covey.durations import check_duration
 from covey.errors import MessageTooLarge, OptionError
 from covey.values import Value
 from covey.version import __version__
@@ -267,8 +268,8 @@ def etcd_store(etcd: EtcdStore | str | Sequence[str] | None) -> EtcdStore | None
 
 def checked_timings(evasive: float | None, expired: float | None) -> Timings:
     """Return the timeouts; None is the default. Raises OptionError unless 0 < evasive <= expired."""
-    if expired is not None and not expired > 0:
-        raise OptionError("expired", f"must be more than 0 seconds; got {expired}")
+    check_duration("expired", expired, above=0)
+    check_duration("evasive", evasive, above=0)
     try:
         if expired is not None:
             suspect = min(EVASIVE_AFTER, expired / 2) if evasive is None else evasive
@@ -369,8 +370,7 @@ def checked_service(name: str) -> str:
 
 def checked_timeout(timeout: float | None) -> float | None:
     """Return the timeout of a call. Raises OptionError unless it is positive or None."""
-    if timeout is not None and timeout <= 0:
-        raise OptionError("timeout", f"must be more than 0 seconds; got {timeout}")
+    check_duration("timeout", timeout, above=0)
     return timeout
 
 

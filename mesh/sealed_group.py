@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Protocol, Self
 from uuid import UUID
 
 from covey import timers
+from covey.durations import check_duration
 from covey.errors import CoveyError, NoRoute, StateError
 from covey.marks import asynchronous
 from covey.security.group.messages import Key, group_of
@@ -169,6 +170,7 @@ class NodeGroup:
             TimeoutError: there are still too few after `timeout` seconds.
             StateError: the node has stopped.
         """
+        check_duration("timeout", timeout)
         async with timers.timeout(timeout):
             while len({*self.keys.senders, *self._receive_only} & set(self.keys.members)) < count:
                 await self.wait_change()

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
+from covey.durations import check_duration
 from covey.errors import MessageTooLarge, SocketClosed, StateError
 from covey.marks import asynchronous, role
 from covey.security.mechanism import Security
@@ -295,6 +296,7 @@ class Socket(SocketType):
 
         Cancel: the socket closes immediately and drops its queued messages.
         """
+        check_duration("linger", linger, unit="milliseconds")
         if self._is_finalized:
             return 0
         check_loop_to_close(self._loop)

@@ -7,11 +7,12 @@ import click
 from covey.errors import CallFailed
 from covey.mesh.services import DEFAULT_DRAIN
 
+from .durations import TimeRange
 from .output import data_fields, data_text
 
 drain_option = click.option(
     "--drain",
-    type=click.FloatRange(min=0),
+    type=TimeRange(min=0),
     default=DEFAULT_DRAIN,
     show_default=True,
     metavar="SECONDS",

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from math import inf
 from typing import TYPE_CHECKING, Any
 
 import click
+
+from covey.durations import check_duration
+from covey.errors import OptionError
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 31_557_600}
 
@@ -48,8 +50,20 @@ class Seconds(FloatType):
         unit = _UNITS.get(text[-1:])
         try:
             seconds = float(text) if unit is None else float(text[:-1]) * unit
-        except ValueError:
-            seconds = 0.0
-        if not 0 < seconds < inf:
+            check_duration(self.name, seconds, above=0, is_finite=True)
+        except (ValueError, OptionError):
             self.fail(f"{value!r} is not a positive time such as 0.5, 30s or 10m", param, ctx)
         return seconds
+
+
+class TimeRange(click.FloatRange):
+    """A time within limits, without a unit. click's own range lets NaN pass."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        """Return the number."""
+        number: float = super().convert(value, param, ctx)
+        try:
+            check_duration(self.name, number)
+        except OptionError:
+            self.fail(f"{value!r} is not a number", param, ctx)
+        return number

@@ -18,6 +18,7 @@ from covey.mesh.port_range import DEFAULT_PORTS
 from covey.mesh.trust.choice import MODES
 from covey.system.shell import shell_command
 
+from .durations import TimeRange
 from .passphrases import Passphrases, passphrase_options
 
 __all__ = [
@@ -268,7 +269,7 @@ def wait_option(help_text: str) -> Callable[[Command], Command]:
     """Return a decorator that adds --wait SECONDS, 2 by default."""
     return click.option(
         "--wait",
-        type=click.FloatRange(min=0),
+        type=TimeRange(min=0),
         default=2.0,
         show_default=True,
         metavar="SECONDS",

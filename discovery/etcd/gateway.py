@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from msgspec.structs import force_setattr
 
 from covey import timeouts, timers
+from covey.durations import check_duration
 from covey.errors import (
     AuthenticationFailed,
     EndpointError,
@@ -75,8 +76,7 @@ class EtcdStore(Value):
             raise OptionError("etcd", "needs both a certificate and its key, or neither")
         if self.wants_tls and not any(url.startswith("https:") for url in urls):
             raise OptionError("etcd", "needs https:// endpoints if there are certificates")
-        if not 2 <= self.ttl <= 3600:
-            raise OptionError("etcd ttl", "must be within 2 to 3600 seconds")
+        check_duration("etcd ttl", self.ttl, at_least=2, at_most=3600, is_required=True)
 
     @property
     def wants_tls(self) -> bool:

@@ -7,11 +7,11 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from math import inf
 from typing import Any, Self
 
 from msgspec.structs import asdict, replace
 
+from covey.durations import check_duration
 from covey.errors import OptionError, PermissionDenied, ServiceError, StateError
 from covey.marks import asynchronous
 from covey.rate_limits import TokenBucket
@@ -80,10 +80,8 @@ def offer_settings(
         raise OptionError("port", f"must be a number from 1 to 65535; got {port!r:.40}")
     if address and not wire.host_address(address):
         raise OptionError("address", f"must be the IP address of one host; got {address!r:.60}")
-    if not _MIN_INTERVAL <= check_interval < inf:
-        raise OptionError("check_interval", f"must be at least {_MIN_INTERVAL} seconds; got {check_interval}")
-    if not 0 < check_timeout < inf:
-        raise OptionError("check_timeout", f"must be more than 0 seconds; got {check_timeout}")
+    check_duration("check_interval", check_interval, at_least=_MIN_INTERVAL, is_finite=True, is_required=True)
+    check_duration("check_timeout", check_timeout, above=0, is_finite=True, is_required=True)
     keys = (check_tags,) if isinstance(check_tags, str) else tuple(check_tags)
     if keys and isinstance(check, str):
         raise OptionError("check_tags", "needs a program as the check, which prints the tags")

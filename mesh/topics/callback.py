@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from typing import Any, Protocol
 
 from covey.draining import drain
-from covey.errors import OptionError
+from covey.durations import check_duration
 
 from .message import TopicMessage
 
@@ -38,8 +38,7 @@ def check_callback(function: object, drain_time: float) -> None:
     """Raise an error if the arguments of `on_message` are invalid."""
     if not callable(function):
         raise TypeError(f"callback must be a function that takes a message, not {type(function).__name__}")
-    if not drain_time >= 0:  # Unlike `< 0`, this also rejects NaN.
-        raise OptionError("drain", f"must be 0 seconds or more; got {drain_time}")
+    check_duration("drain", drain_time, at_least=0, is_required=True)
 
 
 class CallbackRunner:

@@ -17,7 +17,8 @@ from uuid import UUID
 import msgspec
 
 from covey.draining import DEFAULT_DRAIN
-from covey.errors import OptionError, StateError
+from covey.durations import check_duration
+from covey.errors import StateError
 from covey.marks import asynchronous
 from covey.messaging.waiting import ResumingQueue
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
@@ -100,9 +101,7 @@ class Subscription(Generic[T]):
         max_age: float | None = None,
         since: int = 0,
     ) -> None:
-        is_positive = isinstance(max_age, (int, float)) and max_age > 0
-        if max_age is not None and not is_positive:
-            raise OptionError("max_age", f"must be a positive number of seconds or None, not {max_age!r}")
+        check_duration("max_age", max_age, above=0)
         self.max_age = None if max_age is None or max_age == inf else float(max_age)
         self.pattern = pattern
         self.matcher = TopicPattern(pattern, exact=exact)

@@ -18,6 +18,7 @@ from covey.tools.bench.report import Summary, print_table, render_svg
 from covey.tools.bench.runner import BenchFailed, available, has_pyzmq, run_case
 from covey.tools.bench.spec import IMPLEMENTATIONS, PYZMQ, WorkerSpec
 from covey.tools.children import IS_FROZEN
+from covey.tools.durations import TimeRange
 from covey.tools.options import json_option
 from covey.tools.output import write_json, write_notice, write_progress
 from covey.tools.signals import run_interruptible
@@ -29,7 +30,7 @@ from covey.tools.signals import run_interruptible
     "--size", type=click.IntRange(min=0), metavar="BYTES", help="Message size. Default: depends on the case."
 )
 @click.option(
-    "--seconds", type=click.FloatRange(min=0.01), default=1.0, show_default=True, help="Duration of each run."
+    "--seconds", type=TimeRange(min=0.01), default=1.0, show_default=True, help="Duration of each run."
 )
 @click.option("--count", type=click.IntRange(min=1), help="Measure this many messages instead of --seconds.")
 @click.option("--rounds", type=click.IntRange(min=1), default=5, show_default=True, help="Number of rounds.")

@@ -14,6 +14,7 @@ from covey import timeouts
 from covey.errors import CallFailed, CoveyError, InvalidValue, NoRoute, NoService
 from covey.tools.advice import printable
 from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
+from covey.tools.durations import TimeRange
 from covey.tools.input import messages_from
 from covey.tools.nodes import find_peer, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
@@ -53,7 +54,7 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--timeout",
-    type=click.FloatRange(min=0, min_open=True),
+    type=TimeRange(min=0, min_open=True),
     default=30.0,
     show_default=True,
     metavar="SECONDS",

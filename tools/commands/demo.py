@@ -15,6 +15,7 @@ from covey.discovery.interfaces import current_interfaces
 from covey.security.secret import Secret
 from covey.tools.demo.progress import DemoSummary, LineView, Progress, live_view, summary_lines
 from covey.tools.demo.runner import DemoPlan, DemoRunner
+from covey.tools.durations import TimeRange
 from covey.tools.options import json_option
 from covey.tools.output import on_terminal, write_json, write_line
 from covey.tools.signals import run_interruptible
@@ -24,7 +25,7 @@ from covey.tools.signals import run_interruptible
 @click.option("--nodes", type=click.IntRange(2, 100), default=5, show_default=True, help="Number of nodes.")
 @click.option(
     "--seconds",
-    type=click.FloatRange(min=0.1),
+    type=TimeRange(min=0.1),
     default=10.0,
     show_default=True,
     help="How long the nodes publish.",

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from covey.tools.catalog.domain import DNS_PORT, domain_of
+from covey.tools.durations import TimeRange
 from covey.tools.listening import where_to_serve
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
 from covey.tools.output import write_json, write_line
@@ -30,7 +31,7 @@ _LABELS = ("ok", "note", "warning", "FAULT")
 )
 @click.option(
     "--wait",
-    type=click.FloatRange(min=0.2),
+    type=TimeRange(min=0.2),
     default=2.5,
     show_default=True,
     metavar="SECONDS",

@@ -18,6 +18,7 @@ from covey.mesh.catalog.instance import Instance, checked_tags, healthy
 from covey.mesh.catalog.wire import checked_name
 from covey.system.processes import running
 from covey.tools.catalog.formats import ansible_groups, ansible_inventory, group_name, instance_fields
+from covey.tools.durations import TimeRange
 from covey.tools.input import found_program
 from covey.tools.nodes import catalog_of, incomplete_text, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
@@ -56,7 +57,7 @@ class _FindCommand(MeshCommand):
 )
 @click.option(
     "--wait",
-    type=click.FloatRange(min=0),
+    type=TimeRange(min=0),
     default=0,
     metavar="SECONDS",
     help="Wait up to this long for --count of them to be healthy.",

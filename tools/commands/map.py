@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 import click
 
 from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
+from covey.tools.durations import TimeRange
 from covey.tools.input import messages_from
 from covey.tools.nodes import open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options
@@ -45,7 +46,7 @@ _BAR_WIDTH = 20
 @mesh_options
 @click.option(
     "--timeout",
-    type=click.FloatRange(min=0, min_open=True),
+    type=TimeRange(min=0, min_open=True),
     metavar="SECONDS",
     help="How long each job may take, from its start at the worker. Default: no limit.",
 )

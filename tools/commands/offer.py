@@ -17,6 +17,7 @@ from covey.mesh.catalog.offer import Offer, OfferSettings, offer_settings, repor
 from covey.system.processes import exit_text, kill_group, why_not_started
 from covey.system.shell import split_command
 from covey.system.supervised import Supervised, supervised
+from covey.tools.durations import TimeRange
 from covey.tools.input import found_program
 from covey.tools.nodes import machine_headers, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options
@@ -26,7 +27,7 @@ from covey.tools.signals import on_hangup, run_daemon
 _REMINDER_DELAY = 3.0
 """Seconds after which the log says that the program is still shutting down."""
 _SIGKILL = 9
-_SECONDS: dict[str, Any] = {"type": click.FloatRange(min=0), "show_default": True, "metavar": "SECONDS"}
+_SECONDS: dict[str, Any] = {"type": TimeRange(min=0), "show_default": True, "metavar": "SECONDS"}
 
 
 @click.command(cls=MeshCommand, short_help="Offer a port by name while it is healthy.")

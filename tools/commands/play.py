@@ -12,6 +12,7 @@ import click
 from covey.errors import CoveyError, InvalidValue
 from covey.mesh.environment import PLAYBACK_MESH
 from covey.tools.advice import count_text, printable
+from covey.tools.durations import TimeRange
 from covey.tools.nodes import mesh_title, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, mesh_options, wait_option
 from covey.tools.output import on_terminal, write_line, write_notice
@@ -41,10 +42,8 @@ if TYPE_CHECKING:
     help="Speed factor.",
 )
 @click.option("--loop", is_flag=True, help="Repeat until Ctrl-C.")
-@click.option(
-    "--from", "begin", type=click.FloatRange(min=0), default=0.0, metavar="SECONDS", help="Start offset."
-)
-@click.option("--to", "end", type=click.FloatRange(min=0), metavar="SECONDS", help="End offset.")
+@click.option("--from", "begin", type=TimeRange(min=0), default=0.0, metavar="SECONDS", help="Start offset.")
+@click.option("--to", "end", type=TimeRange(min=0), metavar="SECONDS", help="End offset.")
 @click.option("--pause", is_flag=True, help="Start paused; needs a terminal.")
 @pattern_options
 @mesh_options

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec.structs import asdict
 
+from covey.tools.durations import TimeRange
 from covey.tools.options import json_option
 from covey.tools.output import write_json, write_line
 
@@ -25,7 +26,7 @@ _HEADING = (
 @click.argument("nodes", type=click.IntRange(2, _MAX_NODES), nargs=-1)
 @click.option(
     "--busy",
-    type=click.FloatRange(90, 86_400),
+    type=TimeRange(90, 86_400),
     default=180.0,
     show_default=True,
     metavar="SECONDS",
@@ -45,7 +46,7 @@ _HEADING = (
 @click.option(
     "--cut",
     "partition",
-    type=click.FloatRange(0, 60),
+    type=TimeRange(0, 60),
     default=30.0,
     show_default=True,
     metavar="SECONDS",
@@ -55,7 +56,7 @@ _HEADING = (
 @click.option("--routed", is_flag=True, help="Simulate a routed network with a seed instead of one link.")
 @click.option(
     "--latency",
-    type=click.FloatRange(0, 1000),
+    type=TimeRange(0, 1000),
     default=0.0,
     metavar="MILLISECONDS",
     help="One-way delay of every packet.",

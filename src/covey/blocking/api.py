@@ -16,6 +16,7 @@ from types import GeneratorType, GenericAlias, TracebackType
 from typing import Any, NoReturn, Self
 
 from covey.draining import DEFAULT_DRAIN
+from covey.durations import check_duration
 from covey.errors import ResourceError, StateError, WouldBlock
 from covey.marks import Role, built_in, fast_path_of, is_asynchronous, is_built_in, role_of
 from covey.messaging.authenticators import Asking, Passwords
@@ -107,6 +108,7 @@ class Blocking:
         """Call a coroutine method of the asynchronous object, and wait for its result."""
         if (role == "closes" or name == "aclose") and not self._program.is_usable:
             return 0 if role == "closes" else None  # As in `_leave`. A socket has dropped no messages.
+        check_duration("timeout", timeout)
         self._settle(timeout if role == "sends" else 0)
         method = getattr(self._inner, name)
         args, kwargs = _unwrap_all(arguments, options)
@@ -613,6 +615,7 @@ def _blocking_function(original: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(original)
     def function(*arguments: Any, **options: Any) -> Any:
         timeout = options.pop("timeout", None) if adds_timeout else None
+        check_duration("timeout", timeout)
         args, kwargs = _unwrap_all(arguments, options)
         if can_wait:
             result = program().wait_for(lambda: original(*args, **kwargs), timeout)
@@ -733,6 +736,7 @@ def _open(self: Blocking, *, timeout: float | None = None) -> Blocking:
     Raises:
         TimeoutError: it takes longer than `timeout` seconds.
     """
+    check_duration("timeout", timeout)
     running = self._program
     label = self._label
     run = current_run()
@@ -756,4 +760,5 @@ def _close(self: Blocking, *, timeout: float | None = None) -> None:
     Raises:
         TimeoutError: it takes longer than `timeout` seconds; the object is still closed.
     """
+    check_duration("timeout", timeout)
     self._leave((None, None, None), timeout)

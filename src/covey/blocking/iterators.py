@@ -13,6 +13,7 @@ from time import monotonic
 from typing import Any
 
 from covey import timers
+from covey.durations import check_duration
 from covey.system.threads import run_in_thread
 
 from .bursts import MAX_GAP
@@ -57,6 +58,7 @@ class Reader:
 
     def read(self, timeout: float | None) -> Any:
         """Return the next item. Raises TimeoutError, and StopIteration at the end."""
+        check_duration("timeout", timeout)
         deadline = None if timeout is None else monotonic() + timeout
         while True:
             try:
@@ -77,6 +79,7 @@ class Reader:
 
         Raises TimeoutError, and StopAsyncIteration at the end.
         """
+        check_duration("timeout", timeout)
         deadline = None if timeout is None else monotonic() + timeout
         if self.buffer:
             self._program.wait_for(self._top_up)

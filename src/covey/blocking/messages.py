@@ -10,6 +10,7 @@ from functools import partial
 from time import monotonic
 from typing import Any, TypeVar
 
+from covey.durations import check_duration
 from covey.errors import MultipartMessage, SocketClosed, WouldBlock
 from covey.marks import FastPath
 from covey.messaging.sending import as_payload
@@ -101,6 +102,7 @@ def _next_message(self: Any, timeout: float | None) -> Message:
 
 def _call_socket(self: Any, function: Callable[[], T], timeout: float | None) -> T:
     """Call a function of the socket, and convert its errors."""
+    check_duration("timeout", timeout)
     self._program.check()
     try:
         return function()
@@ -156,6 +158,7 @@ def _make_publish() -> Callable[..., int]:
             encoding = names[kind]
         if properties is not None:
             properties = as_dict(properties)
+        check_duration("timeout", timeout)
         call = partial(node.publish, topic, data, keep, wait, encoding, properties)
         return program.call_quickly(call, timeout, can_wait=can_wait)  # type: ignore[no-any-return]
 

@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from ipaddress import ip_address
-from math import nan
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
@@ -20,7 +19,8 @@ import msgspec
 from aiohttp import web
 
 from covey import timers
-from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, PermissionDenied
+from covey.durations import check_duration
+from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, OptionError, PermissionDenied
 from covey.mesh.internal import ping_publishers
 from covey.mesh.topics.message import size_of
 from covey.mesh.values.codec import EncodingName
@@ -537,10 +537,9 @@ def _properties_of(request: web.Request) -> bytes:
 def _timeout_of(request: web.Request) -> float:
     try:
         seconds = float(request.query.get("timeout", CALL_TIMEOUT))
-    except ValueError:
-        seconds = nan
-    if not seconds > 0:  # Unlike `seconds <= 0`, this also refuses NaN.
-        raise web.HTTPBadRequest(text="The timeout must be a number of seconds above 0, or inf.\n")
+        check_duration("timeout", seconds, above=0)
+    except (ValueError, OptionError):
+        raise web.HTTPBadRequest(text="The timeout must be a number of seconds above 0, or inf.\n") from None
     return seconds
 
 
