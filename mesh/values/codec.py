@@ -1,7 +1,7 @@
 """Encodes and decodes published values (`docs/wire/topics.md`).
 
 Bytes and text are sent unchanged, other values as MessagePack. `arrays.py`, `models.py` and `model_dumps.py` convert
-the values that msgspec does not know, and `nested_dataclasses.py` finds those that it would encode wrongly.
+the values that msgspec does not know.
 """
 
 from __future__ import annotations
@@ -9,20 +9,20 @@ from __future__ import annotations
 import enum
 import struct
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, cast
 
 import msgspec
 
-from covey.errors import InvalidValue, OptionError
+from covey.errors import InvalidValue, MessageTooLarge, OptionError
 
+from ..headers import MAX_FRAME_SIZE
 from .arrays import encode_array, encode_ndarray, from_extension, is_instance, is_ndarray, to_extension
 from .deferred import DeferredType, Encoded, Unconverted
-from .model_dumps import dump_pydantic, dump_pydantic_field
 from .models import PLAIN_TYPES, dump_protobuf, is_protobuf, is_pydantic, parse_protobuf, validate_pydantic
-from .nested_dataclasses import Key, may_hold_dataclass, replace_dataclasses
+from .parts import may_hold_dataclass, replace_parts
 from .tables import is_pandas_time, to_plain_time
 
 EncodingName: TypeAlias = Literal["bytes", "text", "json", "msgpack", "any"]
@@ -38,10 +38,19 @@ DECODING_ERRORS: Final = (
 _CACHE_SIZE = 256
 _Codec: TypeAlias = tuple[int, Callable[[Any], bytes]]
 _PLAIN = (bool, int, float, str, bytes)
+
+
+def _to_list(items: Collection[Any]) -> list[Any]:
+    # A collection such as a `range` creates its items when it is read. Each takes at least a byte.
+    if len(items) > MAX_FRAME_SIZE:
+        raise MessageTooLarge(len(items), MAX_FRAME_SIZE, "a message between nodes")
+    return list(items)
+
+
 _CONVERSIONS: tuple[tuple[type, Callable[[Any], object]], ...] = (
     *((kind, kind) for kind in _PLAIN),
     (Mapping, dict),
-    (Collection, list),
+    (Collection, _to_list),
 )
 """Types that are converted before encoding: subclasses, and objects like a dict or a list."""
 
@@ -176,11 +185,22 @@ def _decode_any(data: bytes, kind: Any) -> Any:
         raise
 
 
+class _Marked:
+    """Makes msgspec call its hook for a pydantic dataclass, whose serializers it would otherwise skip."""
+
+    def __init__(self, model: object) -> None:
+        self.model = model
+
+
+def _mark_models(value: object) -> object:
+    if not may_hold_dataclass(value):
+        return value
+    return replace_parts(value, lambda part: _Marked(part) if is_pydantic(type(part)) else part)
+
+
 def _encode_msgpack(value: object) -> bytes:
-    # Only a program that may have such classes pays for the search.
-    if "pydantic.dataclasses" in sys.modules and may_hold_dataclass(value):
-        value = replace_dataclasses(value, _encode_other)
-    return _pack(value)
+    # Only a program that may have pydantic dataclasses pays for the search.
+    return _pack(_mark_models(value) if "pydantic.dataclasses" in sys.modules else value)
 
 
 def _encode_other(value: Any) -> object:
@@ -193,8 +213,8 @@ def _encode_other(value: Any) -> object:
         return dump_protobuf(value)
     if is_pandas_time(value):
         return to_plain_time(value)
-    if isinstance(value, Key):
-        return value.value
+    if isinstance(value, _Marked):
+        return msgspec.Raw(_encode_model(value.model))
     for kind, convert in _CONVERSIONS:
         if isinstance(value, kind):
             converted = convert(value)
@@ -205,28 +225,35 @@ def _encode_other(value: Any) -> object:
 
 
 def _encode_model(model: Any) -> bytes:
-    return _encode_fields(dump_pydantic(model))
+    return _encode_fields(_model_dumps().dump_pydantic(model))
+
+
+@cache
+def _model_dumps() -> Any:
+    from . import model_dumps  # A program without models starts faster without it.
+
+    return model_dumps
 
 
 def _encode_fields(fields: Any) -> bytes:
     # pydantic does not look into classes that it does not know, such as a `Struct`.
-    if "pydantic.dataclasses" in sys.modules and may_hold_dataclass(fields):
-        fields = replace_dataclasses(fields, _encode_other)
-    return msgspec.msgpack.encode(fields, enc_hook=_encode_field)
+    marked = _mark_models(fields) if "pydantic.dataclasses" in sys.modules else fields
+    return msgspec.msgpack.encode(marked, enc_hook=_encode_field)
 
 
 def _encode_field(value: Any) -> object:
     """Convert a field of a pydantic model, which may have a type that only pydantic knows, such as a URL."""
     is_model = is_pydantic(type(value)) or is_protobuf(type(value))
     is_array_or_time = hasattr(value, "__array__") or is_pandas_time(value)
-    if is_model or is_array_or_time or isinstance(value, (bytes, Key)):
+    if is_model or is_array_or_time or isinstance(value, (bytes, _Marked)):
         return _encode_other(value)
     # The JSON form of a container would change its parts: bytes into text, and secrets into asterisks.
     if isinstance(value, Mapping):
         return msgspec.Raw(_encode_fields(dict(value)))
-    if isinstance(value, (Collection, Iterator)) and not isinstance(value, str):
-        return msgspec.Raw(_encode_fields(list(value)))
-    return dump_pydantic_field(value)
+    if isinstance(value, Collection) and not isinstance(value, str):
+        return msgspec.Raw(_encode_fields(_to_list(value)))
+    plain = _model_dumps().dump_pydantic_field(value)
+    return msgspec.Raw(_encode_fields(plain))
 
 
 def _convert_other(kind: Any, value: Any) -> Any:

@@ -1,50 +1,94 @@
-"""Turns a pydantic model into plain values, from which `models.validate_pydantic` can build it again.
+"""Turns a pydantic model into plain values: its Python dump, with the names of its fields as keys.
 
-pydantic's own dump is not enough for that. It omits the fields that a subclass has added and those that a dataclass
-computes, and it uses names where a model may accept only aliases. So the model and its dump are walked side by side,
-and the dump is corrected in place.
+`masks.py` removes what the model's JSON hides. Then the model and its dump are walked side by side, to find what
+would keep a reader from building the model again.
 """
 
 from __future__ import annotations
 
 import os
+from base64 import b64encode, urlsafe_b64encode
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Collection, Iterator
+from contextlib import suppress
 from functools import lru_cache
 from importlib import import_module
-from typing import Any
+from itertools import combinations
+from types import UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from msgspec import UNSET
 
+from .iterators import IteratorReader, replayed
+from .masks import Mask, Serializers, serializers_of
 from .models import PLAIN_TYPES, derived_fields, field_aliases, is_pydantic, pydantic_fields
+from .parts import all_parts, replace_parts
 
 _SEQUENCES = (list, tuple, deque)
+_UNCORRECTED = PLAIN_TYPES - {bytes}
 _CACHE_SIZE = 256
 
 
 def dump_pydantic(model: Any) -> Any:
-    """Return the fields of a model in the form that `validate_pydantic` reads.
+    """Return the fields of a model in the form that `ModelReader` reads.
 
     Raises:
-        TypeError: pydantic would drop some of them.
+        TypeError, ValueError: it would arrive incomplete, or with something that its JSON hides.
+        MessageTooLarge: it has an iterator that is too long.
     """
+    return _correct(model, _dump_fields(model), is_in_model=False, needs_aliases=False, is_part=False)
+
+
+def _dump_fields(model: Any) -> Any:
+    kinds = frozenset(map(type, all_parts(model)))
+    serializers = serializers_of(kinds)
+    if _has_iterator(kinds):
+        reader = IteratorReader()
+        try:
+            # The items may be models of any class.
+            return _dump_masked(replace_parts(model, reader.record), serializers._replace(may_mask=True))
+        finally:
+            reader.check()
+    if not serializers.exist:
+        with suppress(TypeError):
+            return _dump(model)
+    return _dump_masked(model, serializers)
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _has_iterator(kinds: frozenset[type]) -> bool:
+    return any(issubclass(kind, Iterator) for kind in kinds)
+
+
+def _dump(model: Any) -> Any:
+    return model.__pydantic_serializer__.to_python(model, round_trip=True, by_alias=False)
+
+
+def _dump_masked(model: Any, serializers: Serializers) -> Any:
     try:
-        dumped = _dump(model)
-    except TypeError as error:
-        if not _is_unhashable_dict(error):
-            raise
-        if not hasattr(model, "__dataclass_fields__"):
-            raise TypeError(
-                f"this {type(model).__name__} has models or dataclasses in a set or as keys, which pydantic cannot "
-                "dump; use a list, or give that field a serializer"
-            ) from error
-        dumped = _dump_by_field(model)
-    _correct(model, dumped, is_in_model=False, needs_aliases=False)
-    return dumped
+        mask = Mask(model, serializers)
+    except (TypeError, ValueError, RecursionError) as error:
+        if not serializers.may_mask:
+            return _dump(model)
+        raise TypeError(
+            f"this {type(model).__name__} cannot be published, because its serializers may hide fields in JSON, and"
+            f" pydantic cannot write that JSON: {error}"
+        ) from error
+    try:
+        dumped = _dump(replayed(model))
+    except (TypeError, ValueError):
+        # pydantic has no Python dump of models in a set or as keys. The mask corrects the fields themselves, too.
+        fields = {name: getattr(model, name, None) for name in _dumped_fields(model.__class__) or ()}
+        dumped = replayed(fields["root"] if _is_root_model(model) else fields)
+    return mask.apply(dumped)
+
+
+def _is_root_model(value: Any) -> bool:
+    return getattr(type(value), "__pydantic_root_model__", False)
 
 
 def dump_pydantic_field(value: Any) -> Any:
-    """Return the JSON form of a field that msgspec cannot encode.
+    """Return the plain form of a field that msgspec cannot encode.
 
     Raises:
         TypeError: it has none, or one that hides the value.
@@ -52,6 +96,8 @@ def dump_pydantic_field(value: Any) -> Any:
     name = type(value).__name__
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"a {name} would arrive as asterisks; to send it, give its field a serializer")
+    if isinstance(value, Iterator):
+        return list(IteratorReader().read(value))
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     try:
@@ -75,126 +121,136 @@ def _dumped_fields(kind: Any) -> list[str] | None:
     return None
 
 
-# -- pydantic's dump
-
-
-def _dump(model: Any, include: set[str] | None = None) -> Any:
-    return model.__pydantic_serializer__.to_python(model, include=include, round_trip=True, by_alias=False)
-
-
-def _is_unhashable_dict(error: TypeError) -> bool:
-    """Return whether pydantic has failed because it dumps the members of a set, or keys, as dicts."""
-    return "unhashable type: 'dict'" in str(error)
-
-
-def _dump_by_field(dataclass: Any) -> dict[str, Any]:
-    """Dump a dataclass, but leave the fields with dataclasses in sets or as keys to msgspec, which can encode them."""
-    dumped = {}
-    for name in _dumped_fields(dataclass.__class__) or ():
-        try:
-            dumped.update(_dump(dataclass, {name}))
-        except TypeError as error:
-            if not _is_unhashable_dict(error):
-                raise
-            dumped[name] = getattr(dataclass, name)
-    return dumped
-
-
 # -- corrections
 
 
-def _correct(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool) -> None:
-    """Correct what pydantic has dumped for a value, and then for each of its parts.
+def _correct(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool, is_part: bool = True) -> Any:
+    """Return the corrected dump of a value.
 
     Args:
         is_in_model: whether a model encloses the value, and not only dataclasses.
-        needs_aliases: whether an enclosing model has its own `__init__`. That starts a new validation, which does not
-            accept names in place of aliases.
+        needs_aliases: whether a reader could not restore the value from the names of its fields.
+        is_part: whether the value was dumped by the annotation of a field, and not by its own class.
 
     Raises:
         TypeError: fields are missing.
     """
+    if value is dumped:
+        return dumped
+    if type(value) is bytes and type(dumped) is bytes:
+        # `Base64Bytes` dumps its text as bytes, which would be encoded once more for readers of JSON.
+        return dumped.decode() if value and dumped in (b64encode(value), urlsafe_b64encode(value)) else dumped
+
     kind: type = type(value)
-    if hasattr(kind, "model_fields"):
-        is_in_model = True
-    if getattr(kind, "__pydantic_custom_init__", False):
-        needs_aliases = True
+    is_in_model = is_in_model or hasattr(kind, "model_fields")
+    needs_aliases = needs_aliases or _needs_aliases(kind)
 
-    parts: Iterable[tuple[Any, Any]]
-    if isinstance(value, _SEQUENCES) and isinstance(dumped, _SEQUENCES):
-        if PLAIN_TYPES.issuperset(map(type, value)):
-            return  # This saves a long list of numbers the loop below.
-        parts = zip(value, dumped, strict=False)
-    elif isinstance(value, dict) and isinstance(dumped, dict):
-        parts = zip(value.values(), dumped.values(), strict=False)
-    elif getattr(kind, "__pydantic_root_model__", False):
-        parts = [(value.root, dumped)]
-    elif isinstance(dumped, dict) and (fields := _dumped_fields(kind)) is not None:
-        parts = [(getattr(value, name, None), dumped[name]) for name in fields if name in dumped]
-        _correct_keys(value, fields, dumped, is_in_model=is_in_model)
-        if needs_aliases:
-            _rename_to_aliases(kind, dumped)
-    else:
-        return
+    def correct(part: Any, dumped_part: Any) -> Any:
+        return _correct(part, dumped_part, is_in_model=is_in_model, needs_aliases=needs_aliases)
 
-    for part, dumped_part in parts:
-        if type(part) not in PLAIN_TYPES:
-            _correct(part, dumped_part, is_in_model=is_in_model, needs_aliases=needs_aliases)
+    if _is_root_model(value):
+        return correct(value.root, dumped)
+    if isinstance(value, _SEQUENCES) and isinstance(dumped, _SEQUENCES) and len(value) == len(dumped):
+        is_plain = _UNCORRECTED.issuperset(map(type, value))  # This saves a long list of numbers the loop.
+        return dumped if is_plain else list(map(correct, value, dumped))
+    if not isinstance(dumped, dict):
+        return dumped
+    if isinstance(value, dict) and len(value) == len(dumped):
+        return dict(zip(dumped, map(correct, value.values(), dumped.values()), strict=True))
+    fields = _dumped_fields(kind)
+    if fields is None:
+        return dumped
 
-
-def _correct_keys(value: Any, fields: list[str], dumped: dict[str, Any], *, is_in_model: bool) -> None:
-    """Add the fields that pydantic has omitted from a model or a dataclass, and remove those without a value."""
-    extra = getattr(value, "__pydantic_extra__", None) or {}
-    if len(dumped) < len(fields) + len(extra):
-        _add_subclass_fields(value, [*fields, *extra], dumped, is_in_model=is_in_model)
-
+    if is_part:
+        _check_subclass(value, fields, dumped)
+    corrected = {}
+    for key, part in dumped.items():
+        if (
+            part is not UNSET
+        ):  # As in other dataclasses, msgspec's marker for an absent value omits the field.
+            corrected[key] = correct(getattr(value, key, None), part) if key in fields else part
     if not is_in_model:
-        kind: type = type(value)
-        for name in derived_fields(kind):
-            if name not in dumped:
-                dumped[name] = getattr(value, name, UNSET)
-
-    # As in other dataclasses, msgspec's marker for an absent value omits the field.
-    absent = [key for key, part in dumped.items() if part is UNSET]
-    for key in absent:
-        del dumped[key]
+        for name in _overlooked_fields(kind):
+            if name not in dumped and hasattr(value, name):
+                corrected[name] = getattr(value, name)
+    return _with_aliases(kind, corrected) if needs_aliases else corrected
 
 
-def _add_subclass_fields(value: Any, fields: list[str], dumped: dict[str, Any], *, is_in_model: bool) -> None:
-    """Add the fields that pydantic omits if a value is of a subclass of the annotated class.
+@lru_cache(maxsize=_CACHE_SIZE)
+def _overlooked_fields(kind: Any) -> list[str]:
+    """Return the `derived_fields` of a dataclass, except for those that it may have meant to hide."""
+    if not derived_fields(kind):
+        return []
+    decorators = getattr(kind, "__pydantic_decorators__", None)
+    serializers = decorators.field_serializers.values() if decorators else ()
+    serialized = {name for serializer in serializers for name in serializer.info.fields}
+    if "*" in serialized or (decorators and decorators.model_serializers):
+        return []
+    try:
+        hints = get_type_hints(kind, include_extras=True)
+    except NameError:
+        hints = {name: field.type for name, field in kind.__dataclass_fields__.items()}
+    return [
+        name
+        for name in derived_fields(kind)
+        if name not in serialized and "Annotated" not in str(hints[name])
+    ]
 
-    Raises:
-        TypeError: the value is part of a model. Dataclasses are always sent whole, but programs rely on a model to
-            hide such fields, for instance passwords.
+
+def _check_subclass(value: Any, fields: list[str], dumped: dict[str, Any]) -> None:
+    """Raise a TypeError if pydantic has omitted fields because a value is of a subclass of the annotated class.
+
+    They cannot be added, because programs rely on pydantic to hide them, for instance passwords.
     """
-    kind = type(value)
-    base = _base_with_fields(kind, dumped)
-    if base is None:
-        return  # A serializer has left them out.
-    missing = [name for name in fields if name not in dumped]
-    if is_in_model:
-        raise TypeError(
-            f"a {kind.__name__} in a field of type {base.__name__} would arrive without {', '.join(missing)}; "
-            f"annotate the field with `SerializeAsAny[{base.__name__}]` or a union, or convert the value to "
-            f"{base.__name__}"
-        )
-    for name in missing:
-        dumped[name] = getattr(value, name)
+    extra = getattr(value, "__pydantic_extra__", None) or {}
+    if len(dumped) >= len(fields) + len(extra):
+        return
+    kind: Any = type(value)
+    missing = [name for name in [*fields, *extra] if name not in dumped and name not in derived_fields(kind)]
+    bases = [base for base in kind.__mro__[1:] if dumped.keys() <= set(_dumped_fields(base) or ())]
+    if bases and is_pydantic(kind):
+        # The class may omit fields by itself, with a serializer or with `exclude_if`.
+        own = _own_keys(value)
+        missing = [name for name in missing if name in own]
+    for base in bases:
+        inherited = _dumped_fields(base)
+        if missing and inherited is not None and set(inherited).isdisjoint(missing):
+            raise TypeError(
+                f"a {kind.__name__} in a field of type {base.__name__} would arrive without {', '.join(missing)}; "
+                f"annotate the field with `SerializeAsAny[{base.__name__}]` or a union, or convert the value to "
+                f"{base.__name__}"
+            )
 
 
-def _base_with_fields(kind: type, dumped: dict[str, Any]) -> type | None:
-    """Return the nearest base class that has exactly the dumped fields, if any."""
-    for base in kind.__mro__[1:]:
-        fields = _dumped_fields(base)
-        if fields is not None and set(fields) == dumped.keys():
-            return base
-    return None
+def _own_keys(model: Any) -> Collection[str]:
+    """Return the keys that are sent of a model if it is not a part of another."""
+    own = _dump_fields(model)
+    return own.keys() if isinstance(own, dict) else ()
 
 
-def _rename_to_aliases(kind: type, dumped: dict[str, Any]) -> None:
-    # One field's alias may be another's name, so all are removed before any is put back.
-    renamed = {}
-    for alias, name in field_aliases(kind).items():
-        if name in dumped:
-            renamed[alias] = dumped.pop(name)
-    dumped.update(renamed)
+@lru_cache(maxsize=_CACHE_SIZE)
+def _needs_aliases(kind: Any) -> bool:
+    """Return whether a class and the models within it are sent with their aliases."""
+    # A custom `__init__` starts a new validation, in which nodes of earlier releases accept only aliases.
+    if getattr(kind, "__pydantic_custom_init__", False):
+        return True
+    return any(_differ_only_in_aliases(field.annotation) for field in (pydantic_fields(kind) or {}).values())
+
+
+def _differ_only_in_aliases(annotation: Any) -> bool:
+    """Return whether an annotation has a union of classes that have the same fields under different aliases."""
+    arguments = get_args(annotation)
+    if get_origin(annotation) in (Union, UnionType):
+        for one, other in combinations(filter(is_pydantic, arguments), 2):
+            if _annotations(one) == _annotations(other) and field_aliases(one) != field_aliases(other):
+                return True
+    return any(map(_differ_only_in_aliases, arguments))
+
+
+def _annotations(kind: type) -> dict[str, Any]:
+    return {name: field.annotation for name, field in (pydantic_fields(kind) or {}).items()}
+
+
+def _with_aliases(kind: type, dumped: dict[str, Any]) -> dict[str, Any]:
+    first_aliases = {name: alias for alias, name in reversed(field_aliases(kind).items())}
+    return {first_aliases.get(name, name): part for name, part in dumped.items()}

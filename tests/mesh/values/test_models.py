@@ -188,13 +188,14 @@ def test_the_fields_of_a_subclass_are_not_dropped_silently(style):
         assert decode_value(*encode_value(holder(annotation)))["inner"]["a"][0]["z"] == 2
 
 
-def test_a_pydantic_dataclass_is_sent_whole_like_any_other():
+def test_a_pydantic_dataclass_does_not_send_the_fields_of_a_subclass_that_its_json_hides():
     import pydantic
 
     base = dataclasses.make_dataclass("Base", [("x", int)])
     sub = dataclasses.make_dataclass("Sub", [("z", int)], bases=(base,))
     holder = pydantic.dataclasses.dataclass(type("Holder", (), {"__annotations__": {"inner": list[base]}}))
-    assert decode_value(*encode_value(holder([sub(1, 2)]))) == {"inner": [{"x": 1, "z": 2}]}
+    with pytest.raises(TypeError, match="without z"):
+        encode_value(holder([sub(1, 2)]))
 
 
 def test_a_field_that_the_application_excludes_is_left_out():
@@ -282,8 +283,7 @@ def test_a_pydantic_dataclass_may_hold_a_set_of_dataclasses():
 
     assert round_trip(Team({Login("a", "b")}, "red", "c"), Team) == Team({Login("a")}, "RED")
     model = pydantic.create_model("Model", members=(set[Login], ...))
-    with pytest.raises(TypeError, match="use a list"):
-        encode_value(model(members={Login("a")}))
+    assert round_trip(model(members={Login("a", "b")}), model) == model(members={Login("a")})
 
     @pydantic.dataclasses.dataclass
     class Scores:
@@ -303,7 +303,7 @@ def test_values_without_a_pydantic_dataclass_are_not_taken_apart(monkeypatch):
     class Table(msgspec.Struct):
         rows: list
 
-    monkeypatch.setattr("covey.mesh.values.codec.replace_dataclasses", None)
+    monkeypatch.setattr("covey.mesh.values.codec.replace_parts", None)
     model = pydantic.create_model("Model", number=(int, 1))()
     row = {"at": datetime.datetime.now(datetime.UTC), "id": uuid.uuid4(), "parts": [(1, {2})], "model": model}
     for value in ([{"a": 1}] * 3, [row, row], Table([Row([row])])):

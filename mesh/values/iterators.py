@@ -1,0 +1,89 @@
+"""Reads the iterators in a value, which may be endless, and can be read only once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from copy import copy
+from functools import partial
+from itertools import tee
+from sys import getsizeof
+from typing import Any
+
+from covey.errors import MessageTooLarge
+
+from ..headers import MAX_FRAME_SIZE
+from .models import PLAIN_TYPES
+from .parts import all_parts, parts_of, replace_parts
+
+_POINTER_SIZE = 8
+
+
+class IteratorReader:
+    """Reads the iterators of one value, until their items take more memory than a message can have.
+
+    The limit counts memory, because small items take many times more of it than their encoding does.
+    """
+
+    def __init__(self) -> None:
+        self._size = 0
+
+    def read(self, items: Iterable[Any]) -> Iterator[Any]:
+        """Yield the items. Raises MessageTooLarge at the limit."""
+        for item in items:
+            self._size += _POINTER_SIZE + (getsizeof(item) if type(item) in PLAIN_TYPES else _memory_of(item))
+            if self._size > MAX_FRAME_SIZE:
+                self.check()
+            yield item
+
+    def check(self) -> None:
+        """Raise MessageTooLarge if the limit was reached. pydantic wraps the error that `read` raises."""
+        if self._size > MAX_FRAME_SIZE:
+            raise MessageTooLarge(self._size, MAX_FRAME_SIZE, "the items of an iterator, in memory,")
+
+    def record(self, part: Any) -> Any:
+        """Return a `Replay` for an iterator, and anything else unchanged. Nothing is read yet."""
+        if type(part) in PLAIN_TYPES or not isinstance(part, Iterator):
+            return part
+        items = _replace_in_items(self.read(part), self.record)
+        return Replay(part, tee(items, 1)[0])
+
+
+class Replay:
+    """Stands for an iterator. `replay` returns further ones that yield the same items."""
+
+    def __init__(self, source: Any, items: Iterator[Any]) -> None:
+        self.__source = source
+        self.__items = items
+
+    def __iter__(self) -> Iterator[Any]:
+        return self
+
+    def __next__(self) -> Any:
+        return next(self.__items)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.__source, name)  # A serializer may want the name of a file, and not its lines.
+
+    def replay(self, replace: Callable[[Any], Any]) -> Replay:
+        """Return a new iterator over the items, with their parts replaced."""
+        return Replay(self.__source, _replace_in_items(copy(self.__items), replace))
+
+
+def replayed(value: Any, replace: Callable[[Any], Any] = lambda part: part) -> Any:
+    """Return a value with replaced parts, whose iterators can be read without using up those of the original."""
+
+    def replace_part(part: Any) -> Any:
+        return part.replay(replace_part) if type(part) is Replay else replace(part)
+
+    return replace_parts(value, replace_part)
+
+
+def _replace_in_items(items: Iterator[Any], replace: Callable[[Any], Any]) -> Iterator[Any]:
+    return map(partial(replace_parts, replace=replace), items)
+
+
+def _memory_of(value: Any) -> int:
+    size = 0
+    for part in all_parts(value):
+        size += getsizeof(part) + sum(getsizeof(item) for item in parts_of(part) if type(item) in PLAIN_TYPES)
+    return size

@@ -1,0 +1,259 @@
+"""Keeps a model from sending what its JSON hides.
+
+Messages are made from pydantic's Python dump, which keeps bytes, times and arrays. But applications mask and omit
+fields with serializers that run only for JSON. A model that has serializers is therefore dumped both ways. The JSON
+decides what is sent, and a part of the Python dump takes its place only where the JSON shows all of that part.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode, urlsafe_b64encode
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from importlib import import_module
+from math import isfinite
+from typing import Any, NamedTuple
+from uuid import UUID, uuid4
+
+from .iterators import replayed
+from .models import is_pydantic
+from .schemas import RECORDS, Schema, fields_in, parses_input, runs_application_code, schemas_in
+
+_STAND_IN = uuid4().hex
+"""The start of the text that stands for a part without a JSON form. No value contains it by chance."""
+_SECRET = "*" * 10
+"""What pydantic's JSON shows of a secret."""
+_CACHE_SIZE = 256
+
+
+class Serializers(NamedTuple):
+    """What the classes in a value customize."""
+
+    exist: bool
+    """Whether the two dumps can differ. Even a serializer for both may return a model that has one only for JSON."""
+    may_mask: bool
+    """Whether one runs only for JSON, or can ask which dump it runs for."""
+    is_parsed: dict[str, bool]
+    """By the name of a field, whether it has a validator that may expect exactly what its serializer writes."""
+    names: dict[str, str]
+    """The names of the fields by the aliases under which they are dumped."""
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def serializers_of(kinds: frozenset[type]) -> Serializers:
+    """Describe the serializers of those types that are pydantic's, and of the types of their fields."""
+    schemas = [part for kind in filter(is_pydantic, kinds) for part in schemas_in(_schema_of(kind))]
+    serializers = [schema["serialization"] for schema in schemas if "serialization" in schema]
+    may_mask = any(map(_may_mask, serializers)) or any(map(_has_own_json, kinds))
+
+    is_parsed: dict[str, bool] = {}
+    names = {}
+    for name, field in _fields_among(schemas):
+        is_parsed[name] = is_parsed.get(name, False) or any(map(_may_expect_json, schemas_in(field)))
+        names[field.get("serialization_alias", name)] = name
+    for validator in filter(_may_expect_json, schemas):
+        is_parsed |= {name: True for name, _ in _fields_among(list(schemas_in(validator)))}
+    return Serializers(may_mask or any(map(runs_application_code, serializers)), may_mask, is_parsed, names)
+
+
+def _schema_of(kind: Any) -> Schema:
+    try:
+        return dict(kind.__pydantic_core_schema__)
+    except (AttributeError, TypeError, RuntimeError):
+        return {}  # The class is complete only as a part of another, whose schema then includes it.
+
+
+def _fields_among(schemas: list[Schema]) -> list[tuple[str, Schema]]:
+    return [field for schema in schemas if schema["type"] in RECORDS for field in fields_in(schema).items()]
+
+
+def _may_mask(serializer: Schema) -> bool:
+    default = "json" if serializer["type"] in ("format", "to-string") else "always"
+    is_only_for_json = serializer.get("when_used", default).startswith("json")
+    return is_only_for_json or (serializer.get("info_arg", False) and runs_application_code(serializer))
+
+
+def _may_expect_json(schema: Schema) -> bool:
+    is_validator = isinstance(schema.get("function"), dict) and runs_application_code(schema)
+    return is_validator and (parses_input(schema) or schema["function"]["type"] == "with-info")
+
+
+def _has_own_json(kind: type) -> bool:
+    method = getattr(kind, "model_dump_json", None)
+    return is_pydantic(kind) and method is not None and method.__module__ != "pydantic.main"
+
+
+class Mask:
+    """The JSON of a model, which limits what is sent of it.
+
+    Raises:
+        ValueError: pydantic cannot dump the model as JSON.
+    """
+
+    def __init__(self, model: Any, serializers: Serializers) -> None:
+        self._serializers = serializers
+        self._originals: dict[str, Any] = {}
+        """Arrays, binary data and the like, by the text that stands for them in the JSON."""
+        self._shown = self._dump_with_stand_ins(model)
+
+    def apply(self, dumped: Any) -> Any:
+        """Return the model's Python dump without what the JSON hides.
+
+        Raises:
+            TypeError: a serializer has made text of a part that has no JSON form.
+        """
+        return self._merge(dumped, self._shown, is_parsed=False)
+
+    # -- The JSON
+
+    def _dump_with_stand_ins(self, model: Any) -> Any:
+        """pydantic fails at bytes that are not UTF-8, so a model that has some is dumped with text in their place."""
+        with suppress(ValueError):
+            return self._dump(replayed(model))
+
+        def replace_binary(part: Any) -> Any:
+            needs_stand_in = _is_binary(part) and id(part) not in serialized
+            return type(part)(self._stand_in(part).encode()) if needs_stand_in else part
+
+        serialized: set[int] = set()
+        self._originals.clear()
+        shown = self._dump(replayed(model, replace_binary))
+        # A stand-in that is missing from the JSON was hidden or converted. Its serializer must get the real bytes.
+        present = set(_texts_in(shown))
+        serialized = {id(part) for text, part in self._originals.items() if text not in present}
+        return self._dump(replayed(model, replace_binary)) if serialized else shown
+
+    def _dump(self, model: Any) -> Any:
+        if _has_own_json(type(model)):
+            for options in ({"round_trip": True}, {}):
+                # The method may take no options, or fail at a part that has no JSON form.
+                with suppress(TypeError, ValueError):
+                    return json.loads(model.model_dump_json(**options))
+        # A serializer may look for the keys that the model's JSON has by default.
+        by_alias = getattr(model, "model_config", {}).get("serialize_by_alias", False)
+        return model.__pydantic_serializer__.to_python(
+            model, mode="json", by_alias=by_alias, round_trip=True, warnings=False, fallback=self._stand_in
+        )
+
+    def _stand_in(self, part: Any) -> str:
+        text = f"{_STAND_IN}{id(part):x}"
+        self._originals[text] = part
+        return text
+
+    # -- Merging
+
+    def _merge(self, dumped: Any, shown: Any, *, is_parsed: bool) -> Any:
+        if isinstance(shown, str) and _STAND_IN in shown:
+            if shown not in self._originals:
+                raise TypeError("a serializer needs the JSON of an array or of binary data, which have none")
+            return self._originals[shown]
+        if isinstance(dumped, (set, frozenset)) and isinstance(shown, list):
+            # The two dumps may list the members in different orders.
+            members = {repr(self._to_json(member)): member for member in dumped}
+            dumped = [members.get(repr(item)) for item in shown]
+        elif isinstance(dumped, (tuple, deque, Iterator)) and isinstance(shown, list):
+            dumped = list(dumped)
+
+        if not isinstance(dumped, (list, dict)) and self._shows_all(dumped, shown, is_parsed=is_parsed):
+            return dumped
+        if isinstance(shown, dict):
+            return self._merge_dict(dumped if isinstance(dumped, dict) else {}, shown, is_parsed=is_parsed)
+        if isinstance(shown, list):
+            is_aligned = isinstance(dumped, list) and len(dumped) == len(shown)
+            pairs = zip(dumped if is_aligned else [None] * len(shown), shown, strict=True)
+            return [self._merge(part, item, is_parsed=is_parsed) for part, item in pairs]
+        return shown
+
+    def _merge_dict(
+        self, dumped: dict[Any, Any], shown: dict[str, Any], *, is_parsed: bool
+    ) -> dict[Any, Any]:
+        keys = {key if type(key) is str else self._key_to_json(key): key for key in dumped}
+        if not shown.keys() <= keys.keys():
+            keys |= {alias: name for alias, name in self._serializers.names.items() if name in dumped}
+        merged = {}
+        for text, item in shown.items():
+            key = keys[text] if text in keys else self._merge(None, text, is_parsed=True)
+            is_field_parsed = self._serializers.is_parsed.get(key, is_parsed)
+            merged[key] = self._merge(dumped.get(key), item, is_parsed=is_field_parsed)
+        if len(merged) < len(dumped) and merged.keys() < dumped.keys():
+            # Omitting None hides nothing, and the reader may require the field.
+            is_field = self._serializers.is_parsed.__contains__
+            return {
+                key: merged.get(key)
+                for key in dumped
+                if key in merged or (dumped[key] is None and is_field(key))
+            }
+        return merged
+
+    def _shows_all(self, part: Any, shown: Any, *, is_parsed: bool) -> bool:
+        """Return whether `shown` is merely the JSON form of a part, so that the part can be sent with its type."""
+        if part is None or type(part) is str:
+            return part == shown
+        if type(part) is type(shown) and part == shown:
+            return True
+        if isinstance(part, float) and not isfinite(part):
+            return shown in (None, json.dumps(part))
+        if hasattr(part, "get_secret_value"):
+            return shown in (_SECRET, str(part))  # The encoder then refuses it.
+        if hasattr(part, "__array__") and hasattr(part, "tolist"):
+            return repr(self._to_json(part.tolist())) == repr(self._to_json(shown))
+        if repr(self._to_json(part)) == repr(shown):
+            return True
+        return not is_parsed and shown in _other_forms(part)
+
+    def _to_json(self, part: Any) -> Any:
+        """Return the JSON form that a part has without a serializer, or an object that equals no JSON."""
+        try:
+            return import_module("pydantic_core").to_jsonable_python(part, by_alias=False, round_trip=True)
+        except (TypeError, ValueError):
+            return object()
+
+    def _key_to_json(self, key: Any) -> Any:
+        converted = self._to_json({key: None})
+        return next(iter(converted)) if isinstance(converted, dict) else converted
+
+
+def _other_forms(part: Any) -> list[Any]:
+    """Return the usual ways in which serializers write a value without losing any of it."""
+    if isinstance(part, Enum):
+        return [part.name]
+    if isinstance(part, (bytes, bytearray)):
+        return [b64encode(part).decode(), urlsafe_b64encode(part).decode(), part.hex()]
+    if isinstance(part, (date, time)):
+        forms: list[Any] = [part.isoformat(), str(part)]
+        if isinstance(part, datetime):
+            with suppress(ValueError, OverflowError, OSError):  # The platform's clock has a limited range.
+                forms += [part.timestamp(), part.timestamp() * 1000]
+        return forms
+    if isinstance(part, timedelta):
+        return [part.total_seconds(), part / timedelta(milliseconds=1), str(part)]
+    if isinstance(part, Decimal) and part.is_finite():
+        is_exact = Decimal(repr(float(part))) == part
+        return [float(part)] if is_exact else []
+    if isinstance(part, UUID):
+        return [part.hex]
+    return [str(part)] if isinstance(part, (int, float)) else []
+
+
+def _is_binary(part: Any) -> bool:
+    if not isinstance(part, (bytes, bytearray)):
+        return False
+    try:
+        part.decode()
+    except UnicodeDecodeError:
+        return True
+    return False
+
+
+def _texts_in(shown: Any) -> Iterator[str]:
+    if isinstance(shown, str):
+        yield shown
+    elif isinstance(shown, (list, dict)):
+        for part in [*shown, *shown.values()] if isinstance(shown, dict) else shown:
+            yield from _texts_in(part)

@@ -1,0 +1,135 @@
+"""Searches and replaces the parts of a value: the items of its containers, and the fields of its objects."""
+
+from __future__ import annotations
+
+import gc
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
+from operator import is_
+from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import astuple, force_setattr
+
+from .models import COLLECTIONS, PLAIN_TYPES, is_pydantic
+
+_SEQUENCES = (*COLLECTIONS, deque)
+_CONTAINERS = (dict, *COLLECTIONS)
+_CONTAINER_SET = frozenset(_CONTAINERS)
+_MAX_SEARCH_DEPTH = 32
+"""A value that is nested deeper may contain itself."""
+_CACHE_SIZE = 256
+
+
+def parts_of(value: Any) -> Iterable[Any]:
+    """Return the items of a container, the keys and values of a dict, or the fields of an object."""
+    if isinstance(value, dict):
+        return [*value, *value.values()]
+    if isinstance(value, _SEQUENCES):
+        return value
+    return _fields_of(value).values()
+
+
+def all_parts(value: Any) -> Iterator[Any]:
+    """Yield a value and its parts at any depth, each once, except for those of `PLAIN_TYPES`."""
+    seen = {id(value)}
+    pending = [value]
+    while pending:
+        value = pending.pop()
+        yield value
+        parts = parts_of(value)
+        if PLAIN_TYPES.issuperset(map(type, parts)):
+            continue
+        for part in parts:
+            if type(part) not in PLAIN_TYPES and id(part) not in seen:
+                seen.add(id(part))
+                pending.append(part)
+
+
+def may_hold_dataclass(value: Any) -> bool:
+    """Return whether msgspec may meet a pydantic dataclass in a value, at a fraction of the cost of `all_parts`.
+
+    The search is breadth-first. The garbage collector lists the parts of a whole level in one call, so most of a value
+    is never looked at in Python. Untracked containers are searched too, because they may hold a `Struct` with
+    `gc=False`.
+    """
+    level = gc.get_referents(value) if type(value) in _CONTAINER_SET else [value]
+    for depth in range(_MAX_SEARCH_DEPTH):
+        if PLAIN_TYPES.issuperset(map(type, level)):
+            return False
+        kinds = set(map(type, level))
+        kinds_with_parts = set(filter(_has_parts, kinds))
+        classes = kinds_with_parts - _CONTAINER_SET
+        if any(map(is_pydantic, classes)):
+            return True
+
+        parents = [part for part in level if type(part) in kinds_with_parts]
+        if depth > 0:
+            # Repeated parts would multiply with each level of a value that contains itself.
+            distinct = {id(parent): parent for parent in parents}
+            parents = list(distinct.values())
+        if classes:
+            # The collector cannot list the fields of a `Struct` with `gc=False`.
+            parents = [astuple(parent) if isinstance(parent, Struct) else parent for parent in parents]
+        level = gc.get_referents(*parents)
+    return True
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _has_parts(kind: Any) -> bool:
+    """Return whether msgspec encodes the parts of such a value without calling its hook."""
+    if issubclass(kind, type):
+        return False  # The collector lists an object's class among its parts.
+    return issubclass(kind, _CONTAINERS) or bool(_field_names(kind))
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _field_names(kind: Any) -> Iterable[str]:
+    """Return the fields of a `msgspec.Struct`, a dataclass or an attrs class; none for other classes."""
+    names: Iterable[str] = getattr(kind, "__struct_fields__", ())
+    if names:
+        return names
+    attributes = [attribute.name for attribute in getattr(kind, "__attrs_attrs__", ())]
+    return getattr(kind, "__dataclass_fields__", attributes)
+
+
+def _fields_of(value: Any) -> dict[str, Any]:
+    kind: Any = type(value)
+    if hasattr(kind, "__pydantic_root_model__"):  # Every model has this attribute.
+        fields: dict[str, Any] = vars(value)
+        extra = value.__pydantic_extra__
+        return fields | {"__pydantic_extra__": extra} if extra else fields
+    return {name: getattr(value, name) for name in _field_names(kind) if hasattr(value, name)}
+
+
+def replace_parts(value: Any, replace: Callable[[Any], object]) -> Any:
+    """Return a value in which each part is what `replace` returns for it.
+
+    Replaced parts are not searched any further. Only the containers and objects around them are copied.
+    """
+    replacement = replace(value)
+    if replacement is not value or type(value) in PLAIN_TYPES:
+        return replacement
+    parts = parts_of(value)
+    replaced = [replace_parts(part, replace) for part in parts]
+    return value if all(map(is_, parts, replaced)) else _copy_with(value, replaced)
+
+
+def _copy_with(original: Any, parts: list[Any]) -> Any:
+    """Return a copy of a value with new `parts_of` it, even if its class is frozen."""
+    from copy import copy  # Few programs get here, and the others start faster without it.
+
+    if isinstance(original, _SEQUENCES):
+        base = next(kind for kind in _SEQUENCES if isinstance(original, kind))
+        return getattr(original, "_make", base)(parts)  # Named tuples have `_make`.
+    changed = copy(original)
+    if isinstance(original, dict):
+        changed.clear()
+        for key, item in zip(parts[: len(original)], parts[len(original) :], strict=True):
+            changed[key] = item
+        return changed
+    assign = force_setattr if isinstance(original, Struct) else object.__setattr__
+    for name, field in zip(_fields_of(original), parts, strict=True):
+        assign(changed, name, field)
+    return changed
