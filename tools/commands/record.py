@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 _REPORT_INTERVAL = 1.0
 """Seconds between reports."""
 _DRAIN_TIMEOUT = 5.0
-"""Seconds to wait after Ctrl-C for messages that were already published."""
+"""Seconds to wait after Ctrl-C or a trigger for messages that were already published."""
+_UNUSED_TOPIC = "$covey/record/none"
 _SWITCH_INTERVAL = 0.0002
 """The GIL switch interval in seconds. With Python's default of 5 ms, the writer thread would stall the node long enough
 for fast publishers to drop messages."""
@@ -142,8 +143,7 @@ async def _record(node: Node, patterns: _Patterns, writer: RecordingWriter, *, a
                 try:
                     await _report_periodically(writer, as_json=as_json)
                 finally:
-                    # The answers arrive after all earlier messages.
-                    await node.get(patterns.texts[0], exact=patterns.exact, timeout=_DRAIN_TIMEOUT)
+                    await _catch_up(node)
         except* Exception as errors:
             status = _report_error(errors, "recording has ended")
     return status
@@ -235,6 +235,7 @@ async def _record_last(
                 while True:
                     await triggered.wait()
                     triggered.clear()
+                    await _catch_up(node)
                     kept = await _kept(node, patterns)
                     recorder.take_all()  # These messages precede the kept values.
                     if not await _save(buffer, output, kept):
@@ -250,6 +251,18 @@ async def _watch(triggers: Subscription[Any], triggered: asyncio.Event) -> None:
         async for message in triggers:
             if not message.kept:
                 triggered.set()
+
+
+async def _catch_up(node: Node) -> None:
+    """Wait for the messages that were published so far. A trigger has its own subscription, and can overtake them."""
+    from covey.mesh.internal import ping_publishers
+
+    behind = await ping_publishers(node, _UNUSED_TOPIC, _DRAIN_TIMEOUT)
+    if behind:
+        publishers = count_text(len(behind), "publisher")
+        write_notice(
+            f"the recording may lack the last messages of {publishers}, which did not arrive in time"
+        )
 
 
 async def _save(buffer: RingBuffer, output: Path, kept: list[TopicMessage[Any]]) -> bool:
