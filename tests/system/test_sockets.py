@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import runpy
 import socket
 import sys
 from collections.abc import Iterator
@@ -45,6 +46,21 @@ def test_a_host_that_acknowledges_data_counts_as_alive_even_if_nobody_reads(
             continue
     assert unacknowledged(tcp_pair[0]) > 0
     assert not is_unacknowledged(tcp_pair[0])
+
+
+@linux_only("it imitates a sandbox that calls itself Linux")
+def test_a_kernel_that_cannot_count_unacknowledged_bytes_is_not_taken_to_have_delivered_them(
+    tcp_pair, monkeypatch
+):
+    def refuse(*_):
+        raise OSError(errno.ENOPROTOOPT, "Protocol not available")
+
+    monkeypatch.setattr("fcntl.ioctl", refuse)
+    sandboxed = runpy.run_path(sockets.__file__, {"__package__": "covey.system"}, "covey.system.sandboxed")
+    assert sockets.COUNTS_UNACKNOWLEDGED
+    assert not sandboxed["COUNTS_UNACKNOWLEDGED"]
+    assert sandboxed["unacknowledged"](tcp_pair[0]) > 0
+    assert sandboxed["unanswered_for"](tcp_pair[0]) is None
 
 
 def test_without_tcp_info_a_connection_may_be_dead() -> None:

@@ -44,7 +44,34 @@ _PROTOCOLS: Final = "/proc/net/protocols"
 _ACK_TIMEOUT: Final = 1.0
 _MAX_JOINED_BYTES: Final = 256 * 1024
 
-COUNTS_UNACKNOWLEDGED: Final = sys.platform != "win32"
+
+def _count_unacknowledged(sock: socket.socket) -> int:
+    """Ask the kernel for the bytes that it holds for sending. Raises OSError if it cannot tell."""
+    if sys.platform == "win32":
+        raise OSError(errno.ENOPROTOOPT, "Windows does not count unacknowledged bytes")
+    if sys.platform == "darwin":
+        return sock.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
+    import fcntl
+    import termios
+
+    return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+
+
+def _probe_unacknowledged() -> bool:
+    """Return whether the kernel counts unacknowledged bytes. gVisor and WSL 1 call themselves Linux, but may not."""
+    try:
+        probe = socket.socket()
+    except OSError:  # The process is out of descriptors, which says nothing about the kernel.
+        return sys.platform != "win32"
+    with probe:
+        try:
+            _count_unacknowledged(probe)
+        except OSError:
+            return False
+    return True
+
+
+COUNTS_UNACKNOWLEDGED: Final = _probe_unacknowledged()
 """Whether `unacknowledged` returns the real number."""
 CONNECTS_UNNOTICED: Final = sys.platform == "linux"
 """Whether `connect_unnoticed` has an effect."""
@@ -248,22 +275,18 @@ def unacknowledged(sock: socket.socket) -> int:
     """Return the number of bytes that the remote host has not acknowledged; 1 if the system does not count them."""
     if sock.family not in (socket.AF_INET, socket.AF_INET6):
         return 0  # A Unix socket delivers to the peer immediately.
+    if not COUNTS_UNACKNOWLEDGED:
+        return 1
     try:
-        if sys.platform == "darwin":
-            return sock.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
-        if sys.platform != "win32":
-            import fcntl
-            import termios
-
-            return int.from_bytes(fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
-    except OSError:
+        return _count_unacknowledged(sock)
+    except OSError:  # The connection has ended.
         return 0
-    return 1
 
 
 def unanswered_for(sock: socket.socket) -> float | None:
     """Return the seconds since the last acknowledgement if one is outstanding, otherwise 0; None if unknown."""
-    if not hasattr(socket, "TCP_INFO"):
+    # A kernel that does not count unacknowledged bytes also leaves these fields empty, which would mean "all is well".
+    if not (COUNTS_UNACKNOWLEDGED and hasattr(socket, "TCP_INFO")):
         return None
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
