@@ -7,7 +7,7 @@ from collections.abc import Callable
 from time import monotonic
 
 from ..wire import published_in
-from .replay_buffer import ReplayEntry, topic_of
+from .replay_buffer import ReplayEntry, time_of, topic_of
 from .subscriber import FROZEN_AFTER, MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES, MAX_RELIABLE_BYTES
 from .topic import Topic
 
@@ -25,7 +25,6 @@ class Invitation:
 
     Attributes:
         topics: those that it will get, each with its number when the subscriber began to count for it.
-        frames: the frames of these topics that the replay buffer has evicted, oldest first.
         tombstones: the TOMBSTONE frames that it is invited to hold.
         forbidden_until: for topics that have become permitted, the number of the last message before that.
         was_waiting: whether the subscriber had been told that nothing matches, so that all its topics are new to it.
@@ -36,13 +35,23 @@ class Invitation:
         self.was_waiting = False
         self.has_expired = False
         self.topics: dict[Topic, int] = {}
-        self.frames: deque[ReplayEntry] = deque()
         self.tombstones: deque[bytes] = deque(maxlen=_MAX_TOMBSTONES)
         self.forbidden_until: dict[Topic, int] = {}
         self._count_dropped = count_dropped
         self._created_at = monotonic()
+        self._reliable: deque[ReplayEntry] = deque()
+        self._droppable: deque[ReplayEntry] = deque()
         self._bytes = 0
         self._retries = 0
+
+    @property
+    def frames(self) -> list[ReplayEntry]:
+        """The frames of its topics that the replay buffer has evicted, oldest first."""
+        return sorted((*self._reliable, *self._droppable), key=time_of)
+
+    @property
+    def _count(self) -> int:
+        return len(self._reliable) + len(self._droppable)
 
     def add(self, topic: Topic) -> None:
         """Count the subscriber for a topic, and hold its messages."""
@@ -56,7 +65,8 @@ class Invitation:
         for topic in self.topics.keys() - topics:
             del self.topics[topic]
             topic.invited -= 1
-        self.frames = deque(entry for entry in self.frames if topic_of(entry) in topics)
+        self._reliable = deque(entry for entry in self._reliable if topic_of(entry) in topics)
+        self._droppable = deque(entry for entry in self._droppable if topic_of(entry) in topics)
         self._bytes = sum(size for _, _, _, size, _ in self.frames)
 
     def note_retry(self, *, is_responsive: bool) -> None:
@@ -74,14 +84,15 @@ class Invitation:
         self.has_expired = True
 
     def hold(self, entry: ReplayEntry) -> None:
-        """Append a frame, and drop the oldest ones that no longer fit. A catch-up cannot have a gap in its middle."""
+        """Append a frame, and drop the oldest ones that no longer fit. A topic cannot have a gap in its middle."""
         _, topic, _, size, _ = entry
-        self.frames.append(entry)
         self._bytes += size
-        # `wait=True` stops at half of the limits, but the replay buffer may evict all that it has after that.
-        factor = 2 if topic.was_reliable else 1
-        while len(self.frames) > factor * MAX_QUEUED_FRAMES or self._bytes > factor * MAX_QUEUED_BYTES:
-            _, oldest_topic, oldest_frame, freed, _ = self.frames.popleft()
+        if topic.was_reliable:
+            self._reliable.append(entry)  # Waiting bounds these, but a single batch may exceed any limit.
+            return
+        self._droppable.append(entry)
+        while self._droppable and (self._count > MAX_QUEUED_FRAMES or self._bytes > MAX_QUEUED_BYTES):
+            _, oldest_topic, oldest_frame, freed, _ = self._droppable.popleft()
             self._bytes -= freed
             _, messages = published_in(oldest_frame)
             self._count_dropped(oldest_topic, messages)
@@ -92,7 +103,7 @@ class Invitation:
         # A subscriber that takes this long may be waiting for this program.
         is_frozen = monotonic() > self._created_at + FROZEN_AFTER
         max_bytes = MAX_QUEUED_BYTES // 2 if is_frozen else MAX_RELIABLE_BYTES
-        return len(self.frames) >= MAX_QUEUED_FRAMES // 2 or self._bytes >= max_bytes
+        return self._count >= MAX_QUEUED_FRAMES // 2 or self._bytes >= max_bytes
 
     @property
     def has_reliable(self) -> bool:

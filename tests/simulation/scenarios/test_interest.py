@@ -635,6 +635,36 @@ async def test_a_keeper_that_starts_late_serves_waiting_subscribers(world, tmp_p
 
 
 @simulated
+async def test_a_keeper_stands_in_for_a_publisher_that_left_before_its_subscriber_connected(world, tmp_path):
+    job, reader = await mesh(world)
+    await start_keeper(neighbour(world, job, "store"), tmp_path / "values", "results/")
+    _, values = await listen(reader, "results/")
+    await asyncio.sleep(3)
+    reader.stop()
+    await publish(job, "results/7", "done", keep=True)
+    await job.exit()
+    reader.resume()
+    await asyncio.sleep(10)
+    assert values == ["done"]
+
+
+@pytest.mark.parametrize("flood", [0, 30_000])
+@simulated
+async def test_a_large_batch_with_wait_reaches_an_invited_subscriber_completely(world, flood):
+    a, b = await mesh(world)
+    lines = [f"line {number} " + "x" * (number % 7) for number in range(40_000)]
+
+    async def work():
+        await a.node.publish_many("to/n1/log", lines, wait=True)
+        await a.node.publish_many("to/n1/noise", [bytes(number % 7) for number in range(flood)])
+        await a.node.flush(timeout=50)
+
+    await a.run(work())
+    await asyncio.sleep(5)
+    assert [value for value in b.values if isinstance(value, str)] == lines
+
+
+@simulated
 async def test_a_keeper_invites_only_for_its_patterns_unless_its_file_has_other_topics(world, tmp_path):
     a, b = await mesh(world)
     host = neighbour(world, a, "store")
