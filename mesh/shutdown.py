@@ -3,6 +3,7 @@
 ::
 
     a leaving node waits for         if                                      at most
+    the current revocation list      it has published, with an authority     see `trust/list_check.py`
     seeds and the nodes they list    it has published                        ARRIVAL for each step
     nodes on its link                it has published with `wait=True`       CENSUS after its start
     a new census                     the same, and a member never answered   RECOUNT
@@ -31,6 +32,7 @@ from covey import timeouts, timers
 
 from .completeness import Completeness
 from .connections.manager import Connections
+from .gate import Gate
 from .peers.path import Datagrams
 from .peers.record import ConnectionState
 
@@ -49,9 +51,10 @@ class Shutdown:
         missed: the names of the subscribing peers that did not appear in time; known once the node has left.
     """
 
-    def __init__(self, timeout: float) -> None:
+    def __init__(self, timeout: float, list_gate: Gate) -> None:
         self.missed: list[str] = []
         self._timeout = timeout
+        self._list_gate = list_gate
         self._loop = asyncio.get_running_loop()
         self._last_peer_at = 0.0
         self._is_cancelled = False
@@ -155,6 +158,7 @@ class Shutdown:
         discovery.expect_only_subscribers()
         if is_reliable:
             discovery.missing_members.require(self._loop.time())
+        await self._list_gate.wait()  # Until then, no subscriber is served.
         await connections.arrivals.wait()
         if is_reliable:
             await discovery.wait_for_known()

@@ -16,6 +16,7 @@ from covey.unexpected import contained
 from .completeness import Completeness
 from .config import SMALL_MESH
 from .connections.manager import Connections
+from .gate import Gate
 from .headers import HEADER_PREFIXES, TOPICS_PREFIX
 from .peer import Peer
 from .prefixes import announces_match, header_text, with_prefix
@@ -38,6 +39,7 @@ class NodeTopicHost(TopicHost):
         connections: Connections,
         *,
         discovery: Completeness,
+        list_gate: Gate,
         entered_at: Callable[[], float],
         service_counters: Callable[[], list[ServiceCounters]],
         on_tampering: Callable[[str, str], None],
@@ -48,6 +50,7 @@ class NodeTopicHost(TopicHost):
         self._entered_at = entered_at
         self._prefixes = ""
         self._discovery = discovery
+        self.list_gate = list_gate
         self._service_counters = service_counters
         self._on_tampering = on_tampering
         """Called with the source and a description of forged traffic."""

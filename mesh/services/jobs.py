@@ -30,6 +30,7 @@ from covey.timers import EarliestTimer
 from covey.values import Value
 
 from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Withdrew
+from ..gate import Gate
 from ..streams import EventBus
 from ..trust_mode import Trust
 from ..values.codec import EncodingName, read_value
@@ -101,7 +102,10 @@ class Jobs(Generic[J, R]):
         authority: Trust | None = None,
         properties: bytes = b"",
         is_searching: Callable[[], bool] = bool,
+        gate: Gate | None = None,
     ) -> None:
+        self._gate = gate or Gate()
+        """No job is sent before it opens."""
         self._caller: Caller = services.caller
         self._bus = hub
         self._service = service
@@ -148,6 +152,9 @@ class Jobs(Generic[J, R]):
             StateError: the node has left the mesh.
             Exception: whatever the job source raised, once the results of all earlier jobs have been returned.
         """
+        if not self._gate.is_open:
+            check_loop(self._loop)
+            await self._gate.wait()
         if not (self._is_started or self._is_closed):
             check_loop(self._loop)
             self._start()

@@ -170,6 +170,7 @@ class Topics:
 
     async def _wait_for_first_subscribers(self) -> None:
         await self._host.wait_for_discovery()
+        await self._host.list_gate.wait()
         round_trip = max(map(self._host.round_trip, self._audience.peers()), default=0.0)
         with suppress(TimeoutError):
             async with timers.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):
@@ -182,6 +183,7 @@ class Topics:
         try:
             async with timers.timeout(timeout):
                 await self._host.wait_for_discovery()
+                await self._host.list_gate.wait()
                 await self.publisher.flush(lambda: self._count_unflushed() > 0)
         except TimeoutError:
             if unconnected := self._count_unflushed():
