@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import re
 import struct
+import sys
+from contextlib import suppress
 from functools import lru_cache
 from math import prod
 from typing import Any, get_args
@@ -59,9 +61,25 @@ def _cached_headers(dtype: Any, shape: tuple[int, ...]) -> tuple[bytes, bytes] |
     size = prod(shape) * dtype.itemsize
     if size > _LARGE or dtype.names or dtype.hasobject:
         return None
+    _check_elements(dtype)
     header = _plain_header(dtype, shape)
     message = msgspec.msgpack.encode(msgspec.msgpack.Ext(_ARRAY, header + bytes(size)))
     return message[: len(message) - size], header
+
+
+def _check_elements(dtype: Any) -> None:
+    """Raise a TypeError for a type that another package adds to numpy, such as bfloat16. Its string names no type."""
+    if dtype.names:
+        for name in dtype.names:
+            _check_elements(dtype[name].base)
+        return
+    with suppress(TypeError):
+        if sys.modules["numpy"].dtype(dtype.str) == dtype:
+            return
+    raise TypeError(
+        f"arrays of {dtype} cannot be published, because readers would not know that type; convert them to one of"
+        " numpy's own, as with `.astype(numpy.float32)`"
+    )
 
 
 def _plain_header(dtype: Any, shape: tuple[int, ...]) -> bytes:
@@ -109,6 +127,7 @@ def _array_content(value: Any) -> tuple[int, bytes, memoryview]:
         raise TypeError("arrays of Python objects cannot be published; convert them to lists")
     if numpy.ma.is_masked(value):
         raise TypeError("arrays with masked elements cannot be published; fill them, or send the mask, too")
+    _check_elements(dtype)
     check_table(value, array)
     elements = numpy.ascontiguousarray(array).reshape(-1).view("u1").data
     if dtype.names:

@@ -11,7 +11,7 @@ import struct
 import sys
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
-from functools import cache, lru_cache, partial
+from functools import lru_cache, partial
 from typing import Any, Final, Literal, NamedTuple, TypeAlias, cast
 
 import msgspec
@@ -21,7 +21,7 @@ from covey.errors import InvalidValue, MessageTooLarge, OptionError
 from ..headers import MAX_FRAME_SIZE
 from .arrays import encode_array, encode_ndarray, from_extension, is_instance, is_ndarray, to_extension
 from .deferred import DeferredType, Encoded, Unconverted
-from .models import PLAIN_TYPES, dump_protobuf, is_protobuf, is_pydantic, parse_protobuf, validate_pydantic
+from .models import PLAIN_TYPES, dump_protobuf, is_protobuf, is_pydantic, is_repeated_field, parse_protobuf
 from .parts import may_hold_dataclass, replace_parts
 from .tables import is_pandas_time, to_plain_time
 
@@ -126,7 +126,7 @@ def find_codec(kind: type) -> _Codec:
         codec = Encoding.BYTES.value, bytes
     elif issubclass(kind, str):
         codec = Encoding.TEXT.value, str.encode
-    elif hasattr(kind, "__array__"):
+    elif hasattr(kind, "__array__") and not is_repeated_field(kind):
         codec = MSGPACK, encode_ndarray if is_ndarray(kind) else encode_array
     elif is_pydantic(kind):
         codec = MSGPACK, _encode_model
@@ -205,7 +205,7 @@ def _encode_msgpack(value: object) -> bytes:
 
 def _encode_other(value: Any) -> object:
     """Convert a value that msgspec does not support to one that it does."""
-    if hasattr(value, "__array__"):
+    if hasattr(value, "__array__") and not is_repeated_field(type(value)):
         return to_extension(value)
     if is_pydantic(type(value)):
         return msgspec.Raw(_encode_model(value))
@@ -225,14 +225,9 @@ def _encode_other(value: Any) -> object:
 
 
 def _encode_model(model: Any) -> bytes:
-    return _encode_fields(_model_dumps().dump_pydantic(model))
+    from .model_dumps import dump_pydantic  # A program without models starts faster without it.
 
-
-@cache
-def _model_dumps() -> Any:
-    from . import model_dumps  # A program without models starts faster without it.
-
-    return model_dumps
+    return _encode_fields(dump_pydantic(model))
 
 
 def _encode_fields(fields: Any) -> bytes:
@@ -252,8 +247,9 @@ def _encode_field(value: Any) -> object:
         return msgspec.Raw(_encode_fields(dict(value)))
     if isinstance(value, Collection) and not isinstance(value, str):
         return msgspec.Raw(_encode_fields(_to_list(value)))
-    plain = _model_dumps().dump_pydantic_field(value)
-    return msgspec.Raw(_encode_fields(plain))
+    from .model_dumps import dump_pydantic_field
+
+    return msgspec.Raw(_encode_fields(dump_pydantic_field(value)))
 
 
 def _convert_other(kind: Any, value: Any) -> Any:
@@ -265,6 +261,15 @@ def _convert_other(kind: Any, value: Any) -> Any:
     if is_instance(value, kind):
         return value
     raise ValueError(f"expected {kind}, got {getattr(value, 'dtype', type(value).__name__)}")
+
+
+def _convert_other_json(kind: Any, value: Any) -> Any:
+    """Like `_convert_other`, for a part of JSON, which has bytes as base64."""
+    if is_pydantic(kind):
+        return decoder(kind).decode_json(msgspec.json.encode(value))
+    if is_protobuf(kind) and isinstance(value, str):
+        return parse_protobuf(kind, msgspec.convert(value, bytes))
+    return _convert_other(kind, value)
 
 
 class Decoder(NamedTuple):
@@ -285,12 +290,13 @@ def decoder(kind: Any) -> Decoder:
         TypeError: no message can have a value of this type.
     """
     # Most programs name no type, and inspecting one takes further imports.
-    from .kinds import check_decodable, describe, is_pydantic_dataclass, pydantic_validator, walk
+    from .kinds import check_decodable, describe, is_pydantic_dataclass, pydantic_reader, walk
 
-    validator = pydantic_validator(kind)
-    if validator is not None:
-        validate = partial(validate_pydantic, validator)
-        return _mixed_decoder(describe(kind), validate, validate, for_pydantic=True)
+    reader = pydantic_reader(kind)
+    if reader is not None:
+        return _mixed_decoder(
+            describe(kind), reader.read, partial(reader.read, is_json=True), for_pydantic=True
+        )
 
     check_decodable(kind)
     convert = partial(msgspec.convert, type=kind, builtin_types=(bytes,), dec_hook=_convert_other)
@@ -298,11 +304,11 @@ def decoder(kind: Any) -> Decoder:
     if any(map(is_pydantic_dataclass, walk(info))):
         for required in filter(is_pydantic_dataclass, walk(info, only_required=True)):
             check_type(required.cls)
-        convert_json = partial(msgspec.convert, type=kind, str_keys=True, dec_hook=_convert_other)
+        convert_json = partial(msgspec.convert, type=kind, str_keys=True, dec_hook=_convert_other_json)
         return _mixed_decoder(info, convert, convert_json, for_pydantic=False)
     return Decoder(
         msgspec.msgpack.Decoder(kind, ext_hook=from_extension, dec_hook=_convert_other).decode,
-        partial(msgspec.json.decode, type=kind, dec_hook=_convert_other),
+        partial(msgspec.json.decode, type=kind, dec_hook=_convert_other_json),
         convert,
     )
 

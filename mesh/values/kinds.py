@@ -10,8 +10,8 @@ from typing import Annotated, Any, TypeGuard, Union, get_args, get_origin
 
 from msgspec import Raw, inspect, msgpack
 
+from .model_reader import ModelReader
 from .models import is_protobuf, is_pydantic, origin_of
-from .schemas import message_validator
 
 _DECODED_TYPES = (NoneType, bool, int, float, str, bytes, list, dict, datetime)
 """What MessagePack is decoded to if no type is named, apart from arrays."""
@@ -38,8 +38,8 @@ _TRANSPARENT_SCHEMAS = {
 """The parts of pydantic's core schema that pass their input on unchanged, and the key of the parts that get it."""
 
 
-def pydantic_validator(kind: Any) -> Any:
-    """Return the validator for one of pydantic's types, or for a container or union of them; otherwise None.
+def pydantic_reader(kind: Any) -> ModelReader | None:
+    """Return the reader for one of pydantic's types, or for a container or union of them; otherwise None.
 
     msgspec could leave single models to pydantic, but it cannot tell the models of a union apart.
 
@@ -70,7 +70,7 @@ def pydantic_validator(kind: Any) -> Any:
                 f"no message can be decoded to {kind}, which needs a {required.__name__};"
                 " give that field a BeforeValidator that builds one"
             )
-    return message_validator(adapter)
+    return ModelReader(adapter)
 
 
 def _names_pydantic(kind: Any) -> bool:
@@ -185,4 +185,12 @@ def _can_be_decoded(kind: Any) -> bool:
     try:
         return any(issubclass(candidate, origin_of(kind)) for candidate in candidates)
     except TypeError:  # It is no class, or a protocol that only instances can be checked against.
-        return getattr(kind, "_is_runtime_protocol", False)
+        return _checks_instances(kind)
+
+
+def _checks_instances(kind: Any) -> bool:
+    try:
+        isinstance(None, kind)
+    except TypeError:
+        return False
+    return True

@@ -18,7 +18,7 @@ from covey.errors import InvalidValue
 
 from .arrays import is_ndarray
 from .kinds import is_pydantic_dataclass, msgspec_class, walk
-from .models import field_aliases, has_own_format, pydantic_fields
+from .models import field_aliases, pydantic_fields
 
 _ANY = inspect.AnyType()
 _RECORDS = (inspect.StructType, inspect.DataclassType, inspect.TypedDictType)
@@ -59,8 +59,6 @@ class MixedReader:
         self._info = info
         self._decode = decode
         self._for_pydantic = for_pydantic
-        self._reads_base64 = is_json and any(map(is_pydantic_dataclass, walk(info)))
-        """JSON has the bytes of a dataclass in base64, which pydantic would take literally."""
         self._split = _split_json if is_json else _split_msgpack
         self._arrays = _array_annotations(info)
         """pydantic would not check the elements of an `NDArray[numpy.uint8]`."""
@@ -83,8 +81,6 @@ class MixedReader:
             return msgspec_class(info)
         if not self._for_pydantic:
             return info.cls if is_pydantic_dataclass(info) else None
-        if self._reads_base64 and isinstance(info, inspect.BytesType):
-            return bytes
         return self._arrays.get(id(info)) or msgspec_class(info)
 
     def _read(self, info: inspect.Type, data: bytes | Raw) -> Any:
@@ -120,8 +116,7 @@ class MixedReader:
             if not self._for_pydantic:
                 raise
             plain = self._decode(data, Any)
-            would_pass_unchecked = isinstance(plain, str) if kind is bytes else is_ndarray(type(plain))
-            if would_pass_unchecked:
+            if is_ndarray(type(plain)):  # pydantic would pass it unchecked.
                 raise
         # The field may have a validator that reads another form. If it has none, pydantic rejects the value.
         return plain
@@ -178,11 +173,7 @@ def _item_types(info: Any) -> Iterable[inspect.Type]:
 
 def _field_types(info: Any) -> dict[Any, inspect.Type]:
     """Return the types of the fields of a type that is encoded as a map, by their keys."""
-    types = {}
-    for field in info.fields:
-        needs_msgspec = any(map(msgspec_class, walk(field.type)))
-        if needs_msgspec or not has_own_format(info.cls, field.name):
-            types[field.encode_name] = field.type
+    types = {field.encode_name: field.type for field in info.fields}
     return types | {alias: types.get(name, _ANY) for alias, name in field_aliases(info.cls).items()}
 
 

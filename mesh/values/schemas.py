@@ -1,17 +1,12 @@
-"""Adapts pydantic's core schema of a type, so that its validator reads all that a publisher sends.
-
-pydantic expects the arguments of a constructor, but a message holds the fields of a finished object: under their names
-instead of their aliases, and including those with `init=False`.
-"""
+"""Inspects pydantic's core schemas, and builds the validator for messages from one."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from importlib import import_module
 from typing import Any, TypeAlias
-
-from .models import derived_fields, validates_by_name
 
 Schema: TypeAlias = dict[str, Any]
 RECORDS = ("model-fields", "dataclass-args", "typed-dict")
@@ -20,12 +15,28 @@ _DATA_KEYS = ("default", "expected", "members", "metadata")
 """Under these keys, a schema has the application's values instead of further schemas."""
 
 
-def message_validator(adapter: Any) -> Any:
-    """Return the validator for messages that have the type of a `pydantic.TypeAdapter`."""
-    schema = _rewrite(adapter.core_schema, _accept_sent_fields)
-    if schema == adapter.core_schema:
-        return adapter.validator
-    return import_module("pydantic_core").SchemaValidator(_rewrite(schema, _prevent_reuse))
+class Validator:
+    """pydantic's validator for a type, changed to read the fields of a finished object.
+
+    pydantic expects the arguments of a constructor. But a message also has the fields with `init=False`, and it has
+    names in place of those aliases that `ModelReader` cannot restore, such as an `AliasPath`.
+    """
+
+    def __init__(self, adapter: Any) -> None:
+        # With `by_name`, a key that is the alias of one field and the name of another would fill both.
+        accepts_names = not any(map(_has_ambiguous_keys, schemas_in(adapter.core_schema)))
+        major, minor = sys.modules["pydantic"].VERSION.split(".")[:2]
+        has_option = (int(major), int(minor)) >= (2, 11)
+        options = {"by_name": True} if accepts_names and has_option else {}
+
+        schema = _rewrite(adapter.core_schema, _accept_all_fields)
+        if accepts_names and not has_option:
+            schema = _rewrite(schema, _accept_names)
+        validator = adapter.validator
+        if schema != adapter.core_schema:
+            validator = import_module("pydantic_core").SchemaValidator(_rewrite(schema, _prevent_reuse))
+        self.validate_python = partial(validator.validate_python, **options)
+        self.validate_json = partial(validator.validate_json, **options)
 
 
 def schemas_in(part: Any) -> Iterator[Schema]:
@@ -46,6 +57,23 @@ def fields_in(schema: Schema) -> dict[str, Schema]:
     return fields if isinstance(fields, dict) else {field["name"]: field for field in fields}
 
 
+def alias_of(field: Schema) -> str | None:
+    """Return the key under which a field is read, if it has an alias that is not a path."""
+    alias = field.get("validation_alias", [])
+    if isinstance(alias, str):
+        return alias
+    paths = alias if alias and isinstance(alias[0], list) else [alias]
+    keys: list[str] = [path[0] for path in paths if len(path) == 1]
+    return (
+        field["serialization_alias"] if field.get("serialization_alias") in keys else next(iter(keys), None)
+    )
+
+
+def _has_ambiguous_keys(schema: Schema) -> bool:
+    fields = fields_in(schema) if schema["type"] in RECORDS else {}
+    return any(alias_of(field) in fields.keys() - {name} for name, field in fields.items())
+
+
 def runs_application_code(schema: Schema) -> bool:
     """Return whether a schema is a validator or a serializer whose function is not one of pydantic's own."""
     if not schema["type"].startswith("function-"):
@@ -62,6 +90,13 @@ def parses_input(schema: Schema) -> bool:
     return schema["type"] != "function-after" and runs_application_code(schema)
 
 
+def decodes_text(schema: Schema) -> bool:
+    """Return whether a schema is that of `Base64Bytes` or another `EncodedBytes`."""
+    function = schema["function"]
+    owner = getattr(function["function"], "__self__", None) if isinstance(function, dict) else None
+    return isinstance(owner, sys.modules["pydantic"].EncodedBytes)
+
+
 def _rewrite(part: Any, change: Callable[[Schema], Schema]) -> Any:
     """Return a copy of a schema, with `change` applied to it and to each schema within it."""
     if type(part) in (list, tuple):
@@ -73,23 +108,13 @@ def _rewrite(part: Any, change: Callable[[Schema], Schema]) -> Any:
     return change({key: item if key in _DATA_KEYS else _rewrite(item, change) for key, item in part.items()})
 
 
-def _accept_sent_fields(schema: Schema) -> Schema:
-    match schema:
-        case {"type": "model-fields" | "dataclass-args" | "typed-dict"} if not validates_by_name():
-            return schema | {"populate_by_name": True}
-        case {"type": "dataclass-field", "init": False}:
-            return schema | {"init": True}
-        case {"type": "dataclass", "cls": kind, "schema": arguments} if derived_fields(kind):
-            # `__post_init__` computes them again, and `extra="forbid"` would reject them.
-            run_before = import_module("pydantic_core.core_schema").no_info_before_validator_function
-            return schema | {"schema": run_before(partial(_without, derived_fields(kind)), arguments)}
-    return schema
+def _accept_all_fields(schema: Schema) -> Schema:
+    is_omitted = schema["type"] == "dataclass-field" and schema.get("init") is False
+    return schema | {"init": True} if is_omitted else schema
 
 
-def _without(names: tuple[str, ...], value: Any) -> Any:
-    if not isinstance(value, dict):
-        return value
-    return {name: part for name, part in value.items() if name not in names}
+def _accept_names(schema: Schema) -> Schema:
+    return schema | {"populate_by_name": True} if schema["type"] in RECORDS else schema
 
 
 def _prevent_reuse(schema: Schema) -> Schema:

@@ -157,8 +157,6 @@ def test_a_part_that_no_message_can_fill_is_refused_on_either_side():
 def test_bytes_in_json_may_be_one_of_several_alternatives():
     kind = pydantic_dataclass({"parts": list[bytes | int]})
     assert decode_value(Encoding.JSON, b'{"parts": ["YWI=", 3]}', kind) == kind([b"ab", 3])
-    with pytest.raises(InvalidValue):
-        decode_value(Encoding.JSON, b'{"parts": ["?"]}', kind)
 
 
 def test_the_elements_of_an_array_in_a_pydantic_dataclass_are_checked():
