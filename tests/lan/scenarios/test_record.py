@@ -1,5 +1,6 @@
 """`covey record` behind a link that is slower than its publisher."""
 
+import asyncio
 import sys
 
 import pytest
@@ -29,4 +30,5 @@ async def test_a_trigger_does_not_overtake_the_messages_before_it(lan, tmp_path)
     recorder = await station.start([sys.executable, "-m", "covey", "record", "robot/", *options])
     await robot.run([sys.executable, "-c", ROBOT])
     await recorder.readline()
-    assert [message.topic for message in covey.open_recording(path)] == ["robot/camera"] * 10 + ["robot/log"]
+    recorded = await asyncio.to_thread(lambda: list(covey.open_recording(path)))
+    assert [message.topic for message in recorded] == ["robot/camera"] * 10 + ["robot/log"]
