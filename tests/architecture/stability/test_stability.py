@@ -1,66 +1,86 @@
-"""Programs, scripts and files of the first version work."""
+"""What the manual has promised still exists, and files of the first version still open."""
 
 from __future__ import annotations
 
-import inspect
 import json
 import shutil
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 import covey
+import covey.blocking
 from tests.architecture.stability import listing
+from tests.marks import not_on_windows
 from tests.tools.cli import run_covey
 
 HERE = Path(__file__).parent
-FIRST = dict(json.loads(line) for line in (HERE / "first_release.jsonl").read_text().splitlines())
-API = listing.api()
-COMMANDS = listing.commands()
+PROMISED = json.loads(listing.PROMISED.read_text("utf-8"))
+
+imports_every_name = not_on_windows("covey.pyzmq cannot be imported there")
 
 
-def calls(arguments: listing.Arguments) -> Iterator[tuple[list[Any], dict[str, Any]]]:
-    """Yield valid calls: with only the required arguments and with all, by position and by keyword."""
-    needed = [name for name, kind, must in arguments if must and kind == "POSITIONAL_OR_KEYWORD"]
-    by_position = [
-        name for name, kind, _ in arguments if kind in ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
+@imports_every_name
+def test_programs_find_every_name_with_its_arguments_and_defaults() -> None:
+    broken = []
+    for name, promised in PROMISED["names"].items():
+        try:
+            now = listing.signature(listing.find(name))
+        except (AttributeError, ImportError):
+            broken.append(f"{name} is gone")
+        else:
+            broken += [f"{name}: {why}" for why in listing.differences(promised, now)]
+    assert broken == []
+
+
+@imports_every_name
+def test_only_documented_names_are_promised() -> None:
+    assert PROMISED["names"].keys() - listing.documented_names().keys() == set()
+
+
+def test_blocking_programs_find_the_same_names() -> None:
+    exported = [name.split(".")[1] for name in PROMISED["names"] if name.count(".") == 1]
+    assert [name for name in exported if not hasattr(covey.blocking, name)] == []
+
+
+@imports_every_name
+def test_errors_are_caught_by_the_same_classes() -> None:
+    assert missing_words(PROMISED["error bases"], listing.error_bases()) == []
+
+
+def test_sockets_keep_their_options_and_defaults() -> None:
+    assert PROMISED["socket options"].items() - listing.socket_options().items() == set()
+
+
+def test_scripts_find_every_command_with_its_options_and_defaults() -> None:
+    assert missing_words(PROMISED["commands"], listing.commands()) == []
+
+
+def missing_words(promised: dict[str, str], now: dict[str, str]) -> list[str]:
+    gone = [name for name in promised if name not in now]
+    return gone or [
+        f"{name}: {word}"
+        for name in promised
+        for word in promised[name].split()
+        if word not in now[name].split()
     ]
-    needed_by_name = {name: 0 for name, kind, must in arguments if must and kind == "KEYWORD_ONLY"}
-    by_name = {name: 0 for name, kind, _ in arguments if kind in ("POSITIONAL_OR_KEYWORD", "KEYWORD_ONLY")}
-    yield needed, needed_by_name
-    yield by_position, {name: 0 for name in by_name if name not in by_position}
-    if not any(kind == "POSITIONAL_ONLY" for _, kind, _ in arguments):
-        yield [], by_name
-
-
-def as_signature(arguments: listing.Arguments) -> inspect.Signature:
-    kinds = vars(inspect.Parameter)
-    default = {True: inspect.Parameter.empty, False: None}
-    return inspect.Signature(
-        [
-            inspect.Parameter(name, kinds[kind], default=default[must or kind.startswith("VAR")])
-            for name, kind, must in arguments
-        ]
-    )
 
 
 @pytest.mark.parametrize(
-    "name", [name for name in FIRST if not name.startswith("covey ") and name != "covey"]
+    ("now", "differences"),
+    [
+        (lambda topic, data=b"", *, keep=False: None, []),
+        (lambda topic, data=b"", keep=False, *, new=1: None, []),
+        (lambda topic, data=b"", *, keep=True: None, ["keep=False is now keep=True"]),
+        (lambda topic, data, *, keep=False: None, ["data=b'' is now data"]),
+        (lambda topic, value=b"", *, keep=False: None, ["data is gone"]),
+        (lambda topic, new=1, data=b"", *, keep=False: None, ["data has moved"]),
+        (lambda topic, *, data=b"", keep=False: None, ["data is now keyword-only"]),
+        (lambda topic, data=b"", *, keep=False, new: None, ["new is new and required"]),
+    ],
 )
-def test_programs_find_every_name_and_argument(name: str) -> None:
-    for member, before in FIRST[name].items():
-        assert member in API[name], f"{name}.{member} is gone"
-        now = API[name][member]
-        if before is not None and now is not None:
-            for given, named in calls(before):
-                as_signature(now).bind(*given, **named)
-
-
-@pytest.mark.parametrize("line", [line for line in FIRST if line.startswith("covey ") or line == "covey"])
-def test_scripts_find_every_command_and_option(line: str) -> None:
-    assert set(FIRST[line]) - set(COMMANDS[line]) == set()
+def test_a_signature_may_only_gain_optional_arguments(now, differences) -> None:
+    assert listing.differences("(topic, data=b'', *, keep=False)", listing.signature(now)) == differences
 
 
 @pytest.fixture
