@@ -10,14 +10,15 @@
     the nodes in a list    they have entered, or have turned out to be unreachable
 
 Each of these is a `_Gap` until it holds. Callers wait for a gap only for a few seconds (`deadlines.py`), so `wait`
-always ends. An empty result needs more than that: it can be trusted only once `is_complete` is true.
+always ends. An empty result needs more than that: it can be trusted only once `is_complete` is true. Whatever is meant
+for all nodes asks `unheard` afterwards whether it has missed some.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from math import inf
 from typing import TYPE_CHECKING
@@ -60,6 +61,20 @@ class _Gap(Value):
     """When it no longer keeps discovery from being complete."""
     is_certain: bool = False
     """Whether a node or server that is known to exist has not answered."""
+
+
+class Unheard(Value):
+    """The nodes and servers that are known to exist, but have not answered."""
+
+    reasons: list[str]
+    """Phrases such as "2 members have not answered"; empty if the node has heard everyone."""
+    members: int
+    """How many members others have listed in vain."""
+
+    @property
+    def text(self) -> str:
+        """A line that says why a result may lack some nodes; empty if nothing suggests that."""
+        return f"some nodes may be missing: {'; '.join(self.reasons)}" if self.reasons else ""
 
 
 class Completeness:
@@ -126,16 +141,28 @@ class Completeness:
         now = self._deadlines.now()
         return any(gap.wait_until > now for gap in self._check(now)) or self.is_answer_pending
 
-    def missing(self, *, is_certain: bool = False, includes_overdue: bool = False) -> list[str]:
-        """Return why peers may be missing, as phrases such as "2 members have not answered".
+    def unheard(self, *, includes_overdue: bool = False) -> Unheard:
+        """Return whom an operation on all nodes misses now.
 
         Args:
-            is_certain: whether to name only nodes and servers that are known to exist.
             includes_overdue: whether to include listed nodes that have stayed silent, although most of them are dead.
         """
-        gaps = self._check(self._deadlines.now())
-        if is_certain:
-            gaps = [gap for gap in gaps if gap.is_certain]
+        members = self._count_silent_members()
+        gaps = [gap for gap in self._check(self._deadlines.now()) if gap.is_certain]
+        return Unheard(self._reasons(gaps, includes_overdue=includes_overdue), members)
+
+    async def unheard_providers(self, service: str, tags: Sequence[str]) -> list[str]:
+        """Return the names of the unheard members that `call_all` should call; an empty one for each that may be."""
+        recipients, unknown = await self.missing_members.find_recipients(service, tags)
+        names = [name for uuid, name in recipients.items() if uuid not in self._connections.table]
+        unheard = self.unheard()
+        return names + [""] * min(unknown, unheard.members) if unheard.reasons else names
+
+    def missing(self) -> list[str]:
+        """Return why discovery is not complete. Unlike `unheard`, that includes nodes that may not exist."""
+        return self._reasons(self._check(self._deadlines.now()), includes_overdue=False)
+
+    def _reasons(self, gaps: list[_Gap], *, includes_overdue: bool) -> list[str]:
         if gaps:
             return [gap.reason for gap in gaps]
         if self._has_given_up and self.missing_members.has_unverified():
@@ -143,28 +170,28 @@ class Completeness:
         # On a slow path, a connection can outlast all waits.
         unreached = self._connections.membership.dialing.count_connecting(self._deadlines.arrivals())
         if includes_overdue and not unreached:
-            unreached = self._connections.arrivals.count_overdue()
+            unreached = len(self._connections.arrivals.overdue())
         return [_describe_unreached(unreached)] if unreached else []
 
     def expect_only_subscribers(self, *topics: str) -> None:
         """Stop waiting for silent members that subscribe neither to these topics, nor to one that was published."""
         self.missing_members.expect_only_subscribers(topics)
 
-    def count_silent_members(self) -> int:
+    def _count_silent_members(self) -> int:
         """Return how many members have not answered this new node, although others list them."""
         connections = self._connections
         if self._census.has_arrived:
             return self._census.count_missing(connections.table.peers)
         # Only a census can tell which of the nodes in a server's list are members, and subscribe to topics.
         connecting = connections.membership.dialing.count_connecting(self._deadlines.arrivals())
-        return max(connecting, connections.arrivals.count_overdue())
+        return max(connecting, len(connections.arrivals.overdue()))
 
     def warn_of_missing(self, *, includes_overdue: bool = False) -> None:
-        """Log, at most once, that a result may lack the nodes or servers that have not answered; see `missing`."""
-        missing = self.missing(is_certain=True, includes_overdue=includes_overdue)
-        if missing and not self._has_warned:
+        """Log, at most once, that a result may lack the nodes or servers that have not answered; see `unheard`."""
+        text = self.unheard(includes_overdue=includes_overdue).text
+        if text and not self._has_warned:
             self._has_warned = True
-            _log.warning("some nodes may be missing: %s", "; ".join(missing))
+            _log.warning("%s", text)
 
     def warn_of_solitude(self) -> None:
         """Log that a leaving node has never met a peer, unless a warning has already said why."""
@@ -312,6 +339,7 @@ class Completeness:
         if isinstance(event, Entered):
             uuid = event.peer.uuid
             now = self._deadlines.now()
+            self.missing_members.entered(uuid)
             if uuid not in self._census.senders:
                 self._entered_at = now
             round_trip = self._connections.table.round_trip(uuid)
@@ -360,7 +388,7 @@ class Completeness:
                 self._has_met_census = True
                 self._entered_at = -inf
             if not self._sources.is_pending:  # A slow seed has yet to send its census.
-                self._census.close()
+                self.missing_members.close_census()
         return servers + gaps
 
     def _neighbour_gaps(self, now: float) -> Iterator[_Gap]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING
@@ -15,6 +16,7 @@ from covey.timers import EarliestTimer
 from .headers import HEADER_DETAILS, HEADER_HUB, HEADER_PREFIXES
 from .peers.record import is_idle
 from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
+from .provider_queries import ProviderQueries, Standing
 
 if TYPE_CHECKING:
     from covey.discovery.announce.precautions import Challenge, Claim
@@ -62,6 +64,9 @@ class MissingMembers:
         self._queries = PrefixQueries(
             connections.table, connections.announcer, connections.config.trust, self._handle_answer
         )
+        self._providers = ProviderQueries(connections)
+        self._unmet: set[int] = set()
+        """The fingerprints of those that were still missing when the census was closed."""
         self._refreshed_at = -inf
         self._asked_at = -inf
         self._timer = EarliestTimer(self._keep_asking)
@@ -100,6 +105,49 @@ class MissingMembers:
         named = self._census.missing(self._connections.table.peers)
         listed = set(map(fingerprint, self._connections.arrivals.expected()))
         return sorted(named) + sorted(listed - named)
+
+    def close_census(self) -> None:
+        """Release the census, and remember whom it has listed in vain."""
+        self._unmet |= self._census.missing(self._connections.table.peers)
+        self._census.close()
+
+    def entered(self, uuid: UUID) -> None:
+        """Handle a new peer."""
+        self._unmet.discard(fingerprint(uuid))
+
+    async def find_recipients(self, service: str, tags: Sequence[str]) -> tuple[dict[UUID, str], int]:
+        """Ask which missing members a call to all providers would go to.
+
+        Returns:
+            Their names by UUID, and the number of those in the census about which nobody has answered.
+        """
+        peers = self._connections.table.peers
+        arrivals = self._connections.arrivals
+        listed = self._census.missing(peers)
+        unnamed = self._census.count_missing(peers) - len(listed)
+        members = sorted(
+            listed | self._unmet | set(map(fingerprint, arrivals.expected() + arrivals.overdue()))
+        )
+        informants = self._informants()
+        if not (members and informants):
+            return {}, unnamed + len(listed)
+        listings = await asyncio.gather(
+            *(self._providers.ask(informants, one, service, tags) for one in members)
+        )
+
+        trust = self._connections.config.trust
+        recipients = {}
+        unanswered = set()
+        for member, listing in zip(members, listings, strict=True):
+            if listing is None:
+                unanswered.add(member)
+            elif listing.standing is Standing.UNLISTED:
+                self._unmet.discard(member)
+            elif listing.standing is Standing.RECIPIENT and (trust is None or trust.may_admit(listing.uuid)):
+                recipients[listing.uuid] = listing.name or listing.uuid.hex
+        if self._deadlines.now() > self._deadlines.started_at + _SHORT_PROGRAM:
+            self._unmet -= unanswered  # Informants of an earlier release would delay every call for good.
+        return recipients, unnamed + len(unanswered & self._census.missing(peers))
 
     def ask_and_check_dispensable(self, *, spares_evasive: bool) -> bool:
         """Ask about the missing members; return whether there are some, but only such that `get` can do without.

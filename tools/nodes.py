@@ -131,8 +131,7 @@ async def wait_for_slow_link(node: Node) -> None:
 
 def incomplete_text(node: Node, *, includes_overdue: bool = False) -> str:
     """Return a line that says why a result may lack some nodes; empty if nothing suggests that."""
-    missing = node._running.discovery.missing(is_certain=True, includes_overdue=includes_overdue)
-    return f"some nodes may be missing: {'; '.join(missing)}" if missing else ""
+    return node._running.discovery.unheard(includes_overdue=includes_overdue).text
 
 
 def no_peers_text(node: Node) -> str:

@@ -67,14 +67,14 @@ class Arrivals:
         late_seeds = {seed for seed in self._seeds if not self._is_expected(seed)}
         return [key for key in self._progress_at if key not in late_seeds]
 
-    def count_overdue(self) -> int:
-        """Return how many nodes ran out of time in the last `_OVERDUE_MEMORY` seconds.
+    def overdue(self) -> list[UUID]:
+        """Return the nodes that ran out of time in the last `_OVERDUE_MEMORY` seconds.
 
         Nodes that have since entered, or turned out to be unreachable, do not count.
         """
         self._mark_overdue()
         since = self._loop.time() - _OVERDUE_MEMORY
-        return sum(at > since for at in self._overdue_at.values())
+        return [uuid for uuid, at in self._overdue_at.items() if at > since]
 
     def _mark_overdue(self) -> None:
         """Stop expecting the nodes that have run out of time."""

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from types import GenericAlias
 from typing import Any, Generic, Self, TypeVar
 
+from covey.errors import NoRoute
 from covey.marks import asynchronous
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 
@@ -74,7 +75,7 @@ class Answers(Generic[R]):
     def __init__(
         self,
         request: object,
-        choose: Callable[[], Awaitable[list[Peer]]],
+        choose: Callable[[], Awaitable[Sequence[Peer | str]]],
         call: Callable[[Peer], Awaitable[R]],
         name_of: Callable[[Peer], str],
     ) -> None:
@@ -110,7 +111,11 @@ class Answers(Generic[R]):
                 return call.result()
         raise StopAsyncIteration
 
-    async def _result(self, peer: Peer) -> JobResult[Any, R]:
+    async def _result(self, peer: Peer | str) -> JobResult[Any, R]:
+        """Call a provider. One that has never answered this node is given by its name, if even that is known."""
+        if isinstance(peer, str):
+            unheard = NoRoute(peer or "a member", "other members list it, but it has not answered this node")
+            return JobResult(self._request, error=unheard, worker=peer)
         name = self._name_of(peer)
         try:
             return JobResult(self._request, await self._call(peer), worker=name)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from covey import timeouts, timers
+from covey.durations import check_duration
 from covey.errors import CallRefused, CallTimeout, NoRoute, NoService, OptionError
 from covey.unexpected import run_until_one_ends
 
@@ -68,8 +69,7 @@ class Services:
             raise TypeError(f"handler must be a function that takes a Call, not {type(handler).__name__}")
         if limit < 1:
             raise OptionError("limit", f"must be at least 1; got {limit}")
-        if not drain >= 0:  # Unlike `drain < 0`, this also rejects NaN.
-            raise OptionError("drain", f"must be 0 seconds or more; got {drain}")
+        check_duration("drain", drain, at_least=0, is_required=True)
         return self._dispatcher.serve(name, handler, limit, thread=thread, drain=drain)
 
     def call(
@@ -218,7 +218,7 @@ class Services:
         if isinstance(peer, str):
             reasons.append(why_not_found(self._connections.membership.peers(), peer, found))
         if not found:
-            reasons += self._discovery.missing(is_certain=True)
+            reasons += self._discovery.unheard().reasons
         raise NoRoute(peer, "; ".join(reasons))
 
     async def _wait_for(
@@ -301,16 +301,18 @@ class Services:
         code, request = encode_content(data, encoding)
         encoded_properties = encode_properties(properties)
 
-        async def choose() -> list[Peer]:
+        async def choose() -> list[Peer | str]:
             await self._list_gate.wait()
             await self._discovery.wait_for_anybody()
+            unheard = await self._discovery.unheard_providers(service, groups)
             peers = self._connections.membership.peers()
             providers = set(self._dispatcher.providers(service))
             offering = [peer for peer in peers if peer in providers]
             chosen = recipients(peers, offering, groups, self._authority)
-            if not chosen:
+            if not (chosen or unheard):
                 raise self._caller.no_service(service)
-            return chosen
+            self._discovery.warn_of_missing()
+            return [*chosen, *unheard]
 
         async def call(peer: Peer) -> Any:
             provider = self._checked(peer, service)

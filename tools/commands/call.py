@@ -16,7 +16,7 @@ from covey.tools.advice import printable
 from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
 from covey.tools.durations import TimeRange
 from covey.tools.input import messages_from
-from covey.tools.nodes import find_peer, no_peers_text, open_node
+from covey.tools.nodes import find_peer, incomplete_text, no_peers_text, open_node
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import LineWriter, json_line, write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
@@ -182,6 +182,8 @@ async def call_all(
         reason = f"no node has the tag {' and '.join(tags)}" if tags else str(error)
         report_failure(service, error, no_peers_text(node) or reason, as_json=as_json)
         return False
+    if has_succeeded and (incomplete := incomplete_text(node)):
+        write_notice(incomplete)
     return has_succeeded
 
 

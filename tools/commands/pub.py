@@ -128,7 +128,7 @@ async def publish(
             await running.shutdown.wait_for_subscribers(
                 running.connections, running.discovery, is_reliable=True
             )
-        silent = running.discovery.count_silent_members()
+        silent = running.discovery.unheard().members
         receipt = await publish_all(node, topic, messages, keep=keep, wait=True)
         if keep:
             write_notice("later subscribers get the last value, too; press Ctrl-C to stop")

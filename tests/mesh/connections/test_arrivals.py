@@ -49,7 +49,7 @@ async def test_a_node_that_makes_no_progress_times_out():
     arrivals.announced(new_uuid(os.urandom))
     await arrivals.wait()
     assert arrivals.expected() == []
-    assert arrivals.count_overdue() == 1
+    assert len(arrivals.overdue()) == 1
 
 
 async def test_a_node_that_keeps_reconnecting_without_entering_is_not_expected_again():

@@ -1,0 +1,100 @@
+"""`call_all` reports a provider that other members list, but that does not answer."""
+
+import asyncio
+
+import pytest
+
+import covey
+from covey.discovery.announce.wire import KIND_PROVIDER_QUERY
+from covey.tools.commands import call
+from tests.mesh.key_helpers import CertificateAuthority
+from tests.simulation import simulated
+from tests.simulation.commands import run_command
+from tests.simulation.meshes import Mesh
+
+pytestmark = pytest.mark.integration
+
+ANSWERED = {"m1": "done", "m2": "done"}
+
+
+async def fleet(world, layout="link", options=lambda _name: {}):
+    """Return a mesh of three providers, of which the last is stopped."""
+    mesh = Mesh(world, layout)
+    for host in mesh.seed_hosts:
+        await mesh.start_seed(host)
+    for number in (1, 2, 3):
+        member = await mesh.add(**options(f"m{number}"))
+        await member.enter(member.node.serve("reload", lambda _call: "done"))
+    await member.run(member.node.join("gpu"))
+    await asyncio.sleep(10)
+    member.stop()
+    return mesh
+
+
+async def outcomes(caller, service="reload", **options):
+    async def collect():
+        results = caller.node.call_all(service, **options)
+        return {result.worker: result.value or type(result.error) async for result in results}
+
+    return await caller.run(collect())
+
+
+@pytest.mark.parametrize("age", [0, 20])
+@pytest.mark.parametrize("layout", ["link", "routed", "nat"])
+@simulated
+async def test_a_stopped_provider_is_reported_until_it_answers(world, layout, age):
+    mesh = await fleet(world, layout)
+    caller = await mesh.add()
+    await asyncio.sleep(age)
+    for _ in range(2):
+        assert await outcomes(caller) == {**ANSWERED, "m3": covey.NoRoute}
+    mesh.members[2].resume()
+    await mesh.heals(30)
+    await asyncio.sleep(1)
+    assert await outcomes(caller) == {**ANSWERED, "m3": "done"}
+
+
+@simulated
+async def test_only_a_member_that_would_be_called_is_reported(world):
+    caller = await (await fleet(world)).add()
+    assert await outcomes(caller, "m1", data="done") == {"m1": "done"}
+    assert await outcomes(caller, "m3") == {"m3": covey.NoRoute}
+    assert await outcomes(caller, tags="gpu") == {"m3": covey.NoRoute}
+    with pytest.raises(covey.NoService):
+        await outcomes(caller, tags=["gpu", "arm"])
+
+
+@simulated
+async def test_a_provider_that_has_exited_is_not_reported(world):
+    mesh = await fleet(world)
+    caller = await mesh.add()
+    assert "m3" in await outcomes(caller)
+    mesh.members[2].kill()
+    await asyncio.sleep(10)
+    assert await outcomes(caller) == ANSWERED
+
+
+@simulated
+async def test_with_an_authority_it_has_the_name_in_its_certificate(world, tmp_path):
+    authority = CertificateAuthority(tmp_path)
+    mesh = await fleet(world, options=lambda name: {"trust": authority.member(name.upper())})
+    caller = await mesh.add(trust=authority.member("caller"))
+    assert await outcomes(caller) == {"M1": "done", "M2": "done", "M3": covey.NoRoute}
+
+
+@simulated
+async def test_it_has_no_name_if_the_members_cannot_be_asked(world):
+    mesh = await fleet(world)
+    for member in mesh.members:
+        del member.node._running.connections.announcer.handlers[KIND_PROVIDER_QUERY]
+    assert await outcomes(await mesh.add()) == {**ANSWERED, "": covey.NoRoute}
+
+
+@simulated
+async def test_the_command_fails_and_names_it(world, capsys):
+    mesh = await fleet(world)
+    host = world.host("operator", mesh.new_link())
+    assert await run_command(host, call, "reload", "now", "--all", discover="beacon") == 1
+    output = capsys.readouterr()
+    assert len(output.out.splitlines()) == 2
+    assert "'m3': other members list it" in output.err
