@@ -8,12 +8,14 @@ import importlib.util
 import re
 import shlex
 import textwrap
+import tomllib
 from pathlib import Path
 
 import click
 
 import covey
 from covey.tools.main import VERBS
+from tests.architecture.tree import modules
 from tests.marks import not_on_windows
 
 ROOT = Path(__file__).parents[1]
@@ -92,6 +94,14 @@ def test_shell_blocks_have_no_comments() -> None:
             if language in ("sh", "console") and not is_script:
                 comments += [f"{page}: {line}" for line in _SHELL_COMMENT.findall(code)]
     assert comments == []
+
+
+def test_pages_and_messages_name_extras_in_one_way() -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["optional-dependencies"]
+    text = "".join([*PAGES.values(), *(path.read_text("utf-8") for path in modules().values())])
+    assert set(re.findall(r"\bcovey\[([\w-]+)\]", text)) == set(extras)
+    names = "|".join(extras)
+    assert re.findall(rf"[./]\w*(?<!covey)\[(?:{names})\]'|`(?:{names})`\s+extra\b", text) == []
 
 
 def test_every_command_is_mentioned() -> None:
