@@ -21,9 +21,11 @@ from typing import TYPE_CHECKING
 from covey.lazy_names import lazy_names
 from covey.version import __version__ as __version__
 
-# Git for Windows writes text files in place of the links to the subpackages, which are in the repository's root.
-if _path.isfile(_path.join(__path__[0], "mesh")):
-    __path__.append(_path.dirname(_path.dirname(__path__[0])))
+# Most subpackages are in the repository's root, and this folder links to them. The source distribution has no links,
+# and Git for Windows writes text files in their place.
+_root = _path.dirname(_path.dirname(__path__[0]))
+if not _path.isdir(_path.join(__path__[0], "mesh")) and _path.isdir(_path.join(_root, "mesh")):
+    __path__.append(_root)
 
 if TYPE_CHECKING:
     from covey import errors as errors, mesh as mesh, mesh_names as mesh_names

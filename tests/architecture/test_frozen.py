@@ -29,7 +29,9 @@ FREEZE_TIMEOUT = 1200
 """Seconds. PyInstaller's analysis is CPU-bound, so it takes several minutes on a busy machine."""
 
 
-@pytest.mark.skipif((SOURCE / "mesh").is_file(), reason="freezing from a checkout needs its symbolic links")
+@pytest.mark.skipif(
+    not (SOURCE / "mesh").is_dir(), reason="freezing from a checkout needs its symbolic links"
+)
 def test_each_module_is_named_once() -> None:
     found = modules_in("covey", without=("covey.pyinstaller",))
     hooks = [name for name in module_names() if name.startswith("covey.pyinstaller")]

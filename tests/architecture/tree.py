@@ -9,12 +9,14 @@ __all__ = ["ROOT", "SOURCE", "module_names", "modules", "subpackages"]
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "covey"
+_PARTS = ("discovery", "mesh", "messaging", "security", "tools", "transports")
 
 
 def subpackages() -> list[Path]:
-    """Return the folders of the subpackages. A checkout on Windows has text files in place of the links to them."""
-    folders = (entry if entry.is_dir() else ROOT / entry.name for entry in SOURCE.iterdir())
-    return [folder for folder in folders if folder.is_dir() and folder.name != "__pycache__"]
+    """Return the folders of the subpackages, also where the links to them are absent or are text files."""
+    folders = {name: ROOT / name for name in _PARTS}
+    folders |= {entry.name: entry for entry in SOURCE.iterdir() if entry.is_dir()}
+    return [folder for name, folder in folders.items() if name != "__pycache__"]
 
 
 @cache
