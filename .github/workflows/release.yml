@@ -16,6 +16,8 @@ jobs:
       - run: twine check --strict dist/*
       - name: Compare the tag with the version
         run: test -f "dist/covey-${GITHUB_REF_NAME#v}.tar.gz"
+      - name: Check that `repository` is set in pyproject.toml
+        run: unzip -p dist/*.whl '*/METADATA' | grep '^Project-URL'
       - uses: actions/upload-artifact@v7
         with: {name: dist, path: dist/}
 

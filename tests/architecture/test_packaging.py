@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import os
+import re
 import shutil
 import subprocess
 import sys
@@ -70,6 +72,56 @@ def test_the_source_distribution_holds_no_links(built: Path) -> None:
     assert any(member.name.endswith("/discovery/sighting.py") for member in members)
 
 
+@pytest.fixture
+def unpacked(built: Path, tmp_path: Path) -> Path:
+    (path,) = built.glob("*.tar.gz")
+    subprocess.run(["tar", "-xzf", path, "--no-same-owner", "-C", tmp_path], check=True)
+    return tmp_path / path.name.removesuffix(".tar.gz")
+
+
+def test_the_source_distribution_has_the_changelog(unpacked: Path) -> None:
+    assert (unpacked / "CHANGELOG.md").exists()
+
+
+@pytest.mark.repetition
+def test_unit_tests_run_in_the_source_distribution(unpacked: Path) -> None:
+    """All unit tests are collected. Those that read the repository's other files also run."""
+    selection = "test_documentation or test_option_table or test_examples or test_preload or architecture"
+    command = [sys.executable, "-m", "pytest", "-q", "-n0", "-k", selection]
+    # The tests that need links skip themselves.
+    environment = {**os.environ, "COVEY_REQUIRE_PEERS": ""}
+    done = subprocess.run(command, cwd=unpacked, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-5000:] + done.stderr
+
+
+def _metadata(folder: Path):
+    (distribution,) = distributions(path=[str(_wheel(folder))])
+    return distribution.metadata
+
+
+def _links(metadata) -> list[str]:
+    return re.findall(r"\]\(([^)]*)\)", metadata["Description"])
+
+
+def test_the_description_has_no_relative_link(built: Path) -> None:
+    assert "Start with the" in _metadata(built)["Description"]
+    assert [link for link in _links(_metadata(built)) if not link.startswith("https://")] == []
+
+
+def test_one_setting_gives_all_addresses(unpacked: Path, tmp_path: Path) -> None:
+    repository = "https://example.org/owner/covey"
+    settings = unpacked / "pyproject.toml"
+    settings.write_text(
+        re.sub(r"(?m)^repository = .*", f'repository = "{repository}/"', settings.read_text())
+    )
+    (unpacked / "PKG-INFO").unlink()  # hatchling would take the metadata from it.
+    metadata = _metadata(build(unpacked, tmp_path / "dist", "--wheel"))
+    assert f"Source, {repository}" in metadata.get_all("Project-URL")
+    tag = f"v{metadata['Version']}"
+    assert f"{repository}/raw/{tag}/docs/status-page.png" in _links(metadata)
+    assert f"{repository}/blob/{tag}/docs/tutorial.md" in _links(metadata)
+
+
 def test_a_checkout_with_text_files_for_links_works_and_gives_the_same_wheel(
     built: Path, tmp_path: Path
 ) -> None:
@@ -83,7 +135,7 @@ def test_a_checkout_with_text_files_for_links_works_and_gives_the_same_wheel(
     )
     for part in parts:
         (checkout / "src/covey" / part.name).write_text(str(part.readlink()))
-    for name in ("pyproject.toml", "README.md", "LICENSE"):
+    for name in ("pyproject.toml", "hatch_build.py", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, checkout)
     code = "import covey.testing; print(covey.mesh.__file__)"
     found = subprocess.check_output([sys.executable, "-Ec", code], cwd=checkout / "src", text=True)
