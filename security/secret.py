@@ -111,7 +111,7 @@ class Secret:
         self.in_use: tuple[Secret, ...] = (self,)
         """The secrets that members accept; they encrypt with the first."""
 
-    def turn(self, now: float) -> None:
+    def advance_rotation(self, now: float) -> None:
         """Advance the rotation to Unix time `now`: set `in_use` to this secret, its successor, or both."""
         successor = self.successor
         if successor is None:
@@ -124,6 +124,9 @@ class Secret:
             wanted = (successor.value,)
         if wanted != tuple(secret._value for secret in self.in_use):
             self.in_use = tuple(self if value == self._value else Secret(value) for value in wanted)
+
+    turn = advance_rotation
+    """The method's former name, which earlier programs may call."""
 
     def succeed(self, successor: Successor, now: float = inf) -> bool:
         """Set the successor, or merge it with the current one; return whether anything changed.

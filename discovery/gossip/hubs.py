@@ -158,8 +158,8 @@ class _TimedTransport(TcpTransport):
 
     async def dial(self, endpoint: str, options: StreamOptions) -> socket.socket:
         # Nothing tells a full queue from an outage, so some attempts allow for one: the very first, and every fourth.
-        turn = 1 if self.round_trip else 0
-        is_long = self._timeouts % _LONG_ATTEMPT_EVERY == turn
+        long_attempt = 1 if self.round_trip else 0
+        is_long = self._timeouts % _LONG_ATTEMPT_EVERY == long_attempt
         assumed = max(self.round_trip, _FULL_QUEUE) if is_long else self.round_trip
         longer = with_slack(options, timeouts.DEAD_PATH.at(assumed))
         clock = asyncio.get_running_loop().time

@@ -267,18 +267,18 @@ async def _call_through(
     round_trip: _RoundTrip,
 ) -> tuple[socket.socket, Hub]:
     """Try the hubs with staggered starts, and return the first connection that is joined."""
-    turns = [asyncio.Event() for _ in range(len(hubs) + 1)]
-    turns[0].set()
+    may_start = [asyncio.Event() for _ in range(len(hubs) + 1)]
+    may_start[0].set()
     errors: list[OSError] = []
 
     async def attempt(number: int) -> tuple[socket.socket, Hub]:
-        await turns[number].wait()
-        timer = asyncio.get_running_loop().call_later(_NEXT_HUB_DELAY, turns[number + 1].set)
+        await may_start[number].wait()
+        timer = asyncio.get_running_loop().call_later(_NEXT_HUB_DELAY, may_start[number + 1].set)
         try:
             return await _call_at(hubs[number], callee, request, notified, round_trip), hubs[number]
         except OSError as error:
             errors.append(error)
-            turns[number + 1].set()
+            may_start[number + 1].set()
             raise
         finally:
             timer.cancel()

@@ -49,7 +49,7 @@ class SecretTrust(MeshTrust, Trust):
     def __init__(self, secret: Secret, mesh: str) -> None:
         MeshTrust.__init__(self, secret, mesh)
         Trust.__init__(self)
-        secret.turn(time.time())
+        secret.advance_rotation(time.time())
         self._used = secret.in_use
         self._signer = Signer.of_member(self.keys)
         """Proves to hubs that this node's uuid is its own."""
@@ -134,13 +134,13 @@ class SecretTrust(MeshTrust, Trust):
         now = time.time()
         if not self._secret.hear_successor(data, now):
             return False
-        self._turn(now)
+        self._advance_rotation(now)
         self._has_news.set()
         _log.info("mesh %r has a next secret", self._mesh)
         return True
 
-    def _turn(self, now: float) -> None:
-        self._secret.turn(now)
+    def _advance_rotation(self, now: float) -> None:
+        self._secret.advance_rotation(now)
         former = self._used
         self._used = self._secret.in_use
         if self._used is former:
@@ -214,7 +214,7 @@ class SecretTrust(MeshTrust, Trust):
         """Adopt what `covey secret rotate` has added, so that saving cannot undo it; return whether it is news."""
         now = time.time()
         is_news = stored is not None and self._secret.take_from(stored, now)
-        self._turn(now)
+        self._advance_rotation(now)
         if stored is not None:
             self._is_replaced = stored not in self._file_secrets
             if self._secret.successor == stored.successor:

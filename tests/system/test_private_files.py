@@ -118,10 +118,10 @@ def test_a_user_who_may_not_write_the_secret_keeps_its_rotations_as_state(machin
         for number in (1, 2):
             secret, announced = Secret.load(file), Secret(values[number - 1])
             announced.succeed(Successor(values[number], 10 * number, 10 * number + 1))
-            secret.turn(10 * number - 1)
+            secret.advance_rotation(10 * number - 1)
             assert secret.hear_successor(announced.tell_successor())
             secret.save_rotation()
-        (secret := Secret.load(file)).turn(100)
+        (secret := Secret.load(file)).advance_rotation(100)
         assert secret.in_use == (Secret(values[2]),)
     assert Secret.load(file).successor is None
     Secret(values[3]).save(file, overwrite=True)

@@ -7,13 +7,12 @@ import errno
 import re
 import socket
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
-import covey
 from covey.system import acceptor
 from covey.system.servers import start_server, streams
+from tests.architecture.tree import modules
 
 
 async def greet(_reader, writer):
@@ -55,7 +54,6 @@ def test_only_the_acceptor_accepts():
         r"(asyncio|loop(\(\))?)\.(start|create)_(unix_)?server\(|create_datagram_endpoint\(|sock_accept\("
         r"|web\.(\w+Site|run_app)\(|= accept_socket\("
     )
-    root = Path(covey.__file__).parent
-    paths = [*root.glob("*.py"), *(path for part in root.iterdir() for path in part.glob("**/*.py"))]
+    paths = modules().values()
     assert len(paths) > 300
     assert [path.name for path in paths if other_ways.search(path.read_text("utf-8"))] == ["acceptor.py"]

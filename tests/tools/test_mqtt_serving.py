@@ -178,7 +178,7 @@ def test_the_printed_password_is_that_of_the_secret_in_force(tmp_path):
 
 def test_a_former_password_works_with_a_warning_until_its_grace_period_ends(monkeypatch):
     secret, old, new = rotated(29)
-    secret.turn(now := time.time())
+    secret.advance_rotation(now := time.time())
     warned = []
     access = SecretPasswords(secret, "covey", warned.append)
     guests = [access.admit("thermo", password.encode()) for password in (old, new)]

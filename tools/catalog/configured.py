@@ -98,7 +98,7 @@ class Configured:
         handled: bytes | str = content
         previous = handled
         problem = ""
-        turn = 0
+        reads = 0
         while True:
             await asyncio.sleep(self._interval)
             await self._restore()
@@ -109,9 +109,9 @@ class Configured:
             except ResourceError as error:
                 current = str(error)
             # A rejected file becomes valid when a program is installed, or a new certificate permits more.
-            turn += 1
+            reads += 1
             is_new = current != handled or self._is_reload_requested
-            is_retry_due = problem and turn % _READS_PER_RETRY == 0
+            is_retry_due = problem and reads % _READS_PER_RETRY == 0
             needs_reload = is_new or is_retry_due
             if needs_reload and current == previous:
                 handled = current

@@ -66,7 +66,7 @@ class _Question(Value):
 class _CacheEntry:
     """The responses to one query, without their ids."""
 
-    __slots__ = ("question", "responses", "result", "turn", "version")
+    __slots__ = ("current", "question", "responses", "result", "version")
 
     def __init__(self, question: _Question, result: Result, version: int) -> None:
         self.question = question
@@ -75,7 +75,7 @@ class _CacheEntry:
         rotates = result.kind in (rdatatype.A, rdatatype.AAAA) and result.records
         count = min(len(result.records), _MAX_ROTATIONS) if rotates else 1
         self.responses = [b""] * count
-        self.turn = 0
+        self.current = 0
 
 
 class Zone:
@@ -125,8 +125,8 @@ class Zone:
                 entry = _CacheEntry(entry.question, result, entry.version)
                 return self._build(wire, key, entry) if admit() else b""
         if entry is not None:
-            entry.turn = (entry.turn + 1) % len(entry.responses)
-            if response := entry.responses[entry.turn]:
+            entry.current = (entry.current + 1) % len(entry.responses)
+            if response := entry.responses[entry.current]:
                 return wire[:2] + (_with_name(response, name) if name else response)
         elif not admit():
             return b""
@@ -145,11 +145,11 @@ class Zone:
         result = entry.result
         is_denial = result.code in (rcode.NOERROR, rcode.NXDOMAIN) and not result.records
         authority = self._denial if is_denial and entry.question.labels is not None else b""
-        rotation = entry.turn * len(result.records) // len(entry.responses)
+        rotation = entry.current * len(result.records) // len(entry.responses)
         response = dns_wire.render(query, result, rotation, authority, is_datagram=is_datagram)
         asked = wire[HEADER_SIZE : wire.find(0, HEADER_SIZE)]
         if result.code != rcode.SERVFAIL and response.startswith(asked, HEADER_SIZE):
-            entry.responses[entry.turn] = _with_name(response[2:], asked.lower())
+            entry.responses[entry.current] = _with_name(response[2:], asked.lower())
             self._store(key, entry, len(response))
         return response
 

@@ -312,5 +312,5 @@ def password(client: str, options: MeshOptions) -> None:
     secret = options.trust.choice(options.mesh)
     if not isinstance(secret, Secret):
         raise click.UsageError("only the authority can admit clients: covey authority admit --mqtt NAME")
-    secret.turn(time.time())
+    secret.advance_rotation(time.time())
     click.echo(password_of(secret.in_use[0], options.mesh, client))

@@ -60,7 +60,7 @@ def rotate(file: str, overlap: int, *, replace: bool) -> None:
     begins = now + overlap
     with locked(os.path.dirname(os.path.abspath(file))):
         secret = Secret.load(file)
-        secret.turn(now)
+        secret.advance_rotation(now)
         pending = secret.following(now)
         if pending is not None and now < pending.ends and not replace:
             raise click.UsageError(

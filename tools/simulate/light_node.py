@@ -116,7 +116,7 @@ class LightNode(AnnouncementListener):
         self._beacon = encode(Beacon(host.uuid, PORT))
         self._limiter = ChallengeLimiter(*QUERY_LIMIT)
         self._arrivals = 0
-        self._turn = -1
+        self._round = -1
         self._broadcast: list[tuple[Mode, bytes]] = []
         self._goodbyes: list[tuple[Place, bytes]] = []
 
@@ -155,10 +155,10 @@ class LightNode(AnnouncementListener):
             return
         self._count_nodes(now)
         if self._pace.take_due(now):
-            self._turn += 1
-            mode = _MODES[self._turn % len(_MODES)]
+            self._round += 1
+            mode = _MODES[self._round % len(_MODES)]
             self._broadcast.append((mode, self.announcer.announcement(now)))
-            if self._turn % BEACON_PERIOD == 0 or self._pace.interval <= self._settings.interval:
+            if self._round % BEACON_PERIOD == 0 or self._pace.interval <= self._settings.interval:
                 self._broadcast.append((mode, self._beacon))
 
     def next_timeout(self) -> float:

@@ -90,7 +90,7 @@ def test_the_old_secret_expires() -> None:
     old, new = Secret(bytes(32)), Secret(bytes(range(32)))
     old.succeed(Successor(bytes(range(32)), 100, 200), 50)
     for now, used in ((50, [old, new]), (150, [new, old]), (250, [new])):
-        old.turn(now)
+        old.advance_rotation(now)
         assert list(old.in_use) == used
 
 

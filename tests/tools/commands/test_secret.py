@@ -75,7 +75,7 @@ def test_a_rotation_that_has_begun_does_not_block_the_next_one(tmp_path: Path) -
     secret.succeed(Successor(b"M" * 32, now - 1, now - 1 + 86_400))
     secret.save(path)
     assert run(["secret", "rotate", str(path), "--replace", "--overlap", "1h"]) == 0
-    secret.turn(now)
+    secret.advance_rotation(now)
     assert secret.take_from(Secret.load(path), now)
-    secret.turn(now)
+    secret.advance_rotation(now)
     assert secret.in_use == (Secret(b"M" * 32), Secret(Secret.load(path).successor.value))
