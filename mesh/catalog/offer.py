@@ -256,8 +256,8 @@ class Offer:
     def __del__(self, warn: Callable[..., None] = warn_from_finalizer) -> None:
         """Warn if `async with` was forgotten, as Python warns of a forgotten `await`."""
         if not self._was_entered:
-            text = f"port {self._settings.name!r} was never offered: write `async with node.offer(...)`"
-            warn(text, RuntimeWarning)
+            advice = "write `async with node.offer(...)`, or `with` in covey.blocking"
+            warn(f"port {self._settings.name!r} was never offered: {advice}", RuntimeWarning)
 
     # -- checks
 
