@@ -1,65 +1,39 @@
 """Chooses the interfaces to use, with reasons that `covey interfaces` and the doctor print.
 
-The default is every interface that is up and can broadcast, except container bridges, tunnels and point-to-point links.
-*Pins* are the names or addresses given with `--interface`. They can select any interface, although beacons may not
-work there.
+`choose` makes the decision, without I/O. The other functions apply it to the process's snapshot of the interfaces.
+
+The default is every interface that is up, leads to a LAN (see `topology`), and can broadcast or multicast. *Pins* are
+the names or addresses given with `--interface`. They can select any interface, although beacons may not work there.
+Of the pinned interfaces, those that are available are used.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from ipaddress import IPv4Network
 
 from covey.errors import InterfaceError
-from covey.system.interface import Flag, Hardware, Interface
+from covey.system.interface import Flag, Interface
 from covey.system.interfaces import list_interfaces
 from covey.values import Value
 
-INNER = "belongs to containers or virtual machines"
-"""The reason given for skipping a container or VM interface."""
-TUNNEL = "is a tunnel"
-"""The reason given for skipping a tunnel."""
+from .topology import Role, roles_of
+
+MUTE = "cannot multicast"
+"""Reason for not using an IPv6 address."""
 _LOOPBACK = "127.0.0.1"
 _DOWN = "is down"
 _NO_ADDRESS = "has no IPv4 address"
 _TEMPORARY = _DOWN, _NO_ADDRESS
 """Reasons that may be temporary."""
-MUTE = "cannot multicast"
-"""Reason for not using an IPv6 address."""
-# These are not regular expressions, because compiling them would slow down every short command.
-_VIRTUAL_PREFIXES = (
-    *("docker", "br-", "veth", "virbr", "vmnet", "vboxnet", "lxc", "lxd", "incusbr", "cni", "podman"),
-    *("flannel", "cali", "cilium", "kube-", "nodelocaldns", "weave", "ovs-", "genev_", "dummy", "tap"),
-    *("vEthernet", "VirtualBox Host-Only", "Hyper-V Virtual Ethernet"),
-    *("VMware Network Adapter", "VMware Virtual Ethernet Adapter"),
-)
-"""Prefixes of interface names that belong to containers and virtual machines; the last ones are for Windows."""
-_REAL_BRIDGE = "br-lan"
-"""The LAN bridge of OpenWrt."""
-_TUNNEL_PREFIXES = (
-    *("tun", "utun", "tap", "wg", "ppp", "tailscale", "zt", "nordlynx", "proton"),
-    *("gre", "erspan", "ip6", "ipip", "ip_vti", "vti", "l2tp"),
-)
-_VIRTUAL_STEMS = ("vnet", "cbr", "ifb")
-_TUNNEL_STEMS = ("sit", "ham")
-"""These also begin ordinary names, so they count only if just a number follows."""
-_TUNNEL_LINKS = (
-    *("tun", "wireguard", "ovpn", "ovpn-dco", "ppp", "xfrm", "vxlan", "geneve", "gtp", "l2tp", "gre"),
-    *("gretap", "erspan", "ip6gre", "ip6gretap", "ip6erspan", "ipip", "ip6tnl", "sit", "vti", "vti6"),
-)
-"""Kinds of interfaces that are tunnels."""
+_DUPLICATE = "has another address in the same network, which is used"
+_SPARE = "has another address, which is used"
+_SELECTED = "was selected"
+_NOT_NEEDED = "is not needed alongside IPv4"
 _AGGREGATES = frozenset({"bridge", "bond", "team", "openvswitch"})
-_TUNNEL_KINDS = frozenset(
-    {
-        Hardware.PPP,
-        Hardware.TUNNEL,
-        Hardware.TUNNEL6,
-        Hardware.SIT,
-        Hardware.GRE,
-        Hardware.GRE6,
-        Hardware.NONE,
-    }
-)
+_HOST_PREFIX = 32
+_SELF_ASSIGNED_PREFIX = 16
+_MAX_NAMED = 12
+"""Interfaces that one message names. A host may have hundreds."""
 
 
 class InterfaceUnavailable(InterfaceError):
@@ -73,6 +47,12 @@ class Candidate(Value):
     is_used: bool
     reason: str
     """A phrase that follows the interface's name, such as `is down`."""
+    role: Role = Role.LAN
+
+
+_Options = tuple[tuple[str, ...], bool | None]
+_latest: tuple[Sequence[Interface], dict[_Options, list[Candidate]]] = (), {}
+"""The latest snapshot, with the decisions for it. All parts of all nodes ask for them after each change."""
 
 
 def as_pins(interfaces: str | Sequence[str]) -> tuple[str, ...]:
@@ -80,31 +60,42 @@ def as_pins(interfaces: str | Sequence[str]) -> tuple[str, ...]:
     return (interfaces,) if isinstance(interfaces, str) else tuple(interfaces)
 
 
-def usable_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> list[Interface]:
-    """Return the interfaces that discovery uses on this host.
+def current_candidates(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> Sequence[Candidate]:
+    """Return what `choose` decides for this host. Raises OSError if its interfaces cannot be listed."""
+    global _latest
+    rows = list_interfaces()
+    decided_rows, decisions = _latest
+    if rows is not decided_rows:
+        decisions = {}
+        _latest = rows, decisions
+    options = tuple(pins), ipv6
+    if options not in decisions:
+        decisions[options] = choose(rows, pins, ipv6=ipv6)
+    return decisions[options]
 
-    Args:
-        pins: names or addresses; empty for the default.
-        ipv6: whether to use link-local IPv6; None: only on interfaces without usable IPv4.
+
+def usable_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> list[Interface]:
+    """Return the interfaces that discovery uses on this host. The arguments are as for `choose`.
 
     Raises:
-        InterfaceError: a pin is unknown or cannot be used, or no interface is usable.
+        InterfaceError: no interface is usable.
     """
-    candidates = choose(list_interfaces(), pins, ipv6=ipv6)
-    used = [candidate.interface for candidate in candidates if candidate.is_used]
-    if not used:
-        advice = "connect one, or use --interface lo for this host alone"
-        raise InterfaceUnavailable("", f"no usable network interface: {_why_unused(candidates)}; {advice}")
-    return used
+    candidates = current_candidates(pins, ipv6=ipv6)
+    if used := [candidate.interface for candidate in candidates if candidate.is_used]:
+        return used
+    if problems := pin_problems(candidates, pins):
+        raise problems[0]
+    advice = "connect one, or use --interface lo for this host alone"
+    raise InterfaceUnavailable("", f"no usable network interface: {_why_unused(candidates)}; {advice}")
 
 
 def current_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> list[Interface]:
     """Return the interfaces that a node currently uses.
 
-    That is the loopback while there is no network, and none while the pinned interfaces are unavailable.
+    That is the loopback while there is no network, and none while all pinned interfaces are unavailable.
 
     Raises:
-        InterfaceError: a pin is unknown, or can never be used.
+        InterfaceError: no pin can be used, and one of them is unknown or can never be used.
     """
     try:
         return usable_interfaces(pins, ipv6=ipv6)
@@ -114,9 +105,47 @@ def current_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) ->
         return [row for row in list_interfaces() if row.address == _LOOPBACK and row.has(Flag.UP)]
 
 
+def check_pins(pins: Sequence[str]) -> list[InterfaceError]:
+    """Check pins for mistakes, and return why some are unavailable for now.
+
+    This is for the start of a program. Later, an unknown name means that an adapter was unplugged.
+
+    Raises:
+        InterfaceError: a name is unknown, or its interface can never be used.
+    """
+    problems = pin_problems(current_candidates(pins), pins) if pins else []
+    if problems and not isinstance(problems[0], InterfaceUnavailable):
+        raise problems[0]
+    return problems
+
+
+def pin_problems(candidates: Sequence[Candidate], pins: Sequence[str]) -> list[InterfaceError]:
+    """Return an error for each pin that is not used. Those that may pass (`InterfaceUnavailable`) come last."""
+    rows = [candidate.interface for candidate in candidates]
+    problems: list[InterfaceError] = []
+    for pin in pins:
+        name = _on_link(pin, rows)
+        matches = [candidate for candidate in candidates if _is_named(candidate.interface, name)]
+        if not matches:
+            from covey.transports.lookup import numeric_family  # imported here, as only errors need it
+
+            # An address may be assigned later, by DHCP for example; an unknown name is a typo.
+            kind = InterfaceUnavailable if numeric_family(pin) else InterfaceError
+            problems.append(
+                kind(pin, f"no such interface or address; available: {_describe_all(candidates)}")
+            )
+        elif not any(
+            candidate.is_used or candidate.reason in (_DUPLICATE, _NOT_NEEDED) for candidate in matches
+        ):
+            is_temporary = any(candidate.reason in _TEMPORARY for candidate in matches)
+            kind = InterfaceUnavailable if is_temporary else InterfaceError
+            problems.append(kind(pin, f"cannot be used: {_reasons(matches)}"))
+    return sorted(problems, key=lambda problem: isinstance(problem, InterfaceUnavailable))
+
+
 def explain_loopback_only() -> str:
     """Return why a node without pins has fallen back to the loopback."""
-    why = _why_unused(choose(list_interfaces()))
+    why = _why_unused(current_candidates())
     return f"no network interface leads to a LAN ({why}), so beacons reach only this machine's nodes"
 
 
@@ -131,39 +160,33 @@ def routable_addresses(pins: Sequence[str] = ()) -> tuple[list[str], list[str]]:
     """
     preferred: list[str] = []
     others: list[str] = []
-    for row in sorted(list_interfaces(), key=lambda row: row.family):
+    for candidate in sorted(current_candidates(pins), key=lambda candidate: candidate.interface.family):
+        row = candidate.interface
         is_usable = row.address and row.has(Flag.UP) and not row.is_link_local
         if not is_usable or not is_pinned(row, pins):
             continue
-        if pins:
+        if pins or candidate.role is Role.LAN:
             preferred.append(row.address)
-        elif not row.has(Flag.LOOPBACK):
-            addresses = others if why_skipped(row) else preferred
-            addresses.append(row.address)
+        elif candidate.role is not Role.LOOPBACK:
+            others.append(row.address)
     return preferred, others
 
 
 def choose(
     interfaces: Iterable[Interface], pins: Sequence[str] = (), *, ipv6: bool | None = None
 ) -> list[Candidate]:
-    """Decide for each interface whether to use it. Raises InterfaceError if a pin is unknown, or cannot be used."""
-    rows = list(interfaces)
-    selected = [_on_link(pin, rows) for pin in pins]
-    candidates = _without_duplicates(_classify(row, selected) for row in rows)
-    candidates = _with_ipv6(candidates, ipv6=ipv6)
-    for pin, name in zip(pins, selected, strict=True):
-        matches = [candidate for candidate in candidates if _is_named(candidate.interface, name)]
-        if not matches:
-            from covey.transports.lookup import numeric_family  # imported here, as only errors need it
+    """Decide for each address of each interface whether to use it, and why.
 
-            # An address may be assigned later, by DHCP for example; an unknown name is a typo.
-            kind = InterfaceUnavailable if numeric_family(pin) else InterfaceError
-            raise kind(pin, f"no such interface or address; available: {_describe_all(rows)}")
-        if not any(candidate.is_used or candidate.reason == _DUPLICATE for candidate in matches):
-            is_temporary = any(candidate.reason in _TEMPORARY for candidate in matches)
-            kind = InterfaceUnavailable if is_temporary else InterfaceError
-            raise kind(pin, f"cannot be used: {_reasons(matches)}")
-    return candidates
+    Args:
+        interfaces: all rows of a host.
+        pins: names or addresses; empty for the default.
+        ipv6: whether to use link-local IPv6; None: only on interfaces where IPv4 may not reach all neighbours.
+    """
+    rows = list(interfaces)
+    roles = roles_of(rows)
+    selected = [_on_link(pin, rows) for pin in pins]
+    candidates = [_classify(row, roles[row.name], selected) for row in rows]
+    return _with_ipv6(_without_duplicates(candidates), ipv6=ipv6)
 
 
 def _on_link(pin: str, rows: Iterable[Interface]) -> str:
@@ -176,56 +199,73 @@ def _on_link(pin: str, rows: Iterable[Interface]) -> str:
     return pin
 
 
-_DUPLICATE = "has another address in the same network, which is used"
-
-
-def _without_duplicates(candidates: Iterable[Candidate]) -> list[Candidate]:
+def _without_duplicates(candidates: Sequence[Candidate]) -> list[Candidate]:
     """Keep one address per interface and network, as a second one would make each node appear twice."""
-    seen: set[tuple[int, IPv4Network]] = set()
+    covered = {row.index for row in _used_ipv4(candidates) if not _is_last_resort(row)}
+    seen: set[object] = set()
     kept: list[Candidate] = []
     for candidate in candidates:
-        interface = candidate.interface
-        if candidate.is_used and interface.family == 4:
-            key = (interface.index, interface.network)
-            if key in seen:
-                candidate = Candidate(interface, is_used=False, reason=_DUPLICATE)
-            seen.add(key)
+        row = candidate.interface
+        if candidate.is_used and row.family == 4:
+            if _is_last_resort(row) and row.index in covered and candidate.reason != _SELECTED:
+                candidate = _unused(candidate, _SPARE)
+            elif (row.index, row.network) in seen:
+                candidate = _unused(candidate, _DUPLICATE)
+            seen.add((row.index, row.network))
+            covered.add(row.index)
         kept.append(candidate)
     return kept
 
 
-def _with_ipv6(candidates: Iterable[Candidate], *, ipv6: bool | None) -> list[Candidate]:
+def _is_last_resort(row: Interface) -> bool:
+    """Whether an address may not identify this machine, so that it is used only if the interface has no other.
+
+    A /32 often belongs to a service that moves between machines. A small part of 169.254.0.0/16 is not self-assigned,
+    but internal: OpenShift gives all its nodes the same one.
+    """
+    is_internal = row.is_self_assigned and row.prefix_length > _SELF_ASSIGNED_PREFIX
+    return is_internal or row.prefix_length == _HOST_PREFIX
+
+
+def _with_ipv6(candidates: list[Candidate], *, ipv6: bool | None) -> list[Candidate]:
     """Exclude IPv6 if it is disabled, or not needed alongside IPv4."""
-    result = list(candidates)
     if ipv6:
-        return result
-    has_ipv4 = {
-        candidate.interface.index
-        for candidate in result
-        if candidate.is_used and candidate.interface.family == 4
-    }
-    for position, candidate in enumerate(result):
-        interface = candidate.interface
-        if not candidate.is_used or interface.family == 4:
-            continue
-        if ipv6 is False:
-            result[position] = Candidate(interface, is_used=False, reason="is disabled")
-        elif interface.index in has_ipv4:
-            result[position] = Candidate(interface, is_used=False, reason="is not needed alongside IPv4")
-    return result
+        return candidates
+    has_ipv4 = {row.index for row in _used_ipv4(candidates) if _has_route_to_neighbours(row)}
+    kept = []
+    for candidate in candidates:
+        if candidate.is_used and candidate.interface.family == 6:
+            if ipv6 is False:
+                candidate = _unused(candidate, "is disabled")
+            elif candidate.interface.index in has_ipv4:
+                candidate = _unused(candidate, _NOT_NEEDED)
+        kept.append(candidate)
+    return kept
 
 
-def _classify(interface: Interface, pins: Sequence[str]) -> Candidate:
+def _has_route_to_neighbours(row: Interface) -> bool:
+    """A /32 has no route of its own, and the system routes 169.254.0.0/16 through only one of its interfaces."""
+    return row.prefix_length < _HOST_PREFIX and not row.is_self_assigned
+
+
+def _used_ipv4(candidates: Iterable[Candidate]) -> list[Interface]:
+    return [one.interface for one in candidates if one.is_used and one.interface.family == 4]
+
+
+def _unused(candidate: Candidate, reason: str) -> Candidate:
+    return Candidate(candidate.interface, is_used=False, reason=reason, role=candidate.role)
+
+
+def _classify(interface: Interface, role: Role, pins: Sequence[str]) -> Candidate:
     """Decide whether to use one row, and give the reason."""
-    if not is_pinned(interface, pins):
-        return Candidate(interface, is_used=False, reason="was not selected")
-    problem = _why_unusable(interface)
-    if not problem and not pins:
-        problem = _has_no_broadcast(interface) or why_skipped(interface)
-    if problem:
-        return Candidate(interface, is_used=False, reason=problem)
-    reason = "is up and can broadcast" if interface.family == 4 else "is up and can multicast"
-    return Candidate(interface, is_used=True, reason="was selected" if pins else reason)
+    if pins:
+        problem = _why_unusable(interface) if is_pinned(interface, pins) else "was not selected"
+        return Candidate(interface, not problem, problem or _SELECTED, role)
+    if problem := _why_unusable(interface) or role.value or _why_no_beacons(interface):
+        return Candidate(interface, is_used=False, reason=problem, role=role)
+    can_broadcast = interface.has(Flag.BROADCAST) and interface.broadcast
+    reason = "is up and can broadcast" if can_broadcast else "is up and can multicast"
+    return Candidate(interface, is_used=True, reason=reason, role=role)
 
 
 def _why_unusable(interface: Interface) -> str:
@@ -247,43 +287,17 @@ def _why_unusable_ipv6(interface: Interface) -> str:
     return "" if interface.has(Flag.MULTICAST) else MUTE
 
 
-def _has_no_broadcast(interface: Interface) -> str:
-    """Return why broadcast does not work there, or an empty string."""
-    if interface.family == 6 or interface.has(Flag.LOOPBACK):
+def _why_no_beacons(interface: Interface) -> str:
+    """Return why beacons would not reach a LAN through an interface, or an empty string."""
+    if interface.has(Flag.SLAVE):
+        return "is part of a bond"
+    if interface.family == 6:
         return ""
     if interface.has(Flag.POINT_TO_POINT) or not interface.has(Flag.BROADCAST):
         return "cannot broadcast (a point-to-point link)"
-    return "" if interface.broadcast else f"cannot broadcast (its network is a /{interface.prefix_length})"
-
-
-def why_skipped(interface: Interface) -> str:
-    """Return why an interface is used only if selected, or an empty string."""
-    if interface.has(Flag.LOOPBACK):
-        return "is the loopback, used only when selected"
-    if interface.has(Flag.SLAVE):
-        return "is part of a bond"
-    if interface.hardware in _TUNNEL_KINDS or interface.kind in _TUNNEL_LINKS:
-        return TUNNEL
-    if interface.name.startswith(_TUNNEL_PREFIXES) or _stem(interface.name) in _TUNNEL_STEMS:
-        return TUNNEL
-    if interface.kind == "dummy":
-        return "is a dummy interface"
-    if interface.name.startswith(_REAL_BRIDGE) or not all(map(_is_virtual, interface.ports)):
+    if interface.has(Flag.MULTICAST) or interface.broadcast:
         return ""
-    if interface.has_gateway:
-        return ""  # Hyper-V's external switches, through which Windows itself reaches the network
-    if _is_virtual(interface.name) or _is_virtual(interface.label) or interface.ports:
-        return INNER
-    return "is a bridge without ports" if interface.kind == "bridge" else ""
-
-
-def _is_virtual(name: str) -> bool:
-    return name.startswith(_VIRTUAL_PREFIXES) or _stem(name) in _VIRTUAL_STEMS
-
-
-def _stem(name: str) -> str:
-    """Return a name without its final number, or an empty string if it has none."""
-    return name.rstrip("0123456789") if name[-1:].isdigit() else ""
+    return f"cannot broadcast (its network is a /{interface.prefix_length}) or multicast"
 
 
 def is_pinned(interface: Interface, pins: Sequence[str]) -> bool:
@@ -298,27 +312,37 @@ def _is_named(interface: Interface, pin: str) -> bool:
     return pin in names and pin != ""
 
 
-def _describe_all(interfaces: Iterable[Interface]) -> str:
+def _describe_all(candidates: Iterable[Candidate]) -> str:
     """Return the names of the interfaces, each with its addresses."""
     addresses: dict[str, list[str]] = {}
-    for interface in interfaces:
-        found = addresses.setdefault(interface.name, [])
-        if interface.address:
-            found.append(interface.address)
+    for candidate in _guests_last(candidates):
+        found = addresses.setdefault(candidate.interface.name, [])
+        if candidate.interface.address:
+            found.append(candidate.interface.address)
     descriptions = [f"{name} ({' '.join(found) or 'no address'})" for name, found in addresses.items()]
-    return ", ".join(descriptions) or "none"
+    return _listed(descriptions) or "none"
 
 
 def _reasons(candidates: Iterable[Candidate]) -> str:
     """Return one reason per interface; IPv4 rows take precedence over IPv6 ones."""
     reasons: dict[str, str] = {}
-    for candidate in candidates:
+    for candidate in _guests_last(candidates):
         name = candidate.interface.name
         if name not in reasons or candidate.interface.family == 4:
             reasons[name] = candidate.reason
-    return ", ".join(f"{name} {reason}" for name, reason in reasons.items())
+    return _listed([f"{name} {reason}" for name, reason in reasons.items()])
 
 
 def _why_unused(candidates: Iterable[Candidate]) -> str:
-    others = (candidate for candidate in candidates if not candidate.interface.has(Flag.LOOPBACK))
+    others = (candidate for candidate in candidates if candidate.role is not Role.LOOPBACK)
     return _reasons(others) or "this host has none"
+
+
+def _guests_last(candidates: Iterable[Candidate]) -> list[Candidate]:
+    return sorted(candidates, key=lambda candidate: candidate.role is Role.INNER)
+
+
+def _listed(items: list[str]) -> str:
+    if len(items) > _MAX_NAMED:
+        items = [*items[:_MAX_NAMED], f"and {len(items) - _MAX_NAMED} more"]
+    return ", ".join(items)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
@@ -13,8 +12,6 @@ if TYPE_CHECKING:
     from covey.system.interface import Interface
 
 _SAME_HOST, _SAME_NETWORK, _SAME_LINK, _ELSEWHERE, _OTHER_LOOPBACK = range(5)
-_CACHE_LIFETIME = 2.0
-"""Seconds for which the list of our interfaces is cached."""
 
 
 class Ranker:
@@ -26,8 +23,6 @@ class Ranker:
 
     def __init__(self, pins: Sequence[str]) -> None:
         self._pins = tuple(pins)
-        self._cached_at = -_CACHE_LIFETIME
-        self._interfaces: Sequence[Interface] = ()
 
     def __call__(self, endpoints: Sequence[str]) -> list[str]:
         """Return the most promising endpoint first; TIPC precedes all others, as it was configured on purpose."""
@@ -35,16 +30,13 @@ class Ranker:
             return list(endpoints)
         from .interfaces import current_interfaces
 
-        now = time.monotonic()
-        if now - self._cached_at > _CACHE_LIFETIME:
-            self._cached_at = now
-            try:
-                self._interfaces = current_interfaces(self._pins)
-            except InterfaceError:
-                self._interfaces = ()
+        try:
+            interfaces = current_interfaces(self._pins)
+        except InterfaceError:
+            interfaces = []
         cluster = [endpoint for endpoint in endpoints if endpoint.startswith("tipc://")]
         others = [endpoint for endpoint in endpoints if endpoint not in cluster]
-        return cluster + rank_endpoints(others, self._interfaces)
+        return cluster + rank_endpoints(others, interfaces)
 
 
 def rank_endpoints(endpoints: Iterable[str], interfaces: Sequence[Interface]) -> list[str]:

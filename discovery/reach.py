@@ -9,10 +9,11 @@ from itertools import chain
 
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, OptionError
-from covey.system.interfaces import interface_addresses, route_source
+from covey.system.interfaces import route_source
 from covey.transports.lookup import SocketAddress, lookup, zoned_host
 
-from .interfaces import INNER, routable_addresses, why_skipped
+from .interfaces import current_candidates, routable_addresses
+from .topology import Role
 
 _LOOPBACK = "127.0.0.1"
 _UNICAST_FIRST_BYTES = range(1, 224)
@@ -72,7 +73,7 @@ def own_address(
 
 
 def _is_inner(address: str) -> bool:
-    return any(row.address == address and why_skipped(row) == INNER for row in interface_addresses())
+    return any(one.interface.address == address and one.role is Role.INNER for one in current_candidates())
 
 
 def source_towards(target: SocketAddress) -> str:

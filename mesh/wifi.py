@@ -52,21 +52,13 @@ def is_on_wifi(used: Collection[str]) -> bool:
 def _possibly_wireless() -> list[tuple[Interface, bool]]:
     """Return the running interfaces that may use Wi-Fi, each with whether that is certain."""
     found = []
-    answers: dict[int, bool | None] = {}
     with suppress(OSError):  # The process has no free descriptors.
-        # IPv4 comes first, because temporary IPv6 addresses could fill the header.
-        for interface in sorted(interface_addresses(), key=lambda interface: interface.family):
-            if (
-                interface.part_of
-                or interface.hardware != Hardware.ETHERNET
-                or not interface.has(Flag.RUNNING)
-            ):
-                continue
-            if interface.index not in answers:
-                answers[interface.index] = is_wireless(interface)
-            if answers[interface.index] is not False:
-                found.append((interface, bool(answers[interface.index])))
-    return found
+        for interface in interface_addresses():
+            is_running_ethernet = interface.hardware == Hardware.ETHERNET and interface.has(Flag.RUNNING)
+            if is_running_ethernet and (is_wifi := is_wireless(interface)) is not False:
+                found.append((interface, bool(is_wifi)))
+    # IPv4 comes first, because temporary IPv6 addresses could fill the header.
+    return sorted(found, key=lambda pair: pair[0].family)
 
 
 def wifi_addresses(peers: Iterable[PeerRecord]) -> Iterator[tuple[str, str]]:

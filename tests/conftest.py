@@ -200,7 +200,7 @@ def _why_not_importable(path: Path) -> str:
     source = path.read_text("utf-8")
     if path.is_relative_to(_TESTS / "simulation") or "tests.simulation" in source:
         return "the simulator imitates Linux's socket calls"
-    if path.name == "test_linux_interfaces.py":
+    if path.name.startswith("test_linux_"):
         return "tests a module for Linux"
     if sys.platform == "win32" and (found := _POSIX_IMPORT.search(source)):
         return f"Windows has no module {found[1]}"
@@ -368,7 +368,8 @@ def _blockbuster() -> BlockBuster:
         function.can_block_in("system/readers.py", "interrupt")  # It waits only for a thread switch.
         function.can_block_in("blocking/coroutines.py", "work")  # The application's own code runs in it.
         function.can_block_in("blocking/program.py", "run_in_executor")  # At exit, no thread can start.
-        function.can_block_in("system/linux_interfaces.py", "_is_wifi_in_sysfs")  # sysfs is not on a disk.
+        function.can_block_in("system/linux_devices.py", "is_radio")  # sysfs is not on a disk.
+        function.can_block_in("system/interface_snapshot.py", "_current_namespace")  # Nor is /proc.
         # Loops in two threads may import the same module at once.
         function.can_block_in("<frozen importlib._bootstrap>", ("acquire", "release"))
         function.can_block_predicate = _or_outside_covey(function.can_block_predicate, excluded_paths)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import importlib
 import socket
 import sys
 from collections.abc import Callable, Sequence
@@ -21,6 +20,7 @@ from weakref import WeakSet
 
 import pytest
 
+from covey.system import interface_snapshot, interfaces
 from covey.system.interface import Flag
 from covey.system.interfaces import list_interfaces
 
@@ -38,11 +38,6 @@ _JOIN_OPTIONS = frozenset(
 _MULTICAST_INTERFACE_OPTIONS = frozenset(
     {(socket.IPPROTO_IP, socket.IP_MULTICAST_IF), (socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF)}
 )
-_INTERFACE_SOURCES = {
-    "linux": ("covey.system.linux_interfaces", "list_links"),
-    "android": ("covey.system.linux_interfaces", "list_links"),
-    "win32": ("covey.system.windows_interfaces", "list_adapters"),
-}
 
 
 class NetworkGuard:
@@ -77,12 +72,8 @@ class NetworkGuard:
 
     def replace_namespace(self) -> None:
         """Do what a namespace would: show covey only the loopback interface. Also forbid child processes."""
-        module_name, name = _INTERFACE_SOURCES.get(
-            sys.platform, ("covey.system.interfaces", "_query_getifaddrs")
-        )
-        module = importlib.import_module(module_name)
-        list_all = getattr(module, name)
-        setattr(module, name, lambda: [row for row in list_all() if row.has(Flag.LOOPBACK)])
+        list_all = interface_snapshot.current_rows
+        interfaces.current_rows = lambda: tuple(row for row in list_all() if row.has(Flag.LOOPBACK))
         sys.addaudithook(self._audit)
 
     def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:

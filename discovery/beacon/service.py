@@ -26,21 +26,22 @@ from msgspec.structs import replace
 from covey.errors import InterfaceError, ResourceError
 from covey.system.descriptors import closing_on_error
 from covey.system.interface import Flag, Interface
-from covey.system.interfaces import list_interfaces
+from covey.system.interface_watch import InterfaceWatch
 from covey.timers import EarliestTimer
 from covey.unexpected import contained
 
 from ..announce.wire import PREFIX
 from ..interfaces import (
-    INNER,
     InterfaceUnavailable,
-    choose,
+    check_pins,
+    current_candidates,
     current_interfaces,
     explain_loopback_only,
     usable_interfaces,
 )
 from ..medium import Announcement, SightingSink
 from ..sighting import Place
+from ..topology import Role
 from .codec import PORT, BeaconCodec, OpenBeacons
 from .core import BeaconCore, BeaconStatistics
 from .pace import DEFAULTS, BeaconSettings, phase_of
@@ -49,8 +50,6 @@ from .sockets import BeaconSockets
 from .udp import Datagram
 
 if TYPE_CHECKING:
-    from covey.system.interface_watch import InterfaceWatch
-
     from ..sleep import SleepDetector
 
 _SUSPEND_CHECK_INTERVAL = 2.0
@@ -157,6 +156,7 @@ class BeaconService:
         for timer in self._timers:
             timer.reset()
         self._core.on_replay = self.replayed or self._core.on_replay
+        check_pins(self._pins)
         with closing_on_error(self._sockets):
             self._routes = self._plan_or_wait(may_raise=True)
             self._add_listen_routes()
@@ -260,10 +260,7 @@ class BeaconService:
         If the process is out of memory or descriptors, this is retried later.
         """
         try:
-            # Imports need a descriptor too.
-            from covey.system.interface_watch import InterfaceWatch
-
-            from ..sleep import SleepDetector
+            from ..sleep import SleepDetector  # Imports need a descriptor too.
 
             if self._watch is None:
                 self._sleep = SleepDetector()
@@ -291,10 +288,10 @@ class BeaconService:
         """Also listen for IPv6-only nodes and for nodes in this host's containers, unless interfaces are pinned."""
         if self._pins or self._modes is not None:
             return
-        candidates = choose(list_interfaces(), ipv6=True)
+        candidates = current_candidates(ipv6=True)
         found = [candidate.interface for candidate in candidates if candidate.is_used]
         names = {interface.name for interface in found if interface.family == 4}
-        container_bridges = [candidate.interface for candidate in candidates if candidate.reason == INNER]
+        container_bridges = [one.interface for one in candidates if one.reason == Role.INNER.value]
         dual_stack = [interface for interface in found if interface.name in names]
         listen_routes = plan_routes(dual_stack, [Mode.MULTICAST_V6])
         listen_routes += plan_routes(container_bridges, [Mode.BROADCAST])

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
 from covey.system.interface import Interface
+from covey.system.interfaces import route_source
 from covey.system.neighbours import larger_table_remedy
 from covey.system.readers import socket_watcher
 from covey.timers import EarliestTimer
@@ -95,6 +96,8 @@ class BeaconSockets:
         self._names: dict[int, str] = {}
         self._addresses: dict[str, tuple[str, int]] = {}
         self._interfaces: list[Interface] = []
+        self._ambiguous: set[int] = set()
+        """The indexes of the interfaces that share 169.254.0.0/16 with another one, and also have IPv6."""
         self.refusals: dict[tuple[str, Mode], str] = {}
         """The error of the last failed send, by interface and mode."""
 
@@ -117,6 +120,9 @@ class BeaconSockets:
                     self._own[family] = self._read(_open(family, self._port, self._own_port))
         self._interfaces = interfaces
         self._send_indexes.clear()
+        self_assigned = {interface.index for interface in interfaces if interface.is_self_assigned}
+        with_ipv6 = {interface.index for interface in interfaces if interface.family == 6}
+        self._ambiguous = self_assigned & with_ipv6 if len(self_assigned) > 1 else set()
         self._names = {interface.index: interface.name for interface in interfaces}
         self._addresses = {interface.address: (interface.name, interface.index) for interface in interfaces}
         for udp in self._shared.values():
@@ -242,6 +248,8 @@ class BeaconSockets:
                 return len(sources)
             sources.append(datagram.source)
             self._unanswered.pop(datagram.source, None)
+            if datagram.index in self._ambiguous and self._is_misrouted(datagram):
+                continue
             place = self._place(datagram)
             if place is None and self.anywhere and udp in self._own.values():
                 place = Place(datagram.source, datagram.port, "", 0)
@@ -252,6 +260,17 @@ class BeaconSockets:
                     note("a datagram", error)
         self._watch_flood(udp, sources)
         return _DATAGRAMS_PER_WAKEUP
+
+    def _is_misrouted(self, datagram: Datagram) -> bool:
+        """Whether the system would connect to a link-local IPv4 sender through another interface than its own.
+
+        Datagrams can choose their interface, so they would prove an address that no connection reaches. If they are
+        ignored, the two nodes meet over IPv6.
+        """
+        if not datagram.source.startswith("169.254.") or datagram.source in self._addresses:
+            return False
+        _, index = self._addresses.get(route_source(datagram.source) or "", ("", 0))
+        return index != datagram.index
 
     def _place(self, datagram: Datagram) -> Place | None:
         """Return the source of a datagram, or None if it arrived on an interface that is not in use."""

@@ -15,7 +15,7 @@ from covey.system.interfaces import zone_of
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 from covey.unexpected import note
 
-from ..interfaces import as_pins
+from ..interfaces import as_pins, check_pins
 from .service import Service, ServiceEvent, ServiceEventKind, browsed_type, short_name, short_type
 from .zone import Zone
 
@@ -66,7 +66,8 @@ class Browser:
     """
 
     def __init__(self, service_type: str, interfaces: str | Sequence[str] = ()) -> None:
-        self._zone = Zone(as_pins(interfaces))
+        self._pins = as_pins(interfaces)
+        self._zone = Zone(self._pins)
         self._watcher = ServiceWatcher(self._zone, browsed_type(service_type), self._put)
         self._events: deque[ServiceEvent] = deque(maxlen=_MAX_EVENTS)
         self._has_events = asyncio.Event()
@@ -87,6 +88,7 @@ class Browser:
 
     async def __aenter__(self) -> Self:
         """Start querying."""
+        check_pins(self._pins)
         self._loop = running_loop()
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self._zone)
@@ -143,6 +145,7 @@ async def service_types(wait: float = 2.0, *, interfaces: str | Sequence[str] = 
         InterfaceError: no such interface, or it is down.
         ResourceError: the mDNS port cannot be shared.
     """
+    check_pins(as_pins(interfaces))
     async with Zone(as_pins(interfaces)) as zone:
         from zeroconf.asyncio import AsyncZeroconfServiceTypes
 

@@ -23,7 +23,7 @@ from covey.system.loops import check_loop_to_close, running_loop
 from covey.system.threads import run_with_subprocess
 from covey.unexpected import contained, stop_task
 
-from ..interfaces import as_pins, current_interfaces, usable_interfaces
+from ..interfaces import as_pins, check_pins, current_interfaces, usable_interfaces
 from .service import MAX_INSTANCE_LENGTH, Service, full_type
 
 if TYPE_CHECKING:
@@ -324,7 +324,8 @@ class AdvertisedService:
     """
 
     def __init__(self, service: Service, interfaces: str | Sequence[str] = ()) -> None:
-        self._zone = Zone(as_pins(interfaces))
+        self._pins = as_pins(interfaces)
+        self._zone = Zone(self._pins)
         self._service = service
         self._loop: asyncio.AbstractEventLoop | None = None
 
@@ -336,6 +337,7 @@ class AdvertisedService:
     async def __aenter__(self) -> Self:
         """Check that the name is free, and announce the service; takes two or three seconds."""
         self._loop = running_loop()
+        check_pins(self._pins)
         await self._zone.__aenter__()
         try:
             self._service = await self._zone.register(self._service)

@@ -9,14 +9,14 @@ from contextlib import suppress
 from functools import cache
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 
-from covey.discovery.interfaces import TUNNEL, is_pinned, why_skipped
+from covey.discovery.interfaces import current_candidates, is_pinned
 from covey.discovery.reach import own_address
+from covey.discovery.topology import Role
 from covey.security.trust.node_ids import machine_mark
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.system.interface import Flag
 from covey.system.interface_watch import InterfaceWatch
-from covey.system.interfaces import interface_addresses
-from covey.system.ip_state import forwards_packets, unsettled_addresses
+from covey.system.ip_state import forwards_packets
 from covey.timers import wait_event
 from covey.unexpected import contained, keep_running
 from covey.values import Value
@@ -30,7 +30,7 @@ from . import wire
 _POLL_INTERVAL = 1.0
 """Seconds between checks of the host name and of the seeds' view, whose changes cause no events."""
 _RESCAN_INTERVAL = 30.0
-"""Seconds between scans without a notification, which find a changed default route."""
+"""Seconds between scans without a notification, which find changes of forwarding and of the preferred route."""
 
 
 class LocalAddress(Value):
@@ -71,25 +71,24 @@ _LOOPBACK = LocalAddress("127.0.0.1", ip_network("127.0.0.0/8"))
 
 def scan_networks(pins: Sequence[str], *, may_block: bool) -> Networks:
     """Return the addresses of the interfaces that have a link. Raises OSError if they cannot be listed."""
-    tentative, temporary = unsettled_addresses()
     default = own_address(pins)
     ranked = []
-    for row in interface_addresses():
+    for candidate in current_candidates(pins):
+        row = candidate.interface
         is_stated = is_pinned(row, pins)
-        is_usable = row.has(Flag.UP) and row.has(Flag.RUNNING) and row.address not in tentative
+        is_usable = row.address and row.has(Flag.UP) and row.has(Flag.RUNNING) and not row.is_tentative
         if not is_usable or not wire.host_address(row.address):
             continue
         is_chosen = bool(pins) and is_stated
         if row.has(Flag.LOOPBACK) and not is_chosen:
             continue
-        skipped = "" if is_chosen else why_skipped(row)
+        role = Role.LAN if is_chosen else candidate.role
         network = ip_network((row.address, row.prefix_length), strict=False)
-        is_inner = skipped not in ("", TUNNEL)
-        own = LocalAddress(row.address, network, row.name, skipped == TUNNEL, is_inner, is_stated)
-        is_temporary = row.address in temporary
+        is_inner = role not in (Role.LAN, Role.TUNNEL)
+        own = LocalAddress(row.address, network, row.name, role is Role.TUNNEL, is_inner, is_stated)
         is_default = row.address == default
         # The lowest rank is the best, so False sorts before True, and IPv4 before IPv6.
-        rank = is_inner, is_temporary, row.family, own.is_tunnel, not is_default
+        rank = is_inner, row.is_temporary, row.family, own.is_tunnel, not is_default
         if own.host != "::1" or "::1" in pins:
             ranked.append((rank, own))
     ranked.sort(key=lambda entry: entry[0])

@@ -10,11 +10,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from covey.discovery.interfaces import InterfaceUnavailable, usable_interfaces
+from covey.discovery.interfaces import InterfaceUnavailable, check_pins, usable_interfaces
 from covey.errors import InterfaceError, ResourceError
 from covey.forked import close_in_children
 from covey.system.acceptor import Acceptor
 from covey.system.descriptors import closing_on_error
+from covey.system.interfaces import zone_number
 from covey.system.readers import socket_watcher
 from covey.system.sockets import bind_listener, bind_port, open_socket
 
@@ -191,18 +192,30 @@ def _is_closed(sock: socket.socket) -> bool:
 
 
 def addresses_of(interfaces: Sequence[str]) -> list[str]:
-    """Return the IPv4 addresses of the chosen interfaces; an empty list if none was chosen."""
-    if not interfaces:
-        return []
-    return [one.address for one in usable_interfaces(interfaces) if one.family == 4 and one.address]
+    """Return the addresses that discovery uses on the chosen interfaces, IPv4 first.
+
+    The list is empty, which stands for all addresses, if no interface was chosen or none of them has IPv4.
+    """
+    rows = usable_interfaces(interfaces) if interfaces else []
+    ipv4 = [row.address for row in rows if row.family == 4]
+    link_local = [row.scoped for row in rows if row.family == 6 and not row.is_tentative]
+    return ipv4 + link_local if ipv4 else []
 
 
 def initial_addresses(interfaces: Sequence[str]) -> list[str]:
-    """Like `addresses_of`, but fall back to loopback if the interfaces are missing at startup."""
+    """Like `addresses_of`, but fall back to loopback if the interfaces are missing at startup.
+
+    Raises:
+        InterfaceError: a name is unknown, or its interface can never be used.
+    """
+    unavailable = check_pins(interfaces)
     try:
-        return addresses_of(interfaces)
+        addresses = addresses_of(interfaces)
     except InterfaceUnavailable:
         return ["127.0.0.1"]
+    for problem in unavailable:
+        _log.warning("%s; using the other interfaces meanwhile", problem)
+    return addresses
 
 
 def _listen_for_mailbox(addresses: Sequence[str], port: int, may_reuse: bool) -> list[socket.socket]:  # noqa: FBT001
@@ -237,7 +250,9 @@ def _listen_at(address: str, port: int, *, may_reuse: bool = True) -> socket.soc
         close_in_children(sock)
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        bind_listener(sock, (address, port), may_reuse=may_reuse)
+        host, _, zone = address.partition("%")
+        where = (host, port, 0, zone_number(zone)) if zone else (host, port)
+        bind_listener(sock, where, may_reuse=may_reuse)
         sock.listen(BACKLOG)
     return sock
 

@@ -4,7 +4,15 @@ from typing import Any
 
 import pytest
 
-from covey.discovery.interfaces import INNER, Candidate, choose, routable_addresses, usable_interfaces
+from covey.discovery.interfaces import (
+    Candidate,
+    InterfaceUnavailable,
+    check_pins,
+    choose,
+    routable_addresses,
+    usable_interfaces,
+)
+from covey.discovery.topology import Role
 from covey.errors import InterfaceError
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import list_interfaces
@@ -24,7 +32,15 @@ def verdict(interface: Interface, *pins: str) -> Candidate:
     return choose([interface], pins)[0]
 
 
-@pytest.mark.parametrize("name", ["eth0", "wlan0", "enp3s0", "br0", "br-lan", "bond0", "eth0.12", "usb0"])
+@pytest.fixture
+def machine(monkeypatch):
+    """Return a function that sets this machine's interfaces."""
+    return lambda *rows: monkeypatch.setattr("covey.discovery.interfaces.list_interfaces", lambda: rows)
+
+
+@pytest.mark.parametrize(
+    "name", ["eth0", "wlan0", "enp3s0", "br0", "br-lan", "bond0", "eth0.12", "usb0", "green0"]
+)
 def test_uses_what_is_up_and_can_broadcast(name: str) -> None:
     assert verdict(row(name, "10.0.0.1")) == Candidate(row(name, "10.0.0.1"), True, "is up and can broadcast")
 
@@ -50,7 +66,7 @@ def test_skips_container_bridges_unless_pinned(name: str) -> None:
     ],
 )
 def test_skips_windows_networks_of_virtual_machines(name: str, description: str) -> None:
-    assert verdict(row(name, "172.17.0.1", label=description)).reason == INNER
+    assert verdict(row(name, "172.17.0.1", label=description)).reason == Role.INNER.value
     assert verdict(row(name, "172.17.0.1", label=description), name).is_used
 
 
@@ -60,7 +76,7 @@ def test_uses_the_external_hyper_v_switch() -> None:
 
 
 @pytest.mark.parametrize("name", ["tun0", "tap1", "wg0", "tailscale0", "zt5u4y"])
-def test_skips_tunnels_by_name(name: str) -> None:
+def test_skips_tunnels_by_name_if_the_system_reports_no_kinds(name: str) -> None:
     assert verdict(row(name, "10.8.0.1")).reason == "is a tunnel"
 
 
@@ -75,28 +91,35 @@ def test_skips_tunnels_by_kind() -> None:
         ({"kind": "vxlan"}, "is a tunnel"),
         ({"kind": "dummy"}, "is a dummy interface"),
         ({"kind": "bridge"}, "is a bridge without ports"),
-        (
-            {"kind": "bridge", "ports": ("veth1a2b", "vnet3", "tap4")},
-            "belongs to containers or virtual machines",
-        ),
-        ({"kind": "bridge", "ports": ("vnet3", "eth0")}, "is up and can broadcast"),
+        ({"kind": "bridge", "has_gateway": True}, "is up and can broadcast"),
+        ({"kind": "tun", "has_gateway": True}, "is a tunnel"),
         ({"kind": "vlan"}, "is up and can broadcast"),
         ({"kind": "veth"}, "is up and can broadcast"),
     ],
 )
-def test_a_link_of_any_name_is_classified_by_its_kind_and_ports(details: dict[str, Any], reason: str) -> None:
+def test_a_link_of_any_name_is_classified_by_its_kind_and_routes(
+    details: dict[str, Any], reason: str
+) -> None:
     assert verdict(row("office", "10.8.0.1", **details)).reason == reason
 
 
 def test_a_bridge_with_a_real_port_is_used_whatever_its_name() -> None:
-    assert verdict(row("br-0a1b2c", "10.0.0.1", kind="bridge", ports=("eth0",))).is_used
+    bridge = row("docker0", "10.0.0.1", kind="bridge", ports=("eth0",))
+    assert choose([bridge, row("eth0", kind="", part_of="bridge")])[0].is_used
 
 
-def test_a_port_of_a_bridge_cannot_be_used_even_when_pinned() -> None:
+@pytest.mark.parametrize("name", ["green0", "gre0", "tun0", "wg0", "docker0", "br-ex", "veth0", "sit0"])
+def test_a_card_is_used_whatever_its_name(name: str) -> None:
+    assert verdict(row(name, "10.0.0.1", kind="")).is_used
+    assert verdict(row(name, "10.0.0.1", kind="veth", has_gateway=True)).is_used
+
+
+def test_a_port_of_a_bridge_cannot_be_used_even_when_pinned(machine) -> None:
     port = row("eth0", "10.0.0.1", part_of="bridge")
     assert verdict(port).reason == "is part of a bridge"
+    machine(port, LOOPBACK)
     with pytest.raises(InterfaceError, match="is part of a bridge"):
-        verdict(port, "eth0")
+        check_pins(["lo", "eth0"])
 
 
 @pytest.mark.parametrize(
@@ -106,10 +129,13 @@ def test_a_port_of_a_bridge_cannot_be_used_even_when_pinned() -> None:
         (row("eth0"), "has no IPv4 address"),
     ],
 )
-def test_explains_why_an_interface_cannot_be_used_even_when_pinned(interface: Interface, reason: str) -> None:
+def test_explains_why_an_interface_cannot_be_used_even_when_pinned(
+    machine, interface: Interface, reason: str
+) -> None:
     assert verdict(interface).reason == reason
-    with pytest.raises(InterfaceError, match="cannot be used") as caught:
-        verdict(interface, interface.name)
+    machine(interface)
+    with pytest.raises(InterfaceUnavailable, match="cannot be used") as caught:
+        usable_interfaces([interface.name])
     assert reason in str(caught.value)
 
 
@@ -117,10 +143,13 @@ def test_explains_why_an_interface_cannot_be_used_even_when_pinned(interface: In
     ("interface", "reason"),
     [
         (
-            row("ppp0", "10.0.0.1", flags=Flag.UP | Flag.POINT_TO_POINT),
+            row("wwan0", "10.0.0.1", flags=Flag.UP | Flag.POINT_TO_POINT),
             "cannot broadcast (a point-to-point link)",
         ),
-        (row("eth0", "10.0.0.1", 32), "cannot broadcast (its network is a /32)"),
+        (
+            row("eth0", "10.0.0.1", 32, flags=Flag.UP | Flag.BROADCAST),
+            "cannot broadcast (its network is a /32) or multicast",
+        ),
     ],
 )
 def test_links_without_broadcast_are_used_only_when_pinned(interface: Interface, reason: str) -> None:
@@ -158,9 +187,10 @@ def test_two_interfaces_in_one_network_are_both_used() -> None:
 
 
 @pytest.mark.parametrize("pin", ["eth7", "10.9.9.9", ""])
-def test_an_unknown_pin_error_lists_the_interfaces(pin: str) -> None:
+def test_an_unknown_pin_error_lists_the_interfaces(machine, pin: str) -> None:
+    machine(LOOPBACK, row("eth0", "10.0.0.1"), row("eth1"))
     with pytest.raises(InterfaceError) as caught:
-        choose([LOOPBACK, row("eth0", "10.0.0.1"), row("eth1")], [pin])
+        usable_interfaces([pin])
     assert "lo (127.0.0.1), eth0 (10.0.0.1), eth1 (no address)" in str(caught.value)
     assert caught.value.name == pin
 
@@ -235,3 +265,39 @@ def test_finds_the_loopback_of_this_host() -> None:
     assert found[0].has(Flag.LOOPBACK)
     assert found[0].hardware == Hardware.LOOPBACK
     assert found[0].prefix_length == 8
+
+
+@pytest.mark.parametrize("other", [row("wlan0", flags=0, index=8), row("wlan0", index=8)])
+def test_a_pinned_interface_is_used_while_another_is_unavailable(machine, other) -> None:
+    machine(row("eth0", "10.0.0.1"), other)
+    assert [one.name for one in usable_interfaces(["wlan0", "eth0"])] == ["eth0"]
+    assert [problem.name for problem in check_pins(["wlan0", "eth0", "10.9.9.9"])] == ["wlan0", "10.9.9.9"]
+
+
+def test_an_unknown_name_is_an_error_at_the_start_but_not_later(machine) -> None:
+    machine(row("eth0", "10.0.0.1"), row("wlan0", flags=0, index=8))
+    with pytest.raises(InterfaceError, match=r"usb0.*no such interface"):
+        check_pins(["eth0", "wlan0", "usb0"])
+    assert [one.name for one in usable_interfaces(["eth0", "usb0"])] == ["eth0"]
+
+
+def test_an_error_names_few_of_many_interfaces(machine) -> None:
+    machine(*(row(f"veth{number}", index=number) for number in range(500)), row("eth0", "10.0.0.1"))
+    with pytest.raises(InterfaceError, match=r"available: eth0 .* and 489 more$"):
+        check_pins(["eht0"])
+
+
+@pytest.mark.parametrize(
+    ("addresses", "used"),
+    [
+        ("10.0.0.0/31", "10.0.0.0"),
+        ("10.0.0.1/32", "10.0.0.1 fe80::1"),
+        ("10.0.0.1/32 10.0.0.2/32", "10.0.0.1 fe80::1"),
+        ("10.0.0.9/32 10.0.0.1/24", "10.0.0.1"),
+        ("169.254.1.1/16", "169.254.1.1 fe80::1"),
+        ("169.254.1.1/16 10.0.0.1/24", "169.254.1.1 10.0.0.1"),
+    ],
+)
+def test_ipv6_is_also_used_if_ipv4_may_not_reach_the_neighbours(addresses: str, used: str) -> None:
+    rows = [row("eth0", one.partition("/")[0], int(one.partition("/")[2])) for one in addresses.split()]
+    assert [one.interface.address for one in choose([*rows, LINK_LOCAL]) if one.is_used] == used.split()

@@ -30,8 +30,7 @@ def machine(monkeypatch):
 
     def set_interfaces(**addresses):
         rows = [Interface(name, 2, Flag.UP, 1, 4, address, 24) for name, address in addresses.items()]
-        for module in ("covey.system.interfaces", "covey.discovery.interfaces"):
-            monkeypatch.setattr(f"{module}.list_interfaces", lambda: rows)
+        monkeypatch.setattr("covey.discovery.interfaces.list_interfaces", lambda: rows)
 
     monkeypatch.setattr("covey.discovery.reach.source_towards", lambda source: source)
     return set_interfaces

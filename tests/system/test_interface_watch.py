@@ -16,9 +16,10 @@ async def test_a_change_is_reported(
     (host,) = lan(1).hosts
     changed = asyncio.Event()
     if not has_netlink:
-        monkeypatch.setattr("covey.system.interface_watch.subscribe", refuse)
+        monkeypatch.setattr("covey.system.interface_snapshot.subscribe", refuse)
+        monkeypatch.setattr("covey.system.interface_snapshot._POLL_INTERVAL", 0.01)
     with host.inside():
-        async with asyncio.timeout(60), InterfaceWatch(changed.set, poll_every=0.01):
+        async with asyncio.timeout(60), InterfaceWatch(changed.set):
             host.change_address("10.77.0.99/24")
             await changed.wait()
 

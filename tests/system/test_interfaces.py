@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable, Iterable
 
-import ifaddr  # noqa: F401 - On Linux, this import runs a program, which would block the loop of a test.
 import pytest
 
 from covey.system import interfaces
@@ -19,6 +18,12 @@ def query_ioctls():
     from covey.system import linux_interfaces
 
     return linux_interfaces._query_ioctls()
+
+
+def query_netifaces():
+    from covey.system import bsd_interfaces
+
+    return bsd_interfaces.list_devices()
 
 
 @linux_only("it asks the system for the interface `lo`")
@@ -59,7 +64,7 @@ async def test_kinds_and_masters_are_reported(lan: LanFactory) -> None:
 
 
 @pytest.mark.lan
-@pytest.mark.parametrize("ask", [query_ioctls, interfaces._query_getifaddrs])
+@pytest.mark.parametrize("ask", [query_ioctls, query_netifaces])
 async def test_other_methods_find_the_same_addresses(
     lan: LanFactory, ask: Callable[[], Iterable[Interface]]
 ) -> None:
@@ -84,3 +89,16 @@ async def test_a_socket_reports_the_aliases_of_an_interface(lan: LanFactory) -> 
     with host.inside():
         found = {interface.address: (interface.name, interface.label) for interface in query_ioctls()}
     assert found["10.9.0.1"] == ("eth0", "eth0:1")
+
+
+@pytest.mark.lan
+async def test_netifaces_reports_default_routes_and_point_to_point_links(lan: LanFactory) -> None:
+    (host,) = lan(1).hosts
+    host.add_interface("en1", "169.254.3.4/16", network="cable")
+    host.shell("ip tuntap add office mode tun; ip addr add 10.8.0.1 peer 10.8.0.2 dev office")
+    host.shell("ip route replace default via 10.77.0.254")
+    with host.inside():
+        rows = {row.name: row for row in query_netifaces() if row.family == 4}
+    assert {name for name, row in rows.items() if row.has_gateway} == {"eth0"}
+    assert {name for name, row in rows.items() if row.has(Flag.POINT_TO_POINT)} >= {"office"}
+    assert {name for name, row in rows.items() if row.has(Flag.BROADCAST)} == {"eth0", "en1"}

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
-from covey.system.netlink import attributes, is_change_notification, messages
+from covey.system.netlink import attributes, messages
 
 
 def test_reads_attributes_and_their_padding() -> None:
@@ -40,24 +40,3 @@ def test_only_protocol_errors_escape(data: bytes) -> None:
             read(data)
         except ProtocolError:
             pass
-
-
-def message(kind: int, family: int) -> bytes:
-    return struct.pack("=IHHIIB15x", 32, kind, 0, 0, 0, family)
-
-
-@pytest.mark.parametrize(
-    ("data", "is_change"),
-    [
-        (message(16, 0), True),
-        (message(21, 2), True),
-        (message(16, 7), False),
-        (message(24, 2), False),
-        (message(24, 2) + message(20, 10), True),
-        (struct.pack("=IHHII", 400, 24, 0, 0, 0), True),
-        (struct.pack("=IHHII", 3, 24, 0, 0, 0), True),
-        (b"", False),
-    ],
-)
-def test_changes_of_interfaces_and_addresses_are_recognized(data: bytes, is_change: bool) -> None:
-    assert is_change_notification(data) is is_change

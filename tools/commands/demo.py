@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from covey.discovery.interfaces import current_interfaces
+from covey.discovery.interfaces import check_pins
 from covey.security.secret import Secret
 from covey.tools.demo.progress import DemoSummary, LineView, Progress, live_view, summary_lines
 from covey.tools.demo.runner import DemoPlan, DemoRunner
@@ -58,7 +58,7 @@ def command(
 
     The exit status is 0 only if each node received all messages from the others, exactly once and in order.
     """
-    current_interfaces(interfaces)  # Reject an invalid interface before starting any process.
+    check_pins(interfaces)  # Reject an invalid interface before starting any process.
     summaries: list[DemoSummary] = []
     with ExitStack() as stack:
         if secret_file is not None:

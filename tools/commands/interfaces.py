@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import click
 
-from covey.discovery.interfaces import choose
-from covey.system.interfaces import list_interfaces
+from covey.discovery.interfaces import check_pins, current_candidates
 from covey.tools.options import json_option
-from covey.tools.output import write_json, write_line
+from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.reports import candidate_fields, candidate_line
 
 
@@ -18,7 +17,9 @@ from covey.tools.reports import candidate_fields, candidate_line
 @json_option
 def command(pins: tuple[str, ...], *, as_json: bool) -> None:
     """List the network interfaces of this host, whether covey uses them to find other nodes, and why."""
-    for candidate in choose(list_interfaces(), pins):
+    for problem in check_pins(pins):
+        write_notice(str(problem))
+    for candidate in current_candidates(pins):
         if as_json:
             write_json(candidate_fields(candidate))
         else:

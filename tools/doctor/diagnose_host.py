@@ -6,7 +6,8 @@ from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Network
 
 from covey.discovery.beacon.codec import MULTICAST_V4
-from covey.discovery.interfaces import INNER, MUTE, Candidate
+from covey.discovery.interfaces import MUTE, Candidate
+from covey.discovery.topology import Role
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.limits import FILE_LIMIT_REMEDY
 from covey.system.neighbours import larger_table_remedy
@@ -70,7 +71,7 @@ def _interfaces(facts: HostFacts) -> Iterator[Finding]:
             continue
         text = f"{row.name} ({row.address}/{row.prefix_length}) is used: it {candidate.reason}"
         yield ok("interface", text)
-        if row.address.startswith("169.254."):
+        if row.is_self_assigned:
             text = f"{row.name} assigned itself the address {row.address}, because no DHCP server answered"
             remedy = (
                 "check the DHCP server or set an address; hosts with a leased address are on another subnet"
@@ -159,7 +160,7 @@ def _shared_networks(used: list[Interface]) -> Iterator[Finding]:
 
 
 def _bridges(facts: HostFacts) -> Iterator[Finding]:
-    inner = {candidate.interface.name for candidate in facts.candidates if candidate.reason == INNER}
+    inner = {candidate.interface.name for candidate in facts.candidates if candidate.role is Role.INNER}
     for name in facts.snooping_bridges:
         if name not in inner:
             text = (
@@ -236,7 +237,7 @@ def _settings(facts: HostFacts, used: list[Interface]) -> Iterator[Finding]:
     rows = [row for row in used if row.family == 4 and not row.has(Flag.LOOPBACK)]
     for row in rows:
         yield from _arp(row, facts)
-        yield from _broadcast(row, facts)
+        yield from _broadcast(row)
     yield from _bridge_ports(facts)
     yield from map(_queue, facts.queues)
     if rows:
@@ -259,8 +260,8 @@ def _arp(row: Interface, facts: HostFacts) -> Iterator[Finding]:
         yield fault("arp", text, remedy)
 
 
-def _broadcast(row: Interface, facts: HostFacts) -> Iterator[Finding]:
-    configured = facts.broadcasts.get(row.address, "")
+def _broadcast(row: Interface) -> Iterator[Finding]:
+    configured = row.configured_broadcast
     if row.broadcast and configured not in ("", *_UNSET, row.address, row.broadcast):
         where = f"{row.address}/{row.prefix_length}"
         text = f"{row.name} ({where}) has the broadcast address {configured} instead of {row.broadcast}"

@@ -161,8 +161,6 @@ class HostFacts(Value):
     """The default outgoing interface for multicast; empty if unknown."""
     arp_ignore: Mapping[str, int] = field(default_factory=dict)
     """The `arp_ignore` value of each interface that ignores some ARP requests."""
-    broadcasts: Mapping[str, str] = field(default_factory=dict)
-    """The broadcast address that was configured with each address of this host."""
     host_name: str = ""
     host_addresses: tuple[str, ...] | None = ()
     """What the host's name resolves to; None if the resolver did not answer."""

@@ -12,13 +12,12 @@ from typing import Any
 from covey import timers
 from covey.discovery.beacon.codec import MULTICAST_V4, PORT
 from covey.discovery.beacon.udp import bind_shared
-from covey.discovery.interfaces import choose
+from covey.discovery.interfaces import InterfaceUnavailable, choose, pin_problems
 from covey.discovery.reach import source_towards
-from covey.errors import InterfaceError, ResourceError
+from covey.errors import ResourceError
 from covey.system.datagrams import join_group
 from covey.system.interface import Flag, Interface
 from covey.system.interfaces import list_interfaces, zone_of
-from covey.system.ip_state import configured_broadcasts
 from covey.system.limits import file_limit
 from covey.system.neighbours import neighbour_tables
 from covey.transports.lookup import lookup
@@ -37,12 +36,13 @@ _MAX_OWNERS = 8
 def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFacts:  # noqa: B008 - a frozen value
     """Collect all facts that need no network traffic, which excludes name resolution. Blocks briefly."""
     rows = list_interfaces()
+    candidates = choose(rows, pins)
+    problems = pin_problems(candidates, pins)
+    has_mistake = any(not isinstance(problem, InterfaceUnavailable) for problem in problems)
     selection_error = ""
-    try:
-        candidates = choose(rows, pins)
-    except InterfaceError as error:
+    if has_mistake or (problems and not any(candidate.is_used for candidate in candidates)):
         candidates = choose(rows)
-        selection_error = str(error)
+        selection_error = str(problems[0])
     used = [candidate.interface for candidate in candidates if candidate.is_used]
     up = [row for row in rows if row.has(Flag.UP)]
     tipc = probe_tipc()
@@ -60,7 +60,6 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
         has_multicast_route=bool(source_towards((socket.AF_INET, (MULTICAST_V4, PORT)))),
         multicast_interface=egress_interface(MULTICAST_V4) or "",
         arp_ignore=_arp_ignore(used),
-        broadcasts=configured_broadcasts(),
         host_name=socket.gethostname(),
         has_loopback=any(row.has(Flag.LOOPBACK) and row.has(Flag.UP) for row in rows),
         has_local_address=any(row.address == "127.0.0.1" for row in rows),

@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Self
 
 from covey import timers
-from covey.discovery.interfaces import usable_interfaces
+from covey.discovery.interfaces import check_pins, usable_interfaces
 from covey.discovery.mdns.zone import advertise
 from covey.errors import CoveyError, ProtocolError, ResourceError
 from covey.mesh.port_range import PortRange, read_ports
@@ -206,6 +206,7 @@ def _peer_address(writer: asyncio.StreamWriter) -> str:
 
 def _listen(interfaces: tuple[str, ...], ports: PortRange) -> list[socket.socket]:
     """Return listening sockets that share a port: on the given interfaces or on all."""
+    check_pins(interfaces)
     hosts = list(dict.fromkeys(map(_host_of, usable_interfaces(interfaces)))) if interfaces else [""]
     try:
         return ports.bind(lambda port, _may_reuse: _listen_at(hosts, port))

@@ -11,13 +11,17 @@ import socket
 
 from covey.endpoint import parse_number, split_endpoint
 from covey.errors import EndpointError
-from covey.system.interface import Interface
-from covey.system.interfaces import interface_addresses
+from covey.system.interface import Flag, Interface
+from covey.system.interfaces import interface_addresses, list_interfaces
 from covey.values import Value
 
 DEFAULT_GROUP = "239.192.0.1"
 """The group used when an endpoint names none, as in OpenPGM."""
 _MAX_GROUPS = 20
+
+
+class InterfaceNotReady(EndpointError):
+    """The named interface exists, but is down or has no address that can be used yet."""
 
 
 class MulticastAddress(Value):
@@ -131,6 +135,8 @@ def resolve_endpoint(endpoint: str) -> MulticastEndpoint:
         raise EndpointError(endpoint, "PGM endpoints look like epgm://INTERFACE;GROUP:PORT or pgm://...")
     address = parse_multicast(endpoint)
     interface = resolve_interface(endpoint, address.interface, address.send_group, address.port)
+    if not interface.has(Flag.UP):
+        raise InterfaceNotReady(endpoint, f"interface {interface.name!r} is down")
     return MulticastEndpoint(f"{scheme}://{address}", address, interface, scheme == "pgm")
 
 
@@ -160,14 +166,15 @@ def resolve_interface(endpoint: str, wanted: str, group: str, port: int) -> Inte
     """
     is_ipv6 = ":" in group
     wanted = wanted.strip("[]") or _address_on_route(endpoint, group, port)
-    rows = [interface for interface in interface_addresses() if (":" in interface.address) is is_ipv6]
+    rows = [row for row in interface_addresses() if (":" in row.address) is is_ipv6]
     for row in rows:
-        if _matches(wanted, row):
+        if _matches(wanted, row) and not row.is_tentative:
             return row
     kind = "IPv6" if is_ipv6 else "IPv4"
     known = ", ".join(f"{row.name} ({row.address.partition('%')[0]})" for row in rows) or "none"
-    if interface_addresses(wanted):
-        raise EndpointError(endpoint, f"interface {wanted!r} has no {kind} address; available: {known}")
+    is_tentative = any(_matches(wanted, row) for row in rows)
+    if is_tentative or any(row.name == wanted for row in list_interfaces()):
+        raise InterfaceNotReady(endpoint, f"interface {wanted!r} has no {kind} address; available: {known}")
     raise EndpointError(
         endpoint, f"no interface has the name {wanted!r} or that {kind} address; available: {known}"
     )

@@ -57,7 +57,7 @@ class InterfaceTracker:
         if not self._is_down:
             _logger.warning("%s waits for interface %s: %s", self._endpoint.text, self.interface.name, reason)
         self._is_down = True
-        self._watch.repeat()  # There is no notification when a route is added.
+        self._watch.repeat()  # There is no notification when a group's route is added.
 
     def _is_current(self, interface: Interface) -> bool:
         return (interface.index, interface.address) == (self.interface.index, self.interface.address)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from covey.errors import EndpointError
 from covey.transports.link import (
@@ -17,10 +18,11 @@ from covey.transports.pgm.events import Event, SourceJoined, SourceLeft
 from covey.transports.pgm.events import LostPackets as PgmLost
 from covey.transports.transport import GroupLink, StreamOptions
 
-from .endpoint import parse_multicast, resolve_endpoint
+from .endpoint import InterfaceNotReady, parse_multicast, resolve_endpoint
 from .pgm_receiver import PgmReceiverLink
 from .pgm_sender import PgmSenderLink
-from .settings import check_parity
+from .settings import check_parity, sender_settings
+from .waiting import WaitingLink
 
 
 def open_sender(endpoint: str, options: StreamOptions, owner: LinkOwner) -> PgmSenderLink:
@@ -70,21 +72,33 @@ class PgmTransport:
         *,
         for_bind: bool,
     ) -> GroupLink:
-        """Return a started link.
+        """Return a started link, which waits if its interface is down or has no address yet.
 
         Raises:
             ResourceError: a socket cannot be opened, for example a raw socket for `pgm://` without privileges.
         """
         check_parity(options)
-        if settings.connection.socket_type in _SENDERS:
-            return open_sender(endpoint, options, owner)
+        is_sender = settings.connection.socket_type in _SENDERS
 
         def report(event: Event) -> None:
             link_report = _report(event)
             if link_report is not None and settings.report is not None:
                 settings.report(endpoint, link_report)
 
-        return open_receiver(endpoint, options, owner, report)
+        def open_link(owner: LinkOwner) -> GroupLink:
+            if is_sender:
+                return open_sender(endpoint, options, owner)
+            return open_receiver(endpoint, options, owner, report)
+
+        with suppress(InterfaceNotReady):
+            return open_link(owner)
+        if is_sender:  # Invalid options must raise their error now.
+            sender_settings(
+                options, is_ipv6=parse_multicast(endpoint).is_ipv6, raw=endpoint.startswith("pgm:")
+            )
+        link = WaitingLink(endpoint, owner, open_link)
+        link.start()
+        return link
 
 
 def _report(event: Event) -> LinkReport | None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from math import inf
 
 from covey.messaging.pipe import Pipe
 from covey.system.interface import Interface
-from covey.system.interfaces import interface_addresses, is_wireless
+from covey.system.interfaces import is_wireless, list_interfaces
 
 from ..host import TopicHost
 from ..publishing.progress import backlog_of, delivered_by
@@ -61,8 +61,7 @@ class Eligibility:
         self._host = host
         self._candidates: defaultdict[TopicSubscriber, _Candidate] = defaultdict(_Candidate)
         self._interfaces: list[Interface] = []
-        self._is_wifi: dict[Interface, bool | None] = {}
-        self._listed_at = -inf
+        self._snapshot: Sequence[Interface] = ()
 
     def review(self) -> None:
         """Look at the connections of the subscribers that no feed has admitted."""
@@ -85,7 +84,7 @@ class Eligibility:
             behind: the members of the feeds that do not keep up.
             now: monotonic seconds.
         """
-        links = self._permitted(subscribers, now)
+        links = self._permitted(subscribers)
         slow = set[TopicSubscriber]()
         for subscriber in links:
             if subscriber in behind or not self._candidates[subscriber].keeps_up:
@@ -111,14 +110,11 @@ class Eligibility:
                 self.explain(subscriber, Failure.SLOW.value)
         return eligible
 
-    def _permitted(
-        self, subscribers: Iterable[TopicSubscriber], now: float
-    ) -> dict[TopicSubscriber, Interface]:
-        if now > self._listed_at + tuning.INTERFACES_MAX_AGE:
-            with suppress(OSError):  # The process is out of file descriptors.
-                self._interfaces = interface_addresses()
-                self._is_wifi = {}
-                self._listed_at = now
+    def _permitted(self, subscribers: Iterable[TopicSubscriber]) -> dict[TopicSubscriber, Interface]:
+        with suppress(OSError):  # The process is out of file descriptors.
+            if (snapshot := list_interfaces()) is not self._snapshot:
+                self._snapshot = snapshot
+                self._interfaces = [row for row in snapshot if row.address]
         links = {}
         objections = dict[Interface, str]()
         for subscriber in subscribers:
@@ -148,11 +144,11 @@ class Eligibility:
 
     def _wifi_risk(self, link: Interface) -> str:
         """Return why multicast on a link could saturate Wi-Fi; empty if nothing suggests that."""
-        if link not in self._is_wifi:
-            self._is_wifi[link] = is_wireless(link)
-        if self._is_wifi[link] is None:
+        # A subscriber's row may be older than the snapshot, and a bridge can gain a wireless port.
+        is_wifi = is_wireless(next((row for row in self._interfaces if row == link), link))
+        if is_wifi is None:
             return f"the system does not report whether {link.name} is Wi-Fi"
-        if self._is_wifi[link]:
+        if is_wifi:
             return f"{link.name} is Wi-Fi"
         for name, address in self._host.wifi_members():
             if network.is_on_link(address, link, self._interfaces):

@@ -39,8 +39,6 @@ HYSTERESIS = 1.1
 FIRST_RETRY = 1.0
 MAX_RETRY = 60.0
 """A former member gets no offer for a time that doubles between these, because each attempt delays the others."""
-INTERFACES_MAX_AGE = 3.0
-"""How long the list of this machine's interfaces is cached."""
 
 # -- starting a feed (`feeds.py`, `feed.py`)
 

@@ -8,6 +8,9 @@ from ipaddress import IPv4Address, IPv4Network, ip_address
 
 from covey.values import Value
 
+_MAX_NETWORKS = 4096
+"""Parsed networks that are cached. A host has one for each bridge of its containers."""
+
 
 class Flag:
     """Linux interface flags (IFF_*, linux/if.h), as bits."""
@@ -52,17 +55,29 @@ class Interface(Value):
     address: str = ""
     """Numeric, without zone."""
     prefix_length: int = 0
-    kind: str = ""
-    """`bridge`, `veth`, `tun` ...; empty for hardware, and if it was not looked up."""
+    kind: str | None = None
+    """`bridge`, `veth`, `tun` ...; empty for hardware, and None if the system does not report kinds."""
     part_of: str = ""
-    """`bridge`, `bond` or `team` if the interface is enslaved to such a device, which then receives its packets."""
+    """The kind of its master device, if it has one. A `bridge`, `bond` or `team` receives its packets."""
     ports: tuple[str, ...] = ()
     """Names of the interfaces that are enslaved to this one."""
     label: str = ""
     """An alias: `eth0:1` if ifupdown assigned the address to it, `lo` for the loopback of any system, or what Windows
     calls the adapter."""
     has_gateway: bool = False
-    """Whether other networks are reached through it; known on Windows only."""
+    """Whether it has a default route."""
+    has_host_route: bool = False
+    """Whether it has a direct route to a single IPv4 address; known on Linux only."""
+    parent: str = ""
+    """The name of the interface that carries its frames, or of a veth's other end, if this host has that."""
+    is_wifi: bool | None = None
+    """Whether it is Wi-Fi, or is a bridge, bond or VLAN on top of Wi-Fi; None if unknown."""
+    is_tentative: bool = False
+    """Whether the address cannot be used yet, because IPv6 is checking that it is unique."""
+    is_temporary: bool = False
+    """Whether the address will soon expire, as IPv6's privacy addresses do."""
+    configured_broadcast: str = ""
+    """The broadcast address that was configured with the address, and that Zyre uses; empty if unknown."""
 
     def __eq__(self, other: object) -> bool:
         return self._compared == other._compared if isinstance(other, Interface) else NotImplemented
@@ -118,11 +133,16 @@ class Interface(Value):
         return IPv4Address(address) in self.network
 
     @property
+    def is_self_assigned(self) -> bool:
+        """Whether the address is link-local IPv4, which a machine takes if no DHCP server answers."""
+        return self.address.startswith("169.254.")
+
+    @property
     def is_link_local(self) -> bool:
         """Whether the address is link-local IPv6."""
         return self.family == 6 and self.address[:3].lower() in ("fe8", "fe9", "fea", "feb")
 
 
-@lru_cache
+@lru_cache(_MAX_NETWORKS)
 def _network(address: str, prefix_length: int) -> IPv4Network:
     return IPv4Network((address, prefix_length), strict=False)

@@ -1,25 +1,21 @@
 """The network interfaces of this machine, one row per address, in Linux's terms.
 
-Linux reports each interface's type. On macOS and Windows, parts of that are derived from names and addresses.
+Linux reports each interface's kind and its place among the others. macOS and Windows report less.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import socket
 import sys
-from collections.abc import Iterator
-from ipaddress import ip_address
+from collections.abc import Sequence
 
-from .interface import Flag, Hardware, Interface
+from .interface import Flag, Interface
+from .interface_snapshot import current_rows
 from .sockets import open_socket
 
 _DISCARD_PORT = 9
 """Connecting a UDP socket only consults the routing table; nothing is sent to this port."""
-_PEER_TO_PEER = r"(?:awdl|llw|anpi|ap)\d"
-"""Names of macOS' peer-to-peer interfaces, which are reserved for the system."""
-_TUNNEL = r"(?:utun|ipsec|gif|stf)\d"
 
 
 def interface_addresses(name: str = "") -> list[Interface]:
@@ -27,38 +23,28 @@ def interface_addresses(name: str = "") -> list[Interface]:
     return [row for row in list_interfaces() if row.address and name in ("", row.name, row.label)]
 
 
-def list_interfaces() -> list[Interface]:
+def list_interfaces() -> Sequence[Interface]:
     """Return every interface of this host (on Linux, of this network namespace), IPv4 addresses first.
+
+    While a node runs, this is the process's snapshot, and the same object until something changes.
 
     Raises:
         OSError: the system cannot list its interfaces.
     """
-    if sys.platform == "win32":
-        from .windows_interfaces import list_adapters
-
-        return list_adapters()
-    if sys.platform == "linux" or sys.platform == "android":
-        from .linux_interfaces import list_links
-
-        return list_links()
-    return list(_query_getifaddrs())
+    return current_rows()
 
 
 def is_wireless(interface: Interface) -> bool | None:
     """Return whether an interface is Wi-Fi, or is a bridge, bond or VLAN on top of Wi-Fi.
 
-    The answer is None if it is unknown: for tunnels, and on systems other than Linux. A container or virtual machine
-    cannot see its host's Wi-Fi, so COVEY_WIFI declares that all interfaces use it.
+    The answer is None if the system does not say, as for tunnels. A container or virtual machine cannot see its host's
+    Wi-Fi, so COVEY_WIFI declares that all interfaces use it.
     """
     if interface.has(Flag.LOOPBACK):
         return False
     if os.environ.get("COVEY_WIFI", "").lower() not in ("", "0", "no", "false", "off", "n", "f"):
         return True
-    if sys.platform == "linux" or sys.platform == "android":
-        from .linux_interfaces import uses_wifi
-
-        return uses_wifi(interface)
-    return None
+    return interface.is_wifi
 
 
 def zone_of(index: int) -> str:
@@ -83,33 +69,6 @@ def zone_number(zone: str) -> int:
             if row.name == zone:
                 return row.index
         raise
-
-
-def _query_getifaddrs() -> Iterator[Interface]:
-    """Yield the addresses on macOS and BSD."""
-    import ifaddr
-
-    for adapter in sorted(ifaddr.get_adapters(), key=lambda adapter: adapter.index or 0):
-        for entry in sorted(adapter.ips, key=lambda entry: entry.is_IPv6):
-            version, address = (4, entry.ip) if isinstance(entry.ip, str) else (6, entry.ip[0])
-            yield _interface(adapter.name, adapter.index or 0, version, address, entry.network_prefix)
-
-
-def _interface(name: str, index: int, family: int, address: str, prefix_length: int) -> Interface:
-    """Build an `Interface`, inferring its flags and hardware type from its name and address."""
-    flags = Flag.MULTICAST | Flag.BROADCAST
-    hardware = Hardware.ETHERNET
-    label = ""
-    if ip_address(address).is_loopback:
-        flags = Flag.MULTICAST | Flag.LOOPBACK
-        hardware = Hardware.LOOPBACK
-        label = "lo"
-    elif re.match(_PEER_TO_PEER, name):
-        flags = 0
-    elif re.match(_TUNNEL, name):
-        hardware = Hardware.TUNNEL
-    flags |= Flag.UP | Flag.RUNNING
-    return Interface(name, index, flags, hardware, family, address, prefix_length, label=label)
 
 
 def route_source(host: str) -> str | None:

@@ -1,39 +1,40 @@
-"""Lists Linux network interfaces over netlink, or through ioctls in a sandbox that forbids netlink."""
+"""Lists and follows Linux's network interfaces over netlink. In a sandbox that forbids it, ioctls list them."""
 
 from __future__ import annotations
 
 import array
+import errno
 import fcntl
-import os
 import socket
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from struct import Struct, calcsize
 
 from covey.errors import ProtocolError
-from covey.values import Value
 
 from .interface import Hardware, Interface
-from .netlink import RTM_GETADDR, RTM_GETLINK, attributes, dump
+from .linux_devices import Address, Device, decode_address, decode_device, describe, is_radio
+from .linux_routes import RoutedInterfaces, is_relevant, routed_interfaces
+from .netlink import (
+    NLMSG_OVERRUN,
+    RECEIVE_SIZE,
+    RTM_DELADDR,
+    RTM_DELLINK,
+    RTM_DELROUTE,
+    RTM_GETADDR,
+    RTM_GETLINK,
+    RTM_NEWADDR,
+    RTM_NEWLINK,
+    RTM_NEWROUTE,
+    dump_messages,
+    messages,
+)
 
 assert sys.platform != "win32"
 
-_LINK_HEAD = Struct("=2xHiH6x")
-"""Hardware type, interface index and flags (ifinfomsg, rtnetlink(7))."""
-_ADDRESS_HEAD = Struct("=BB2xI")
-"""Family, prefix length and interface index (ifaddrmsg)."""
-_IFLA_NAME = 3
-_IFLA_MASTER = 10
-_IFLA_LINKINFO = 18
-_IFLA_INFO_KIND = 1
-_IFLA_INFO_SLAVE_KIND = 4
-_IFLA_LINK = 5
-_IFLA_LINK_NETNSID = 37
-_IFA_ADDRESS = 1
-_IFA_LOCAL = 2
-_IFA_LABEL = 3
-_TRIVIAL_LINK_COUNT = 2
-"""With only loopback and one NIC there is nothing to choose from, so interface kinds are not looked up."""
+_MESSAGES_PER_STEP = 32
+"""Messages that are decoded before the event loop may do other work. Each takes about 30 microseconds."""
 
 _SIOCGIFCONF = 0x8912
 _SIOCGIFFLAGS = 0x8913
@@ -49,81 +50,166 @@ _IFCONF = Struct("@iP")
 """Length and address of a list of requests (`struct ifconf`)."""
 _MAX_LISTED = 4096
 _IPV6_ADDRESSES = "/proc/net/if_inet6"
-_SYSFS = "/sys/class/net"
-_VIRTUAL_LINKS = ("veth", "netkit", "dummy")
-_AGGREGATES = ("bridge", "bond", "team")
-
-
-class Device(Value):
-    """A network device and its place in a stack of devices, such as a VLAN on a bond of two cards."""
-
-    name: str
-    index: int
-    kind: str = ""
-    """`bridge`, `vlan`, `veth` ...; empty for hardware."""
-    master: int = 0
-    """Index of the bridge or bond that it is a port of; 0 if none."""
-    parent: int = 0
-    """Index of the device that carries its frames; 0 if none, or if that is in another network namespace."""
 
 
 def list_links() -> list[Interface]:
     """Return every interface of this network namespace, IPv4 addresses first."""
+    contents = _Contents()
     try:
-        return _query_netlink()
+        for _ in contents.load():
+            pass
+        return contents.rows()
     except (OSError, ProtocolError):
         return sorted(_query_ioctls(), key=lambda row: (row.index, row.family))
 
 
-def _query_netlink() -> list[Interface]:
-    addresses: dict[int, list[tuple[int, str, int, str]]] = {}
-    for body in dump(RTM_GETADDR):
-        family, prefix, index = _ADDRESS_HEAD.unpack_from(body)
-        if family in (socket.AF_INET, socket.AF_INET6):
-            attrs = attributes(body[_ADDRESS_HEAD.size :])
-            address = socket.inet_ntop(family, attrs.get(_IFA_LOCAL) or attrs[_IFA_ADDRESS])
-            version = 4 if family == socket.AF_INET else 6
-            addresses.setdefault(index, []).append((version, address, prefix, _text(attrs, _IFA_LABEL)))
-    links = {}
-    for body in dump(RTM_GETLINK):
-        hardware, index, flags = _LINK_HEAD.unpack_from(body)
-        links[index] = hardware, flags, attributes(body[_LINK_HEAD.size :])
-    names = {index: _text(attrs, _IFLA_NAME) for index, (_, _, attrs) in links.items()}
-    ports: dict[int, list[str]] = {}
-    for index, (_, _, attrs) in links.items():
-        ports.setdefault(_number(attrs, _IFLA_MASTER), []).append(names[index])
-    rows = []
-    for index, (hardware, flags, attrs) in links.items():
-        info = attributes(attrs.get(_IFLA_LINKINFO, b"")) if len(links) > _TRIVIAL_LINK_COUNT else {}
-        for version, address, prefix, label in sorted(addresses.get(index, [(4, "", 0, "")]), key=_family):
-            rows.append(
-                Interface(
-                    names[index],
-                    index,
-                    flags,
-                    hardware,
-                    version,
-                    address,
-                    prefix,
-                    kind=_text(info, _IFLA_INFO_KIND),
-                    part_of=_text(info, _IFLA_INFO_SLAVE_KIND),
-                    ports=tuple(ports.get(index, ())),
-                    label=label,
-                )
-            )
-    return rows
+class _Contents:
+    """A copy of the kernel's devices, addresses and routes."""
+
+    def __init__(self) -> None:
+        self.is_complete = True
+        """False if messages were lost, so that it must be loaded again."""
+        self._devices: dict[int, Device] = {}
+        self._addresses: dict[object, Address] = {}
+        self._routes: dict[int, RoutedInterfaces] = {}
+        """By address family. Outdated ones are removed, and read again when they are needed."""
+
+    def load(self) -> Iterator[None]:
+        """Read the devices and addresses, and yield after each step."""
+        for request in (RTM_GETLINK, RTM_GETADDR):
+            for count, (kind, body) in enumerate(dump_messages(request), 1):
+                self.apply(kind, body)
+                if count % _MESSAGES_PER_STEP == 0:
+                    yield
+
+    def apply(self, kind: int, body: bytes) -> bool:
+        """Apply a message of the kernel, and return whether it may have changed a row."""
+        if kind == NLMSG_OVERRUN:
+            self.is_complete = False
+        elif kind in (RTM_NEWLINK, RTM_DELLINK) and (device := decode_device(body)):
+            if kind == RTM_NEWLINK:
+                self._devices[device.index] = device
+            else:
+                self._devices.pop(device.index, None)
+            self._doubt_routes(device.index)
+            return True
+        elif kind in (RTM_NEWADDR, RTM_DELADDR) and (address := decode_address(body)):
+            if kind == RTM_NEWADDR:
+                self._addresses[address.key] = address
+            else:
+                self._addresses.pop(address.key, None)
+            self._doubt_routes(address.index)
+            return True
+        elif kind in (RTM_NEWROUTE, RTM_DELROUTE) and is_relevant(body):
+            self._routes.pop(body[0], None)
+            return True
+        return False
+
+    def _doubt_routes(self, index: int) -> None:
+        """Forget the routes that involve a changed device, because the kernel removes them without a notification."""
+        for family, routed in list(self._routes.items()):
+            if index in routed.default or index in routed.to_hosts:
+                del self._routes[family]
+
+    def rows(self) -> list[Interface]:
+        for family in (socket.AF_INET, socket.AF_INET6):
+            if family not in self._routes:
+                self._routes[family] = routed_interfaces(family)
+        ipv4 = self._routes[socket.AF_INET]
+        ipv6 = self._routes[socket.AF_INET6]
+        return describe(self._devices, self._addresses.values(), ipv4.default | ipv6.default, ipv4.to_hosts)
 
 
-def _family(row: tuple[int, str, int, str]) -> int:
-    return row[0]
+class LinkTable:
+    """Implements `InterfaceTable` by applying the kernel's notifications, so a change needs no new list of all devices.
 
+    Args:
+        notifications: the result of `netlink.subscribe`.
+    """
 
-def _number(attrs: dict[int, bytes], kind: int) -> int:
-    return int.from_bytes(attrs.get(kind, b""), sys.byteorder)
+    def __init__(self, notifications: socket.socket) -> None:
+        self.version = 0
+        self._socket = notifications
+        self._contents = _Contents()
+        self._contents.is_complete = False
+        self._loading: Iterator[None] | None = None
+        self._loads = 0
+        self._rows: tuple[Interface, ...] | None = None
 
+    def rows(self) -> tuple[Interface, ...]:
+        """Return the current rows. Raises OSError if they cannot be read."""
+        loads = self._loads
+        try:
+            # While devices come and go, no load may ever be complete, so one has to do.
+            while self._advance() and self._loads == loads:
+                pass
+            if self._rows is None:
+                self._rows = tuple(self._contents.rows())
+        except (OSError, ProtocolError):  # A sandbox may permit notifications, but no requests.
+            return tuple(list_links())
+        return self._rows
 
-def _text(attrs: dict[int, bytes], kind: int) -> str:
-    return attrs.get(kind, b"").rstrip(b"\0").decode("ascii", "replace")
+    def step(self, *, may_ask: bool) -> bool:
+        """Do about a millisecond of work towards the current state, and return whether more may remain."""
+        if self._contents.is_complete:
+            return self._receive()
+        with suppress(OSError, ProtocolError):
+            if may_ask:
+                return self._advance()
+        # The subscribers will call `rows`, which tries again.
+        self._loading = None
+        self._discard_notifications()
+        self._changed()
+        return False
+
+    def _advance(self) -> bool:
+        if self._contents.is_complete:
+            return self._receive()
+        loading = self._loading or self._load()
+        self._loading = None
+        with suppress(StopIteration):
+            next(loading)
+            self._loading = loading
+        return True
+
+    def _load(self) -> Iterator[None]:
+        """Replace the contents. Notifications wait meanwhile, and are then applied in their order."""
+        self._discard_notifications()
+        contents = _Contents()
+        yield from contents.load()
+        self._contents = contents
+        if self._loads:
+            self._changed()
+        self._loads += 1
+
+    def _discard_notifications(self) -> None:
+        while self._next_notification() is not None:
+            self._changed()
+
+    def _receive(self) -> bool:
+        for _ in range(_MESSAGES_PER_STEP):
+            if (datagram := self._next_notification()) is None:
+                return not self._contents.is_complete
+            try:
+                for kind, body in messages(datagram):
+                    if self._contents.apply(kind, body):
+                        self._changed()
+            except ProtocolError:
+                self._contents.is_complete = False
+        return True
+
+    def _next_notification(self) -> bytes | None:
+        try:
+            return self._socket.recv(RECEIVE_SIZE)
+        except BlockingIOError:
+            return None
+        except OSError as error:
+            self._contents.is_complete = False
+            return b"" if error.errno == errno.ENOBUFS else None
+
+    def _changed(self) -> None:
+        self._rows = None
+        self.version += 1
 
 
 def _query_ioctls() -> Iterator[Interface]:
@@ -161,62 +247,14 @@ def _interface(sock: socket.socket, label: str, family: int, address: str, prefi
     except OSError:  # Android hides this from all programs
         hardware = Hardware.ETHERNET
     index = socket.if_nametoindex(name)
-    return Interface(name, index, flags, hardware, family, address, prefix_length, label=label)
-
-
-def list_devices() -> list[Device]:
-    """Return the devices of this network namespace. Raises OSError or ProtocolError if netlink fails."""
-    devices = []
-    for body in dump(RTM_GETLINK):
-        index = _LINK_HEAD.unpack_from(body)[1]
-        attrs = attributes(body[_LINK_HEAD.size :])
-        kind = _text(attributes(attrs.get(_IFLA_LINKINFO, b"")), _IFLA_INFO_KIND)
-        has_parent = _IFLA_LINK_NETNSID not in attrs and kind not in _VIRTUAL_LINKS
-        parent = _number(attrs, _IFLA_LINK) if has_parent else 0
-        devices.append(Device(_text(attrs, _IFLA_NAME), index, kind, _number(attrs, _IFLA_MASTER), parent))
-    return devices
-
-
-def uses_wifi(interface: Interface) -> bool | None:
-    """Return whether an interface or any device below it is Wi-Fi; None if unknown."""
-    try:
-        devices = list_devices()
-    except (OSError, ProtocolError):
-        devices = []
-    unlisted = Device(interface.name, interface.index)
-    device = next((listed for listed in devices if listed.index == interface.index), unlisted)
-    return _uses_wifi(device, devices)
-
-
-def _uses_wifi(device: Device, devices: list[Device]) -> bool | None:
-    in_sysfs = _is_wifi_in_sysfs(device)
-    if in_sysfs:
-        return True
-    others = [other for other in devices if other is not device]
-    # A tap device in a bridge leads to a virtual machine. On its own it is a VPN over an unknown network.
-    ports = [other for other in others if other.master == device.index and other.kind != "tun"]
-    below = ports + [other for other in others if other.index == device.parent]
-    if below or device.kind in _AGGREGATES:
-        answers = {_uses_wifi(lower, others) for lower in below}
-        if True in answers:
-            return True
-        return None if None in answers else False
-    if device.kind:
-        return False if device.kind in _VIRTUAL_LINKS else None
-    if in_sysfs is None and device.name.startswith("wl"):
-        return True
-    return in_sysfs
-
-
-def _is_wifi_in_sysfs(device: Device) -> bool | None:
-    """Return None if sysfs does not describe the device: it shows the network namespace that mounted it."""
-    folder = f"{_SYSFS}/{device.name}"
-    try:
-        entries = os.listdir(folder)
-        if "ifindex" in entries:
-            with open(f"{folder}/ifindex", encoding="ascii") as index:
-                if index.read().strip() != str(device.index):
-                    return None
-    except OSError:
-        return None
-    return "phy80211" in entries or "wireless" in entries
+    return Interface(
+        name,
+        index,
+        flags,
+        hardware,
+        family,
+        address,
+        prefix_length,
+        label=label,
+        is_wifi=is_radio(name, index),
+    )

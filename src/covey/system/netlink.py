@@ -14,7 +14,6 @@ All integers are in host byte order. Source: linux/netlink.h.
 
 from __future__ import annotations
 
-import logging
 import os
 import socket
 import sys
@@ -37,24 +36,23 @@ RTM_NEWADDR = 20
 RTM_DELADDR = 21
 RTM_GETADDR = 22
 RTM_NEWROUTE = 24
+RTM_DELROUTE = 25
 RTM_GETROUTE = 26
 NLMSG_ERROR = 2
 NLMSG_DONE = 3
+NLMSG_OVERRUN = 4
 NLM_F_REQUEST = 0x1
 NLM_F_DUMP = 0x300
+_NLM_F_DUMP_INTR = 0x10
 RTA_DST = 1
 RTA_SRC = 2
 RTA_OIF = 4
 RTA_GATEWAY = 5
-_GROUPS = 0x1 | 0x10 | 0x100
-"""RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR."""
-_AF_BRIDGE = 7
-_CHANGES = (RTM_NEWLINK, RTM_DELLINK, RTM_NEWADDR, RTM_DELADDR)
+_GROUPS = 0x1 | 0x10 | 0x40 | 0x100 | 0x400
+"""RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV4_ROUTE, RTMGRP_IPV6_IFADDR, RTMGRP_IPV6_ROUTE."""
 RECEIVE_SIZE = 65_536
 """Receive buffer size in bytes; the kernel's datagrams are shorter."""
 _NETLINK_ROUTE = 0
-
-_logger = logging.getLogger(__name__)
 
 
 def attributes(data: bytes) -> dict[int, bytes]:
@@ -64,15 +62,18 @@ def attributes(data: bytes) -> dict[int, bytes]:
         ProtocolError: a length is invalid.
     """
     found: dict[int, bytes] = {}
+    # A host with many containers has tens of thousands of attributes, so this loop avoids lookups and calls.
+    unpack = ATTRIBUTE.unpack_from
+    head = ATTRIBUTE.size
+    size = len(data)
     offset = 0
-    while offset + ATTRIBUTE.size <= len(data):
-        length, kind = ATTRIBUTE.unpack_from(data, offset)
-        if length < ATTRIBUTE.size or offset + length > len(data):
-            raise ProtocolError(
-                f"invalid netlink attribute length {length} at offset {offset} of {len(data)}"
-            )
-        found[kind & _TYPE_MASK] = data[offset + ATTRIBUTE.size : offset + length]
-        offset += _padded(length)
+    while offset + head <= size:
+        length, kind = unpack(data, offset)
+        end = offset + length
+        if length < head or end > size:
+            raise ProtocolError(f"invalid netlink attribute length {length} at offset {offset} of {size}")
+        found[kind & _TYPE_MASK] = data[offset + head : end]
+        offset = (end + 3) & ~3
     return found
 
 
@@ -92,14 +93,9 @@ def _padded(length: int) -> int:
     return (length + 3) & ~3
 
 
-def is_change_notification(data: bytes) -> bool:
-    """Whether a notification is about an interface or an address; True also if it cannot be read."""
-    try:
-        # A bridge reports its ports a second time, with its own address family.
-        return any(kind in _CHANGES and body[:1] != bytes([_AF_BRIDGE]) for kind, body in messages(data))
-    except ProtocolError as error:
-        _logger.debug("unreadable notification from the kernel: %s", error)
-        return True
+def integer(fields: dict[int, bytes], kind: int) -> int:
+    """Return an attribute as an unsigned number; 0 if it is missing."""
+    return int.from_bytes(fields.get(kind, b""), sys.byteorder)
 
 
 def subscribe() -> socket.socket:
@@ -122,18 +118,31 @@ def dump(request_type: int, request: bytes = bytes(16), protocol: int = _NETLINK
         OSError: the request failed.
         ProtocolError: the response is malformed.
     """
-    found: list[bytes] = []
+    return [body for kind, body in dump_messages(request_type, request, protocol) if kind != NLMSG_OVERRUN]
+
+
+def dump_messages(
+    request_type: int, request: bytes = bytes(16), protocol: int = _NETLINK_ROUTE
+) -> Iterator[tuple[int, bytes]]:
+    """Yield type and body of each message of a `dump` as it is read.
+
+    An empty `NLMSG_OVERRUN` says that the kernel's list changed meanwhile, so that entries may be missing.
+    """
     with _open(protocol) as kernel:
         header = HEADER.pack(HEADER.size + len(request), request_type, NLM_F_REQUEST | NLM_F_DUMP, 1, 0)
         kernel.sendto(header + request, (0, 0))
         while True:
-            for kind, body in messages(kernel.recv(RECEIVE_SIZE)):
+            datagram = kernel.recv(RECEIVE_SIZE)
+            _, _, flags, _, _ = HEADER.unpack_from(datagram)
+            if flags & _NLM_F_DUMP_INTR:
+                yield NLMSG_OVERRUN, b""
+            for kind, body in messages(datagram):
                 if kind == NLMSG_ERROR:
                     number = -int.from_bytes(body[:4], sys.byteorder, signed=True)
                     raise OSError(number, os.strerror(number))
                 if kind == NLMSG_DONE:
-                    return found
-                found.append(body)
+                    return
+                yield kind, body
 
 
 def _open(protocol: int = _NETLINK_ROUTE) -> socket.socket:

@@ -1,6 +1,6 @@
 """Lists Windows network interfaces (GetAdaptersAddresses, iphlpapi.h).
 
-ifaddr reports neither the state nor the type of an adapter.
+netifaces reports neither the state nor the type of an adapter.
 """
 
 from __future__ import annotations
@@ -40,6 +40,8 @@ _NO_MULTICAST = 0x10
 _UP = 1
 _HARDWARE = {23: Hardware.PPP, 24: Hardware.LOOPBACK, 131: Hardware.TUNNEL}
 """By interface type (IF_TYPE_*); the others are treated as Ethernet."""
+_WIFI = 71
+"""IF_TYPE_IEEE80211. Other types prove nothing, because a virtual switch on top of Wi-Fi claims to be Ethernet."""
 _TUNNEL = re.compile(r"tunnel|\btap\b|\bvpn\b|wintun|zerotier|anyconnect|\bwan miniport", re.I)
 """Substrings in the names or descriptions of tunnels, many of which claim to be Ethernet."""
 _PEER_TO_PEER = "Wi-Fi Direct"
@@ -141,8 +143,18 @@ def _rows(adapter: Any) -> list[Interface]:
     index = adapter.index or adapter.index6
     found = sorted(_addresses(adapter.addresses)) or [(4, "", 0)]
     has_gateway = bool(adapter.gateways)
+    is_wifi = True if adapter.type == _WIFI else None
     return [
-        Interface(adapter.name, index, flags, hardware, *address, label=label, has_gateway=has_gateway)
+        Interface(
+            adapter.name,
+            index,
+            flags,
+            hardware,
+            *address,
+            label=label,
+            has_gateway=has_gateway,
+            is_wifi=is_wifi,
+        )
         for address in found
     ]
 

@@ -238,8 +238,8 @@ async def test_interfaces_are_watched_once_there_are_descriptors(
     loopback: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with beacon(SightingLog(), loopback) as service:
-        for name in ("subscribe", "list_interfaces"):
-            monkeypatch.setattr(f"covey.system.interface_watch.{name}", Mock(side_effect=OSError(24, "")))
+        for name in ("subscribe", "read_interfaces"):
+            monkeypatch.setattr(f"covey.system.interface_snapshot.{name}", Mock(side_effect=OSError(24, "")))
         service._watch_host()
         assert service._watch is None
         later = service._watch_later.handle

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import sys
+from itertools import combinations
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,9 @@ import pytest
 from covey.mesh.connections.addresses import OwnAddresses
 from covey.security.secret import Secret
 from tests.conftest import LanFactory
+from tests.lan.program import ProgramFailed
 from tests.mesh.conftest import RemoteFactory, remote
+from tests.tools.cli import covey_command
 
 __all__ = ["remote"]
 
@@ -110,15 +113,50 @@ async def test_our_mdns_name_resolves_to_a_reachable_address(lan: LanFactory) ->
         assert OwnAddresses().towards(other.name) == one.address
 
 
-async def test_a_link_without_broadcast_is_used_when_asked_for(
-    remote: RemoteFactory, lan: LanFactory
-) -> None:
+@pytest.mark.parametrize("prefix", [31, 32])
+@pytest.mark.parametrize("pins", [[], ["interface=eth0"]])
+async def test_a_link_without_broadcast_is_used(remote: RemoteFactory, lan: LanFactory, prefix, pins) -> None:
     for number, host in enumerate(hosts := lan(2).hosts, 2):
-        host.change_address(f"10.77.0.{number}/31")
-    options = ["mesh=lab", "discover=beacon", "interface=eth0"]
+        host.change_address(f"10.77.0.{number}/{prefix}")
+        host.shell("ip -6 addr flush dev eth0")
+    options = ["mesh=lab", "discover=beacon", *pins]
     a, b = [await remote(name, host, *options) for name, host in zip("ab", hosts, strict=True)]
     await a.wait_event("Entered", name="b")
     await b.wait_event("Entered", name="a")
+
+
+@pytest.mark.parametrize("pins", [[], ["--interface", "eth1", "--interface", "eth2"]])
+async def test_machines_on_several_link_local_networks_all_meet(lan: LanFactory, pins) -> None:
+    hosts = lan(3).hosts
+    for host in hosts:
+        host.remove_interface("eth0")
+    for cable, ends in enumerate(combinations(range(3), 2)):
+        for end in ends:
+            name = f"eth{len(hosts[end].links) + 1}"
+            hosts[end].add_interface(name, f"169.254.{cable + 1}.{end + 1}/16", network=f"cable{cable}")
+    agents = [await host.start(covey_command("agent", "--json", *pins)) for host in hosts]
+    for agent in agents:
+        await agent.read_json(event="entered")
+        await agent.read_json(event="entered")
+
+
+@pytest.mark.parametrize("is_down_at_first", [False, True])
+async def test_a_named_interface_works_while_another_is_down_or_gone(
+    lan: LanFactory, is_down_at_first
+) -> None:
+    robot, desk = lan(2).hosts
+    robot.add_interface("wlan0", "10.78.0.1/24", network="air")
+    if is_down_at_first:
+        robot.shell("ip link set wlan0 down")
+    agent = await robot.start(covey_command("agent", "--json", "--interface", "eth0", "--interface", "wlan0"))
+    await agent.read_json(event="started")
+    if not is_down_at_first:
+        robot.remove_interface("wlan0")
+    robot.change_address("10.77.0.9/24")
+    newcomer = await desk.start(covey_command("agent", "--json"))
+    assert "10.77.0.9" in (await newcomer.read_json(event="entered"))["endpoint"]
+    with pytest.raises(ProgramFailed, match="'wlna0': no such interface"):
+        await robot.run(covey_command("peers", "--interface", "eth0", "--interface", "wlna0"))
 
 
 async def test_every_interface_is_listed_with_a_reason(lan: LanFactory) -> None:
@@ -138,7 +176,7 @@ async def test_every_interface_is_listed_with_a_reason(lan: LanFactory) -> None:
     assert listed["lo"] == (False, "is the loopback, used only when selected")
     assert listed["docker0"] == (False, "belongs to containers or virtual machines")
     assert listed["office"] == (True, "is up and can broadcast")
-    assert listed["eth7"] == (False, "cannot broadcast (its network is a /31)")
+    assert listed["eth7"] == (True, "is up and can multicast")
     done = await host.run([sys.executable, "-m", "covey", "interfaces", "--json", "--interface", "docker0"])
     used = {row["name"] for row in map(json.loads, done.output.splitlines()) if row["used"]}
     assert used == {"docker0"}

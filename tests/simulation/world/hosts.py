@@ -83,7 +83,15 @@ class Interface:
             hardware = system.Hardware.ETHERNET
             prefix_length = 24
         return system.Interface(
-            self.name, self.index, flags, hardware, 4, self.address, prefix_length, label=self.name
+            self.name,
+            self.index,
+            flags,
+            hardware,
+            4,
+            self.address,
+            prefix_length,
+            label=self.name,
+            is_wifi=self.is_wifi,
         )
 
 

@@ -25,7 +25,7 @@ from covey.mesh.topics import subscription
 from covey.mesh.trust import directory_watch
 from covey.security import sodium
 from covey.security.trust import node_ids
-from covey.system import descriptors, linux_interfaces, sockets, threads
+from covey.system import descriptors, interface_snapshot, linux_interfaces, sockets, threads
 from covey.transports import lookup
 from covey.transports.multicast import acceleration
 
@@ -191,15 +191,32 @@ def _replace_sockets(patches, loop):
     patches.set(directory_watch, "_inotify", lambda _: -1)
 
 
+def _describe(host):
+    return [one.describe() for one in (host.loopback, *host.interfaces)]
+
+
+class _LinkTable:
+    """Asks the host, whose netlink socket only reports that something has changed."""
+
+    def __init__(self, notifications):
+        self.version = 0
+        self._socket = notifications
+
+    def rows(self):
+        return tuple(_describe(self._socket.host))
+
+    def step(self, *, may_ask):
+        if self._socket.is_readable():
+            self._socket.recv(0)
+            self.version += 1
+        return False
+
+
 def _replace_names(patches, world):
     def interface(key):
         if (found := _process().host.find_interface(key)) is None:
             raise failure(errno.ENODEV)
         return found
-
-    def list_links():
-        host = _process().host
-        return [one.describe() for one in (host.loopback, *host.interfaces)]
 
     def getaddrinfo(host, port, family=0, type=0, proto=0, flags=0):
         if host in world.hosts:
@@ -217,8 +234,11 @@ def _replace_names(patches, world):
     patches.set(socket, "if_nametoindex", lambda name: interface(name).index)
     patches.set(socket, "if_indextoname", lambda index: interface(index).name)
     patches.set(lookup, "_lookups", type(lookup._lookups)())
-    patches.replace(linux_interfaces, "list_links", list_links)
-    patches.replace(linux_interfaces, "uses_wifi", lambda row: interface(row.index).is_wifi)
+    patches.replace(linux_interfaces, "list_links", lambda: _describe(_process().host))
+    patches.replace(linux_interfaces, "LinkTable", _LinkTable)
+    # Each simulated process has a snapshot of its own.
+    patches.set(interface_snapshot, "_snapshots", {})
+    patches.set(interface_snapshot, "_current_namespace", PROCESS.get)
     patches.replace(node_ids, "machine_mark", machine_mark)
 
 

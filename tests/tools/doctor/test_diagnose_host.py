@@ -182,8 +182,8 @@ def test_interface_settings_are_checked() -> None:
     assert verdicts(candidates=(ETHERNET, bridge)) == [("interface", Verdict.FAULT)]
     assert verdicts(arp_ignore={"eth0": 8}) == [("arp", Verdict.FAULT)]
     assert verdicts(arp_ignore={"eth0": 1}) == []
-    assert verdicts(broadcasts={"10.0.0.7": "10.0.0.127"}) == [("netmask", Verdict.WARNING)]
-    assert verdicts(broadcasts={"10.0.0.7": "10.0.0.7"}) == []  # none was configured
+    assert verdicts(candidates=with_broadcast("10.0.0.127")) == [("netmask", Verdict.WARNING)]
+    assert verdicts(candidates=with_broadcast("10.0.0.7")) == []  # none was configured
     assert verdicts(multicast_interface="lo") == [("multicast route", Verdict.WARNING)]
     assert verdicts(multicast_interface="tun0") == [("multicast route", Verdict.NOTE)]
     assert verdicts(queues=(Queue("eth0", "netem", loss=0.3),)) == [("queue", Verdict.FAULT)]
@@ -244,3 +244,8 @@ def test_the_neighbour_table_must_have_room(entries, limit, overflows, verdict):
     facts = HostFacts((), neighbour_tables=(NeighbourTable("ipv4", entries, limit, overflows),))
     found = of("neighbour table", diagnose_host(facts))
     assert (found.verdict, "gc_thresh3=" in found.remedy) == (verdict, verdict is Verdict.WARNING)
+
+
+def with_broadcast(address):
+    row = Interface("eth0", 2, FLAGS, Hardware.ETHERNET, 4, "10.0.0.7", 24, configured_broadcast=address)
+    return (Candidate(row, is_used=True, reason="is up"),)

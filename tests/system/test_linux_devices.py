@@ -3,11 +3,12 @@ from __future__ import annotations
 import sys
 
 import pytest
+from msgspec.structs import replace
 
-from covey.system import linux_interfaces
+from covey.system import linux_devices
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import is_wireless
-from covey.system.linux_interfaces import Device
+from covey.system.linux_devices import Device, describe, is_radio
 
 DEVICES = [
     Device("eth0", 2),
@@ -46,20 +47,13 @@ def test_wifi_is_found_below_bridges_bonds_and_vlans(names, expected, tmp_path, 
     for name, index in IN_SYSFS.items():
         (tmp_path / name / ("phy80211" if name in RADIOS else "queues")).mkdir(parents=True)
         (tmp_path / name / "ifindex").write_text(f"{index}\n")
-    monkeypatch.setattr(linux_interfaces, "_SYSFS", str(tmp_path))
-    monkeypatch.setattr(linux_interfaces, "list_devices", lambda: DEVICES)
-    answers = {
-        device.name: linux_interfaces.uses_wifi(
-            Interface(device.name, device.index, Flag.UP, Hardware.ETHERNET)
-        )
-        for device in DEVICES
-        if device.name in names.split()
-    }
+    monkeypatch.setattr(linux_devices, "_SYSFS", str(tmp_path))
+    devices = {one.index: replace(one, is_radio=is_radio(one.name, one.index, one.kind)) for one in DEVICES}
+    answers = {row.name: row.is_wifi for row in describe(devices, []) if row.name in names.split()}
     assert answers == dict.fromkeys(names.split(), expected)
 
 
-def test_wifi_is_unknown_on_other_systems(monkeypatch) -> None:
-    monkeypatch.setattr(sys, "platform", "darwin")
+def test_wifi_is_unknown_on_other_systems() -> None:
     assert is_wireless(Interface("en0", 4, Flag.UP, Hardware.ETHERNET)) is None
 
 
