@@ -29,7 +29,7 @@ from .precautions import Challenge, Claim, DepartedNodes, ProvenNode, Quorum, To
 from .retry_schedule import RetrySchedule
 from .round_trips import RoundTripTimer
 from .topics_listener import TopicsListener
-from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, Suspicion
+from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, PathFlag, Suspicion
 
 _MAX_CHALLENGES = 1024
 _MAX_KNOWN = 20_000
@@ -48,6 +48,8 @@ _LARGE_MESH_TIME = 1.5
 """Seconds for which a member's word that the mesh is large holds. By then, this node has counted for itself."""
 _REJOIN_LIMIT = (0.1, 1.0)
 """Rate per second and burst of `AnnouncementListener.rejoined`."""
+_PATH_PROBE_LIMIT = (2000.0, 2000.0)
+"""Rate per second and burst of path probes and their answers. A new cable can thus be tried with 500 peers at once."""
 
 Forward = Callable[[UUID, bytes, UUID], None]
 """Sends a datagram to a node through a hub. Its arguments are the node, the datagram and the hub."""
@@ -111,6 +113,7 @@ class Announcer:
         self._tokens = Tokens(random)
         self._query_limit = TokenBucket(*wire.QUERY_LIMIT)
         self._reply_limit = TokenBucket(*wire.QUERY_LIMIT)
+        self._path_probe_limit = TokenBucket(*_PATH_PROBE_LIMIT)
         self._known: dict[UUID, ProvenNode] = {}
         self._raw_known: dict[bytes, ProvenNode] = {}
         self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
@@ -305,6 +308,22 @@ class Announcer:
         else:
             self._send_challenge(uuid, place, NO_TOKEN, now)
 
+    def send_path_probe(self, uuid: UUID, place: Place, flags: PathFlag, now: float) -> None:
+        """Send a path probe to any address of a known node, or answer its last one."""
+        known = self._known.get(uuid)
+        if known is not None and self._path_probe_limit.take(now):
+            echo = known.path_token if PathFlag.ANSWER in flags else NO_TOKEN
+            self._post(uuid, place, self._body(wire.KIND_PATH_PROBE, 0, echo, bytes((flags,)), now))
+
+    def prefer(self, uuid: UUID, place: Place, now: float) -> None:
+        """Switch to an address that a known node has proved, although its current one works."""
+        if (known := self._known.get(uuid)) is None:
+            return
+        known.seen_at = now
+        known.moved_at = now
+        self.listener.preferred(uuid, wire.decode_advertisement(known.content), place)
+        self._reroute(known, place)
+
     def stop_forwarding(self, uuid: UUID) -> bool:
         """Return to a node's last UDP address; return False if it has none."""
         place = self.direct_place(uuid)
@@ -481,6 +500,12 @@ class Announcer:
             if notice.is_for_all:
                 # This comes first, because the copy that arrives on a second shared link looks stale.
                 known.note_broadcast(place, now)
+                is_elsewhere = (place.host, place.interface) != (known.place.host, known.place.interface)
+                if is_elsewhere and place.relay is None and not known.is_past(notice.sequence):
+                    self.listener.heard_elsewhere(uuid, place)
+            elif notice.kind == wire.KIND_PATH_PROBE:
+                self._handle_path_probe(known, notice, place, now)
+                return
             is_handled = self._intercept(known, notice, place, now)
             if is_handled:
                 return
@@ -602,6 +627,17 @@ class Announcer:
         if notice.sequence > known.last_report:
             known.last_report = notice.sequence
             self.listener.reported(notice.uuid, *wire.decode_report(notice.content))
+
+    def _handle_path_probe(self, known: ProvenNode, notice: Notice, place: Place, now: float) -> None:
+        """Accept a recent probe in any order. It takes another path, and must not make slower datagrams stale."""
+        if place.relay is not None or known.is_past(notice.sequence) or not notice.content:
+            return
+        flags = PathFlag(notice.content[0] & sum(PathFlag))
+        if PathFlag.ANSWER not in flags:
+            known.path_token = notice.token
+        elif not self._tokens.is_recent(notice.echo, now):
+            return
+        self.listener.path_probed(notice.uuid, place, flags)
 
     def _handle_topics_frame(self, known: ProvenNode | None, notice: Notice) -> None:
         """Accept each frame once. They are ordered separately, because they race the broadcast of the same change."""

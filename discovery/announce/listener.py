@@ -5,7 +5,7 @@ from __future__ import annotations
 from uuid import UUID
 
 from ..sighting import Place
-from .wire import Advertisement, Suspicion
+from .wire import Advertisement, PathFlag, Suspicion
 
 
 class AnnouncementListener:
@@ -23,6 +23,15 @@ class AnnouncementListener:
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a known node."""
+
+    def heard_elsewhere(self, uuid: UUID, place: Place) -> None:
+        """Handle a known node's broadcast from another address, or on another interface. It proves nothing."""
+
+    def path_probed(self, uuid: UUID, place: Place, flags: PathFlag) -> None:
+        """Handle a known node's path probe, or an answer that has proved its address."""
+
+    def preferred(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
+        """Handle the result of `Announcer.prefer`."""
 
     def rerouted(self, uuid: UUID, hub: UUID | None) -> None:
         """Handle a known node whose datagrams now travel through this hub, or directly again."""

@@ -114,6 +114,8 @@ class ProvenNode:
         self.last_report = highest
         self.last_topics_frame = highest
         self.answers_interests = False
+        self.path_token = NO_TOKEN
+        """The token of its last path probe."""
         self.content = content
         self.acked_version = 0
         self._past = -1

@@ -46,6 +46,8 @@ class RetrySchedule:
         """Check whether a peer's port is still unreachable. The peers take turns, which keeps idle traffic constant."""
         self.query_udp = Retries(1.0, 5.0, backoff=5.0, budget=(0.4, 8.0), needs_record=True, is_urgent=True)
         """Query a peer by UDP. Its reply moves the pings of both ends away from the hub or the connection."""
+        self.better_path = Retries(inf, budget=(1000.0, 1000.0), needs_record=True, is_urgent=True)
+        """Probe the addresses of a peer that look better than the one in use. `PathSelector` has the delays."""
         self.query_client = Retries(5.0, needs_record=True)
         """Query a client of this node's hub over TCP, because its UDP is blocked."""
         self.detour = Retries(2.0, needs_record=True)

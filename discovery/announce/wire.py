@@ -42,6 +42,7 @@ KIND_PREFIX_QUERY = 11
 KIND_PREFIX_ANSWER = 12
 KIND_PROVIDER_QUERY = 13
 KIND_PROVIDER_ANSWER = 14
+KIND_PATH_PROBE = 15
 
 WANTS_REPLY = 1
 """Flag: the sender wants its token echoed."""
@@ -129,6 +130,18 @@ class Advertisement(Value):
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
     answers_interests: bool = False
     """Whether a subscriber may tell it its patterns, and wait for an invitation."""
+
+
+class PathFlag(enum.IntFlag):
+    """The content of a path probe."""
+
+    BETTER = 1
+    """The sender would rather use this path, and asks the receiver to probe it too."""
+    MOVING = 2
+    """The sender uses this path from now on."""
+    ANSWER = 4
+    AGREED = 8
+    """The sender of an answer has proved the path in its direction, and would move along."""
 
 
 class Suspicion(enum.Enum):

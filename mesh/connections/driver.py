@@ -15,6 +15,7 @@ from uuid import UUID
 from covey import timeouts
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.listener import AnnouncementListener
+from covey.discovery.link_kinds import LinkKind, link_kind_towards
 from covey.discovery.sighting import Place
 from covey.system.port_check import check_port
 from covey.timers import EarliestTimer, wait_event
@@ -259,6 +260,9 @@ class PeerDriver(MembershipHost, ABC):
 
     def is_local(self, host: str) -> bool:
         return is_local_address(host)
+
+    def link_kind_towards(self, host: str) -> LinkKind | None:
+        return LinkKind.LOCAL if is_local_address(host) else link_kind_towards(host)
 
     def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
         def timed(round_trip: float) -> None:

@@ -408,6 +408,15 @@ class Connections(PeerDriver):
         else:
             self.zre_io.reroute(record)
 
+    def switch(self, record: PeerRecord, endpoint: str) -> None:
+        if not self.is_open:
+            return
+        self.core.connector.switch(record, endpoint, self.clock())
+        self.publishers.connect(self.table.value(record))
+        self.topics.reconnect_peer(
+            record.uuid
+        )  # The endpoint may be the same, and only the route to it better.
+
     def dial_back(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
         if self.config.relay:
             answering = partial(self.open().dialer.answer, caller, ticket, target)

@@ -252,11 +252,6 @@ class OutgoingConnection:
             self._is_up = False
             self.pool.report_change(self, is_up=False)
 
-    def switch_to(self, endpoint: str) -> None:
-        """Connect to another endpoint; queued messages are kept."""
-        self.endpoint = endpoint
-        self._must_reconnect.set()
-
     @property
     def is_dead(self) -> bool:
         """Whether the connection is broken or unacknowledged. A slow reader does not count as dead."""
@@ -295,7 +290,8 @@ class OutgoingConnection:
         self._dealer = None
         self._is_up = False
         self._was_up = False
-        self.switch_to(endpoint)
+        self.endpoint = endpoint
+        self._must_reconnect.set()
 
     @property
     def undelivered(self) -> int:
@@ -459,7 +455,7 @@ class OutgoingConnections:
             case Release(in_flight=in_flight) if connection:
                 connection.release(in_flight)
             case Connect(endpoint=endpoint) if connection:
-                connection.switch_to(endpoint)
+                connection.redial(endpoint)
             case Connect():
                 self._connect(action)
             case Redial(endpoint=endpoint) if connection:

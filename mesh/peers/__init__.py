@@ -18,6 +18,7 @@ debug level, in lines that start with the node's UUID.
     GONE     `departures.py` has chosen a reason, and `Membership._release` has freed all but its path
 
 `meeting.py` has the stages before ALIVE. `suspicion.py` has those after a silence, and the rules that declare it dead.
+`path_selector.py` moves a peer's traffic to a better address.
 
 **Why it exits, and when it is tried again**::
 

@@ -58,7 +58,7 @@ class Evidence(enum.Enum):
 class Connect(Value):
     """Connect to a peer at `endpoint`.
 
-    If a connection to it was never established, its queued messages are kept for the new endpoint.
+    An existing connection is replaced even if it works, and its unacknowledged messages go to the new endpoint.
     """
 
     uuid: UUID

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from uuid import UUID
 
 from covey.discovery.announce.wire import Advertisement
+from covey.discovery.link_kinds import LinkKind
 from covey.discovery.sighting import Place, Sighting
 
 from .record import PeerRecord
@@ -44,6 +45,10 @@ class MembershipHost:
         """Whether an address belongs to this machine, so that its ports need no check."""
         return True
 
+    def link_kind_towards(self, host: str) -> LinkKind | None:
+        """Return the kind of link that the route to an address takes; None if there is no route."""
+        return LinkKind.CABLE
+
     # -- connections
 
     def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
@@ -64,6 +69,9 @@ class MembershipHost:
 
     def reroute(self, record: PeerRecord, *, only_topics: bool = False) -> None:
         """Replace the connections to a peer whose port has become reachable or unreachable, or whose relay fails."""
+
+    def switch(self, record: PeerRecord, endpoint: str) -> None:
+        """Replace the connections to a peer by ones to this endpoint, although they work."""
 
     def dial_back(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
         """Connect to a peer that cannot connect to this node."""

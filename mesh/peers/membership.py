@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.listener import AnnouncementListener
-from covey.discovery.announce.wire import Advertisement, Suspicion
+from covey.discovery.announce.wire import Advertisement, PathFlag, Suspicion
 from covey.discovery.sighting import Place, Sighting
 from covey.rate_limits import TokenBucket
 from covey.timeouts import SLOW_RTT
@@ -27,6 +27,7 @@ from .dialing import Dialing
 from .finder import Finder
 from .host import MembershipHost
 from .path import Cause, Datagrams, Relay
+from .path_selector import PathSelector
 from .path_timing import DISTANT_RTT
 from .ping_schedule import OwnIntervals
 from .record import ConnectionState, OwnGroups, PeerRecord, PeerState
@@ -73,6 +74,8 @@ class Membership(AnnouncementListener):
         self.own_groups = OwnGroups()
         self.finder = Finder(self.table, announcer, host)
         self.dialing = Dialing(self.table, announcer, host)
+        self._selector = PathSelector(self.table, announcer, host)
+        self._path_reviews = retries.better_path
         self.forwarding: Forwarding | None = None
         self._timings = timings
         self._host = host
@@ -137,7 +140,7 @@ class Membership(AnnouncementListener):
 
     def next_timeout(self) -> float:
         """Return when to call `handle_timeout`; infinite for never."""
-        due = min(self._detector.wake_at, self.finder.next_timeout())
+        due = min(self._detector.wake_at, self.finder.next_timeout(), self._path_reviews.wake_at)
         forwarding = self.forwarding
         return due if forwarding is None else min(due, forwarding.wake_at)
 
@@ -147,6 +150,8 @@ class Membership(AnnouncementListener):
             self._detector.handle_timeout(now)
         if now >= self.finder.next_timeout():
             self.finder.handle_timeout(now)
+        if now >= self._path_reviews.wake_at:
+            self._selector.handle_timeout(now)
         if self.forwarding is not None and now >= self.forwarding.wake_at:
             self.forwarding.handle_timeout(now)
 
@@ -173,6 +178,7 @@ class Membership(AnnouncementListener):
                 if state is PeerState.ALIVE:
                     self._host.stop_expecting(record.uuid)
                     self.finder.entered(record, self._clock())
+                    self._selector.review(record.uuid, self._clock())
                 # A new record may have taken the place of one that is gone.
                 elif state is PeerState.GONE and record.uuid not in self.table.records:
                     self._release(record, reason)
@@ -194,6 +200,7 @@ class Membership(AnnouncementListener):
             announcer.query(uuid, place, now, record.public_key)
         self._host.stop_expecting(uuid)
         self.finder.retries.cancel_for_record(uuid)
+        self._selector.forget(uuid)
 
         when = "when it is reported again, or contacts this node"
         if reason in FINAL_REASONS:
@@ -294,6 +301,7 @@ class Membership(AnnouncementListener):
         elif hub is None and record.connection.state is ConnectionState.CONNECTING:
             self.finder.look_elsewhere(record, now)  # Its HELLO may be older than its address.
         self._send_changes(record, now)
+        self._selector.review(uuid, now)  # It may have entered by a connection before.
         if record.path.is_direct and self._host.has_incoming(uuid):
             # It may not know that this node has dropped it, and its next call would then fail.
             self._host.reach(uuid)
@@ -437,14 +445,40 @@ class Membership(AnnouncementListener):
 
     def moved(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Handle the new address of a peer."""
+        if self._relocate(uuid, advertisement, place) is None:
+            return
+        self._host.moved(uuid, place.endpoint(advertisement.port))
+        self._selector.review(uuid, self._clock())
+        self._host.flush()
+
+    def preferred(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
+        """Move a peer's connections to a better address, whose port is open."""
+        if (record := self._relocate(uuid, advertisement, place)) is not None:
+            record.path.change(Cause.PORT_OPEN)
+            self._host.switch(record, place.endpoint(advertisement.port))
+
+    def _relocate(self, uuid: UUID, advertisement: Advertisement, place: Place) -> PeerRecord | None:
+        """Store the new source of a node's datagrams, and return its record if it has one."""
         record = self.table.records.get(uuid)
         if record is None or record.place is None:
-            return
+            return None
         where = _as_sighting(uuid, advertisement, place, record.place.via)
         self.table.located(record, where)
         self._host.verified(where)
         self.table.moved(uuid, advertisement, place)
-        self._host.moved(uuid, place.endpoint(advertisement.port))
+        return record
+
+    def heard_elsewhere(self, uuid: UUID, place: Place) -> None:
+        """Consider another address of a peer."""
+        self._selector.heard_at(uuid, place, self._clock())
+        self._host.flush()
+
+    def path_probed(self, uuid: UUID, place: Place, flags: PathFlag) -> None:
+        """Handle a peer's probe of another path, or its answer to one."""
+        if PathFlag.ANSWER in flags:
+            self._selector.answered(uuid, place, flags, self._clock())
+        else:
+            self._selector.probed(uuid, place, flags, self._clock())
         self._host.flush()
 
     def relocated(self) -> None:
@@ -452,6 +486,7 @@ class Membership(AnnouncementListener):
         now = self._clock()
         for record in islice(self.table.peers.values(), _MAX_NOTIFIED):
             self.announcer.ping(record.uuid, now)
+            self._path_reviews.plan(record.uuid, now)
         self.finder.retries.check_port.retry_all(now)
         self._host.relocated()
         self._host.flush()

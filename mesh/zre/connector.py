@@ -147,6 +147,17 @@ class Connector:
         elif not self._may_still_connect(record, endpoint, now):
             self._conclude(record, now)
 
+    def switch(self, record: PeerRecord, endpoint: str, now: float) -> None:
+        """Connect by a better path, whose port is open. The former endpoint remains as a fallback."""
+        if not record.is_connected:
+            return
+        former = record.endpoint
+        record.endpoints.use(endpoint)
+        record.endpoints.add(former)
+        record.connection.moved_to = ""
+        self._change(record, ConnectionState.CONNECTING, now)
+        self._table.actions.append(Connect(record.uuid, endpoint, record.public_key))
+
     def _may_still_connect(self, record: PeerRecord, endpoint: str, now: float) -> bool:
         """Whether a new attempt would only repeat one that a slow path has not let finish yet."""
         due = record.connection.since + timeouts.ATTEMPT.at(self._table.round_trip(record.uuid))

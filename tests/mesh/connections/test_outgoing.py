@@ -75,7 +75,7 @@ async def test_queued_messages_follow_a_redirect_to_another_endpoint(
     connection.post([b"hello"])
     running = asyncio.create_task(connection.run())
     await asyncio.sleep(0.05)
-    connection.switch_to(endpoint)
+    connection.redial(endpoint)
     async with asyncio.timeout(60):
         assert await socket.recv_multipart() == [b"\x01me", b"hello"]
     connection.close()

@@ -1,0 +1,324 @@
+"""Moves the traffic to a peer to the best of its addresses: a cable before Wi-Fi, and either before a tunnel or hub.
+
+::
+
+    an address that looks better ──► probes ── answered for some seconds without a gap ─┐
+                                     its port is open, and belongs to the peer ─────────┼──► both nodes move
+                                     the peer has found the same in its direction ──────┘
+
+The two move together, because a node follows its peer's datagrams to another address once the old one is silent. That
+rule also leaves a path that has failed, so this module only ever moves to a better one. Probes are no sign of life for
+the failure detector.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from math import inf
+from typing import NamedTuple
+from uuid import UUID
+
+from covey import timeouts
+from covey.bounded import BoundedTable
+from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.wire import PathFlag
+from covey.discovery.link_kinds import LinkKind
+from covey.discovery.sighting import Place, udp_place
+from covey.unexpected import contained
+
+from ..headers import HEADER_WIFI
+from .host import MembershipHost
+from .record import PeerRecord
+from .table import PeerTable
+
+_log = logging.getLogger(__name__)
+_HOLD_TIMES = (8.0, 11.0, 11.0, 30.0, 60.0, 120.0)
+"""Seconds for which a path must work before traffic moves, by how many moves in a row have failed soon afterwards.
+The first three let it move within 15 s."""
+_LASTING = 30.0
+"""Seconds after which a move has not failed soon."""
+_FIRST_CHOICE = 3.0
+"""Seconds after meeting a peer in which traffic moves at once. Chance has chosen the first path."""
+_PROBE_INTERVAL = 0.5
+_MAX_GAP = 1.25
+"""Seconds without an answer after which a path has to prove itself anew. This forgives one lost probe."""
+_POLL_INTERVAL = 2.0
+"""Seconds between probes of a silent address, and between checks of a port."""
+_ROUTE_INTERVAL = 3.0
+"""Seconds between looks at the route to a peer beyond the link, unless that takes a cable already."""
+_POLL_TIME = 300.0
+_SLOW_POLL_INTERVAL = 60.0
+"""An address that has been silent for this long is probed at this interval. The peer has probably given it up."""
+_PATIENCE = 15.0
+"""Seconds beyond the hold time after which a path that carries only datagrams rests for `_SLOW_POLL_INTERVAL`."""
+_MAX_CANDIDATES = 8
+
+
+class _Cost(NamedTuple):
+    """The kinds of link at the two ends of a path. Both nodes arrive at the same, and the lower one is better."""
+
+    worse: LinkKind
+    better: LinkKind
+
+
+_BEST = _Cost(LinkKind.CABLE, LinkKind.CABLE)
+_INDIRECT = _Cost(LinkKind.TUNNEL, LinkKind.TUNNEL)
+"""The cost of a path that needs a hub or a dial-back."""
+
+
+class _Candidate:
+    """One address of a peer. All times are monotonic seconds."""
+
+    def __init__(self, place: Place, now: float) -> None:
+        self.source = place
+        self.noticed_at = now
+        self.probed_at = -inf
+        self.answered_at = -inf
+        self.working_since = inf
+        """Since when it has answered without a gap."""
+        self.port_checked_at = -inf
+        self.is_port_open = False
+        self.wanted_at = -inf
+        """When the peer last said that this path is better for it."""
+        self.rests_until = -inf
+
+    def is_working(self, now: float) -> bool:
+        return now < self.answered_at + _MAX_GAP
+
+    def is_proven(self, now: float) -> bool:
+        return self.is_port_open and self.is_working(now)
+
+    def is_wanted(self, now: float) -> bool:
+        return now < self.wanted_at + _MAX_GAP
+
+    def probe_due(self, now: float) -> float:
+        if self.is_working(now) or self.is_wanted(now):
+            return self.probed_at + _PROBE_INTERVAL
+        is_given_up = now > self.noticed_at + _POLL_TIME
+        return self.probed_at + (_SLOW_POLL_INTERVAL if is_given_up else _POLL_INTERVAL)
+
+
+class _Choice:
+    """The addresses of one peer, and how its last moves have fared."""
+
+    def __init__(self) -> None:
+        self.candidates: BoundedTable[str, _Candidate] = BoundedTable(_MAX_CANDIDATES)
+        self.local_kinds: dict[str, LinkKind] = {}
+        """For each address in use, the worst link that has led to it. A connection stays there when routes improve."""
+        self.cost = _BEST
+        """The cost of the path in use."""
+        self.reviewed_at = -inf
+        self.moved_at = -inf
+        self.failed_moves = 0
+
+    @property
+    def hold_time(self) -> float:
+        return _HOLD_TIMES[min(self.failed_moves, len(_HOLD_TIMES) - 1)]
+
+    def add(self, place: Place, now: float) -> _Candidate:
+        """Return the candidate for an address, creating it if necessary."""
+        address = _address_in(place.endpoint(0))
+        if address not in self.candidates:
+            self.candidates[address] = _Candidate(place, now)
+        return self.candidates[address]
+
+    def set_cost(self, cost: _Cost, now: float) -> None:
+        has_move_failed = cost > self.cost and self.moved_at > -inf
+        if has_move_failed:
+            self.failed_moves = self.failed_moves + 1 if now < self.moved_at + _LASTING else 0
+            self.moved_at = -inf
+        self.cost = cost
+
+
+class PathSelector:
+    """Probes the addresses of peers that look better than those in use, and moves to them."""
+
+    def __init__(self, table: PeerTable, announcer: Announcer, host: MembershipHost) -> None:
+        self._table = table
+        self._announcer = announcer
+        self._host = host
+        self._reviews = announcer.retries.better_path
+        self._choices: dict[UUID, _Choice] = {}
+
+    # -- inputs
+
+    def review(self, uuid: UUID, now: float) -> None:
+        """Compare the paths to a peer, send the probes that are due, and plan the next review if one may help."""
+        record = self._table.peers.get(uuid)
+        if record is None or record.place is None or record.is_on_tipc:
+            return
+        choice = self._choices.setdefault(uuid, _Choice())
+        choice.reviewed_at = now
+        choice.set_cost(self._cost_in_use(record, choice), now)
+        due = inf
+        if choice.cost > _BEST and record.path.is_direct:
+            self._add_known_addresses(record, choice, now)
+            if record.is_off_link:
+                # No broadcast tells of a better route to it. All such peers share a wake-up.
+                due = (now // _ROUTE_INTERVAL + 1) * _ROUTE_INTERVAL
+        for address, candidate in choice.candidates.items():
+            is_better = self._cost(record, address) < choice.cost
+            if is_better or candidate.is_wanted(now):
+                due = min(due, self._probe(uuid, candidate, now, is_better=is_better))
+        if due < inf:
+            self._reviews.plan(uuid, due)
+
+    def heard_at(self, uuid: UUID, place: Place, now: float) -> None:
+        """Handle a peer's broadcast from another address, or on another interface."""
+        if (choice := self._choices.get(uuid)) is None:
+            return
+        is_new = _address_in(place.endpoint(0)) not in choice.candidates
+        choice.add(place, now).noticed_at = now
+        if is_new or now >= choice.reviewed_at + _POLL_INTERVAL:
+            self.review(uuid, now)
+
+    def probed(self, uuid: UUID, place: Place, flags: PathFlag, now: float) -> None:
+        """Answer a peer's probe, and move along with it."""
+        record = self._table.peers.get(uuid)
+        choice = self._choices.get(uuid)
+        if record is None or choice is None:
+            return
+        candidate = choice.add(place, now)
+        candidate.source = place
+        candidate.noticed_at = now
+        was_wanted = candidate.is_wanted(now)
+        is_acceptable = self._cost(record, _address_in(place.endpoint(0))) <= choice.cost
+        agrees = is_acceptable and candidate.is_proven(now)
+        if PathFlag.MOVING in flags:
+            if agrees:
+                self._move(record, choice, candidate, now)
+            return
+
+        answer = PathFlag.ANSWER | PathFlag.AGREED if agrees else PathFlag.ANSWER
+        self._announcer.send_path_probe(uuid, place, answer, now)
+        if is_acceptable and PathFlag.BETTER in flags:
+            candidate.wanted_at = now
+        if not was_wanted:
+            self.review(uuid, now)
+
+    def answered(self, uuid: UUID, place: Place, flags: PathFlag, now: float) -> None:
+        """Handle the answer to a probe, which proves the address that it comes from."""
+        record = self._table.peers.get(uuid)
+        choice = self._choices.get(uuid)
+        address = _address_in(place.endpoint(0))
+        if record is None or choice is None or address not in choice.candidates:
+            return
+        candidate = choice.candidates[address]
+        if not candidate.is_working(now):
+            candidate.working_since = now
+            candidate.is_port_open = False
+            self._reviews.hasten(uuid, now + _PROBE_INTERVAL)
+        candidate.source = place
+        candidate.noticed_at = now
+        candidate.answered_at = now
+        if not candidate.is_port_open and now >= candidate.port_checked_at + _POLL_INTERVAL:
+            self._check_port(record, candidate, now)
+
+        held_at = candidate.working_since + choice.hold_time
+        is_due = now >= held_at or now < record.met_at + _FIRST_CHOICE
+        if not is_due or self._cost(record, address) >= choice.cost:
+            return
+        if candidate.is_port_open and PathFlag.AGREED in flags:
+            self._announcer.send_path_probe(uuid, place, PathFlag.MOVING, now)
+            self._move(record, choice, candidate, now)
+        elif now >= held_at + _PATIENCE and not candidate.is_wanted(now):
+            candidate.rests_until = now + _SLOW_POLL_INTERVAL
+
+    def forget(self, uuid: UUID) -> None:
+        """Release what is known of a node that is gone."""
+        self._choices.pop(uuid, None)
+
+    def handle_timeout(self, now: float) -> None:
+        """Make the reviews that are due. An error in one does not stop the others."""
+        for uuid in self._reviews.finish_due(now):
+            with contained("the choice of a path"):
+                self.review(uuid, now)
+
+    # -- costs
+
+    def _cost(self, record: PeerRecord, address: str) -> _Cost:
+        """Return the cost of a new connection to an address."""
+        local_kind = self._host.link_kind_towards(address)
+        if local_kind in (None, LinkKind.LOCAL):
+            return (
+                _INDIRECT  # There is no route, or the peer's network uses the same private addresses as ours.
+            )
+        if not record.path.is_direct and address == _address_in(record.endpoint):
+            return _INDIRECT  # `Finder` checks whether its port opens.
+        return _cost_between(local_kind, record, address)
+
+    def _cost_in_use(self, record: PeerRecord, choice: _Choice) -> _Cost:
+        """Return the cost of the worse of two paths: that of the datagrams and topics, and that to the mailbox."""
+        if not record.path.is_direct:
+            return _INDIRECT
+        endpoints = [record.endpoint]
+        if record.place is not None and record.place.endpoint not in (None, record.endpoint):
+            endpoints.append(str(record.place.endpoint))
+        kinds = {}
+        for address in map(_address_in, endpoints):
+            kind = choice.local_kinds.get(address, LinkKind.LOCAL)
+            kinds[address] = max(kind, self._host.link_kind_towards(address) or kind)
+        choice.local_kinds = kinds
+        return max(_cost_between(kind, record, address) for address, kind in kinds.items())
+
+    # -- steps
+
+    def _add_known_addresses(self, record: PeerRecord, choice: _Choice, now: float) -> None:
+        """Add the addresses that the peer has had, or that backends have reported."""
+        for sighting in record.path.sightings:
+            is_known = sighting.endpoint is None or _address_in(sighting.endpoint) in choice.candidates
+            if not is_known and (place := udp_place(sighting.endpoint)) is not None:
+                choice.add(place, now)
+
+    def _probe(self, uuid: UUID, candidate: _Candidate, now: float, *, is_better: bool) -> float:
+        """Send a probe if one is due, and return when the next one is."""
+        is_resting = now < candidate.rests_until
+        if is_resting and not candidate.is_wanted(now):
+            return candidate.rests_until
+        if now >= candidate.probe_due(now):
+            candidate.probed_at = now
+            place = candidate.source
+            if not place.host.startswith("fe80:"):
+                place = Place(
+                    place.host, place.port, "", 0
+                )  # It has to take the route that connections will take.
+            flags = PathFlag.BETTER if is_better and not is_resting else PathFlag(0)
+            self._announcer.send_path_probe(uuid, place, flags, now)
+        return candidate.probe_due(now)
+
+    def _check_port(self, record: PeerRecord, candidate: _Candidate, now: float) -> None:
+        """Check that no firewall on a path passes only datagrams."""
+        candidate.port_checked_at = now
+        place = candidate.source
+        mailbox = Place(place.host, int(record.endpoint.rpartition(":")[2]), place.interface, place.index)
+        timeout = timeouts.PORT_CHECK.at(self._table.round_trip(record.uuid))
+        self._host.check_port(mailbox, timeout, record.uuid, partial(_port_checked, candidate))
+
+    def _move(self, record: PeerRecord, choice: _Choice, candidate: _Candidate, now: float) -> None:
+        _log.debug("%s (%s): traffic moves to %s", record.uuid, record.name, candidate.source.host)
+        # Answers that are still on their way must not cause a second move.
+        candidate.answered_at = -inf
+        candidate.wanted_at = -inf
+        choice.local_kinds = {}
+        choice.cost = self._cost(record, _address_in(candidate.source.endpoint(0)))
+        choice.moved_at = now
+        self._announcer.prefer(record.uuid, candidate.source, now)
+
+
+def _port_checked(candidate: _Candidate, failure: OSError | None) -> None:
+    candidate.is_port_open = failure is None
+
+
+def _cost_between(local_kind: LinkKind, record: PeerRecord, address: str) -> _Cost:
+    """Return the cost of the path to an address. A peer announces which of its addresses are on Wi-Fi."""
+    if local_kind is LinkKind.LOCAL:
+        return _BEST
+    on_wifi = record.headers.get(HEADER_WIFI, "") if record.announced_wifi is None else record.announced_wifi
+    remote_kind = LinkKind.WIFI if address.partition("%")[0] in on_wifi.split() else LinkKind.CABLE
+    return _Cost(max(local_kind, remote_kind), min(local_kind, remote_kind))
+
+
+def _address_in(endpoint: str) -> str:
+    """Return the host of a TCP endpoint, with the zone of a link-local address."""
+    return endpoint.removeprefix("tcp://").rpartition(":")[0].strip("[]")

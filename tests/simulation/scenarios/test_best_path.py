@@ -1,0 +1,267 @@
+"""Traffic takes the best path to a peer, moves there without a loss or an event, and does not flap."""
+
+import asyncio
+from itertools import count
+
+import pytest
+
+import covey
+from tests.mesh.key_helpers import CertificateAuthority
+from tests.simulation import TCP, simulated
+from tests.simulation.meshes import SEED, Mesh, peer_of
+from tests.simulation.world.tcp import SYN
+
+pytestmark = pytest.mark.integration
+
+SIZE = 1200
+
+
+class Traffic:
+    """Two members that call each other and publish all the time. Any failure or loss shows in `check`."""
+
+    def __init__(self, world, mesh):
+        self.world = world
+        self.mesh = mesh
+        self.members = mesh.members[-2:]
+        self.connections = set()
+        self.received = {member.name: [] for member in self.members}
+        self.tasks = []
+        world.network.taps.append(self._record)
+
+    def _record(self, packet):
+        is_own = packet.process in self.members
+        if is_own and packet.protocol is TCP and len(packet.data) > SIZE // 2:
+            self.connections.add(frozenset((packet.source, packet.destination)))
+
+    async def start(self):
+        await self.mesh.heals()
+        for member, other in (self.members, self.members[::-1]):
+            subscription = await member.enter(member.call(member.node.subscribe, f"from/{other.name}"))
+            self.tasks.append(member.run(self._read(member, subscription)))
+            self.tasks.append(member.run(self._call(member, other)))
+            self.tasks.append(member.run(self._publish(member)))
+        await asyncio.sleep(5)
+        return self
+
+    async def _read(self, member, subscription):
+        async for message in subscription:
+            self.received[member.name].append(int(message.data))
+
+    async def _call(self, member, other):
+        while True:
+            await member.node.call(other.name, bytes(SIZE))
+            await asyncio.sleep(0.5)
+
+    async def _publish(self, member):
+        await member.node.wait_subscribed(f"from/{member.name}")
+        for number in count():
+            await member.node.publish(f"from/{member.name}", b"%*d" % (SIZE, number))
+            await asyncio.sleep(0.25)
+
+    async def addresses(self):
+        """Return the addresses between which data travels in the next second."""
+        self.connections.clear()
+        await asyncio.sleep(1)
+        return {address for ends in self.connections for address, _ in ends}
+
+    def count_moves(self, link):
+        """Return how often data has moved to a link since `addresses`. A pair has four connections."""
+        return sum(min(ends)[0] in link.interfaces for ends in self.connections) / 4
+
+    def check(self, *, is_quiet=True):
+        assert not [task for task in self.tasks if task.done()]
+        for numbers in self.received.values():
+            assert numbers == list(range(max(len(numbers), 1)))
+        assert not self.mesh.exits
+        assert not (is_quiet and self.mesh.suspicions)
+
+
+async def on_wifi(world, options=lambda _name: {}):
+    mesh, wifi = Mesh(world, "link"), world.link(latency=0.003)
+    for name in ("one", "other"):
+        await mesh.add(world.host(name, wifi, wifi=True), **options(name))
+    return await Traffic(world, mesh).start(), wifi
+
+
+def lay_cable(world, members):
+    cable = world.link()
+    for member in members:
+        member.host.add_interface(cable)
+    return cable
+
+
+def cut(world, link):
+    """Drop all packets on a link, without a host noticing."""
+    return world.drop(lambda packet, _: packet.source[0] in link.interfaces)
+
+
+@pytest.mark.parametrize("mode", ["open", "secret", "authority"])
+@simulated
+async def test_traffic_moves_to_a_new_cable(world, tmp_path, mode):
+    authority, secret = CertificateAuthority(tmp_path), covey.Secret.generate()
+    options = {
+        "open": lambda _name: {},
+        "secret": lambda _name: {"secret": secret},
+        "authority": lambda name: {"trust": authority.member(name)},
+    }
+    traffic, _ = await on_wifi(world, options[mode])
+    cable = lay_cable(world, traffic.members)
+    await asyncio.sleep(14)
+    assert await traffic.addresses() == set(cable.interfaces)
+    packets = world.capture()
+    await asyncio.sleep(20)
+    assert not [packet for _, packet in packets if packet.protocol is TCP and packet.header.kind is SYN]
+    assert await traffic.addresses() == set(cable.interfaces)
+    traffic.check()
+
+
+@pytest.mark.parametrize("seed", range(4))
+@simulated
+async def test_members_that_meet_on_both_links_take_the_cable_at_once(world, seed):
+    mesh, wifi, cable = Mesh(world, "link"), world.link(), world.link(latency=0.001 * seed)
+    for name in ("one", "other"):
+        host = world.host(name, wifi, wifi=True)
+        host.add_interface(cable)
+        await mesh.add(host)
+        await asyncio.sleep(seed)
+    traffic = await Traffic(world, mesh).start()
+    assert await traffic.addresses() == set(cable.interfaces)
+    traffic.check()
+
+
+@pytest.mark.parametrize("is_noticed", [True, False])
+@pytest.mark.parametrize("seconds", [1.5, 5, 20])
+@simulated
+async def test_traffic_returns_to_the_cable(world, seconds, is_noticed):
+    traffic, _ = await on_wifi(world)
+    cable = lay_cable(world, traffic.members)
+    interface = traffic.members[0].host.interfaces[1]
+    await asyncio.sleep(40)
+    for _ in range(3):
+        with cut(world, cable):
+            if is_noticed:
+                interface.unplug()
+            await asyncio.sleep(seconds)
+            if is_noticed:
+                interface.plug()
+        await asyncio.sleep(15)
+        assert await traffic.addresses() == set(cable.interfaces)
+    traffic.check(is_quiet=False)
+
+
+@pytest.mark.parametrize(("up", "down", "moves"), [(2, 2, 0), (6, 2, 0), (10, 3, 1), (20, 3, 3)])
+@simulated
+async def test_a_link_that_flaps_does_not_make_traffic_flap(world, up, down, moves):
+    traffic, wifi = await on_wifi(world)
+    cable = lay_cable(world, traffic.members)
+    assert await traffic.addresses() == set(wifi.interfaces)
+    for _ in range(6):
+        with cut(world, cable):
+            await asyncio.sleep(down)
+        await asyncio.sleep(up)
+    assert traffic.count_moves(cable) <= moves
+    await asyncio.sleep(15)
+    assert await traffic.addresses() == set(cable.interfaces)
+    traffic.check(is_quiet=not moves)
+
+
+@pytest.mark.parametrize("is_one_way", [True, False])
+@simulated
+async def test_traffic_avoids_a_cable_whose_firewall_passes_only_datagrams(world, is_one_way):
+    traffic, wifi = await on_wifi(world)
+    cable = lay_cable(world, traffic.members)
+    blocked = list(cable.interfaces)[is_one_way:]
+
+    def is_opening(packet, _):
+        return packet.protocol is TCP and packet.header.kind is SYN and packet.destination[0] in blocked
+
+    with world.drop(is_opening):
+        await asyncio.sleep(60)
+        assert await traffic.addresses() == set(wifi.interfaces)
+    traffic.check()
+
+
+@pytest.mark.parametrize("is_routed", [False, True])
+@simulated
+async def test_a_laptop_that_docks_leaves_its_wifi_address(world, is_routed):
+    mesh, office = Mesh(world, "link"), world.link(routed=True)
+    server = world.host("server", world.link(routed=True) if is_routed else office)
+    laptop = world.host("laptop", office, wifi=True)
+    await mesh.add(server, gossip_bind=SEED)
+    await mesh.add(laptop, gossip_connect=["server"])
+    traffic = await Traffic(world, mesh).start()
+    dock = laptop.add_interface(office)
+    laptop.interfaces.reverse()  # Routes prefer the first one.
+    laptop.interfaces_changed()
+    await asyncio.sleep(14)
+    assert await traffic.addresses() == {server.address, dock.address}
+    traffic.check()
+
+
+@pytest.mark.parametrize("wifi", [False, True])
+@pytest.mark.parametrize("layout", ["nat", "routed"])
+@simulated
+async def test_traffic_leaves_a_relay_or_a_tunnel(world, layout, wifi):
+    mesh = Mesh(world, layout)
+    await mesh.start_seed(mesh.seed_hosts[0])
+    for name in ("one", "other"):
+        host = world.host(name)
+        host.add_interface(mesh.new_link(), name="wg0" if layout == "routed" else "eth9")
+        await mesh.add(host)
+    traffic = await Traffic(world, mesh).start()
+    await asyncio.sleep(10)
+    one, other = traffic.members
+    assert bool(peer_of(one, other).relay) == (layout == "nat")
+    link = world.link()
+    for member in traffic.members:
+        member.host.add_interface(link, wifi=wifi)
+    await asyncio.sleep(14)
+    assert await traffic.addresses() == set(link.interfaces)
+    traffic.check()
+
+
+@simulated
+async def test_a_publisher_that_waits_for_a_slow_reader_loses_nothing(world):
+    mesh, wifi = Mesh(world, "link"), world.link(latency=0.003)
+    reader, writer = [await mesh.add(world.host(name, wifi, wifi=True)) for name in ("reader", "writer")]
+    subscription = await reader.enter(reader.call(reader.node.subscribe, "frames"))
+    subscription.max_bytes = 1 << 20
+    await asyncio.sleep(5)
+
+    async def publish():
+        for number in range(200):
+            await writer.node.publish("frames", b"%*d" % (100_000, number), wait=True)
+
+    writer.run(publish())
+    lay_cable(world, mesh.members)
+    for number in range(200):
+        assert int((await reader.run(anext(subscription))).data) == number
+        await asyncio.sleep(0.2)
+
+
+@pytest.mark.parametrize("wait", [False, True])
+@simulated
+async def test_a_busy_topic_and_a_large_answer_lose_nothing(world, wait):
+    mesh, wifi = Mesh(world, "link"), world.link(latency=0.003, bandwidth=1e6)
+    reader, writer = [await mesh.add(world.host(name, wifi, wifi=True)) for name in ("reader", "writer")]
+    await writer.enter(writer.node.serve("file", lambda _call: bytes(16 << 20)))
+    subscription = await reader.enter(reader.call(reader.node.subscribe, "frames"))
+    await asyncio.sleep(5)
+
+    async def publish():
+        for number in range(200):
+            await writer.node.publish("frames", b"%*d" % (100_000, number), wait=wait)
+            await asyncio.sleep(0 if wait else 0.12)
+
+    async def read():
+        return [int((await anext(subscription)).data) for _ in range(200)]
+
+    writer.run(publish())
+    reading = reader.run(read())
+    answer = reader.run(reader.node.call("file", b""))
+    cable = lay_cable(world, mesh.members)
+    async with asyncio.timeout(40):
+        assert len(await answer) == 16 << 20
+        assert await reading == list(range(200))
+    assert peer_of(reader, writer).endpoint.startswith(f"tcp://{cable.subnet}")
+    assert not mesh.exits + mesh.suspicions
