@@ -376,12 +376,22 @@ class Subscription(Generic[T]):
         Cancel: no message is lost.
         """
         while True:
-            found = (self._taken or await self._take())[::-1]
-            self._taken = []
-            while self._waiting and len(found) < 2 * MESSAGES_LIMIT:
-                found += self._read_batch()
-            if fresh := self.without_expired(found):
+            if not self._taken:
+                await self._take()
+            if fresh := self._take_queued():
                 return fresh
+
+    def _is_readable(self) -> bool:
+        """Return whether `next_many` has messages to look at, or would end."""
+        return bool(self._taken or self._waiting or self._ended)
+
+    def _take_queued(self) -> list[TopicMessage[T]]:
+        """Like `next_many`, but return an empty list instead of waiting."""
+        found = self._taken[::-1]
+        self._taken = []
+        while self._waiting and len(found) < 2 * MESSAGES_LIMIT:
+            found += self._read_batch()
+        return found if self.max_age is None else self.without_expired(found)
 
     def has_expired(self, message: TopicMessage[Any]) -> bool:
         """Return whether a message is older than `max_age`."""

@@ -52,6 +52,12 @@ with covey.Node("a", **options) as a, covey.Node("b", **options) as b:
     b.wait_for_service("nap", timeout=60)
     assert b.call("nap", timeout=60) == 7
 
+    own = a.subscribe("own", own=True)
+    reading = gevent.spawn(own.next, timeout=60)
+    gevent.sleep(0.01)
+    a.publish("own", 2)
+    assert reading.get().value == 2
+
     with gevent.Timeout(0.01, False):
         b.subscribe("nothing").next()
     with tempfile.TemporaryDirectory() as folder, a.keeper("kept", folder + "/file"):

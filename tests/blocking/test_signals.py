@@ -36,7 +36,7 @@ def alarm() -> Iterator[None]:
 def _pause() -> None:
     """Wait until the program's own handlers are in place after a run of calls."""
     until = time.monotonic() + 60
-    while signals._keeps_wrappers:
+    while signals.keeps_wrappers:
         assert time.monotonic() < until
 
 
@@ -94,6 +94,22 @@ def test_between_calls_without_a_pause_handlers_stay_replaced_and_work_at_once()
         signal.raise_signal(signal.SIGINT)
     with pytest.raises(_Alarm), lock:
         signal.raise_signal(ALARM)
+
+
+@pytest.mark.parametrize("calls", [0, 1000])
+def test_a_handler_waits_for_a_call_in_a_burst(calls: int) -> None:
+    lock, steps = Lock(), []
+
+    def work() -> None:
+        signal.raise_signal(ALARM)
+        steps.append(Lock.is_any_held())
+
+    for _ in range(calls):
+        lock.call_in_burst(int)
+    with pytest.raises(_Alarm):
+        lock.call_in_burst(work)
+    assert steps == [True]
+    assert not Lock.is_any_held()
 
 
 @not_on_windows("without SIGURG, the handlers are restored after every call")
@@ -169,7 +185,7 @@ def test_the_handlers_of_c_libraries_stay_in_place(calls: int, is_first: bool) -
                 pass
         if not {is_first}:
             register()
-        while signals._keeps_wrappers:
+        while signals.keeps_wrappers:
             time.sleep(0.01)
         for act in (interrupt_a_call, interrupt):
             try:

@@ -1,16 +1,21 @@
 """A background thread that runs event loops while no other thread does, for handshakes, heartbeats and unsent data.
 
-Idle loops are watched through their descriptors, which costs nothing until data arrives or a timer is due. A program
-that receives continuously runs its loop itself, and the helper would only get in its way. So the helper checks such a
-loop every few milliseconds, and not at all while a thread is blocked in it.
+| state of a loop | who runs it | the helper wakes up |
+| --- | --- | --- |
+| a thread waits in it | that thread | at most once, for a timer that it knew of |
+| watched | the helper | when the loop's descriptor is readable, or a timer is due |
+| busy | the program, which keeps waiting in it | every few milliseconds, to see whether that is still so |
+
+A thread that leaves a loop adds its descriptor to the helper's selector, and one that enters removes it. Neither wakes
+the helper. A busy loop saves even that, and the helper does not compete with the program for its messages.
 """
 
 from __future__ import annotations
 
 import os
 import selectors
-from collections import deque
 from collections.abc import Callable
+from math import inf
 from time import monotonic
 from typing import Final, Protocol
 
@@ -18,164 +23,127 @@ from covey.internals import socket_pair
 from covey.native import native
 from covey.unexpected import note
 
+from .signals import Lock
+
 TICK: Final = 0.01
-"""Seconds between checks of recently used loops, unless a loop has a shorter `tick`."""
+"""Seconds between checks of a busy loop, unless it has a shorter `tick`."""
 BATCH_TICK: Final = 0.002
 """Seconds between checks of a loop that holds messages for a batch."""
+_BUSY_RATE: Final = 250
+"""Waits per second from which a loop is busy. Below that, watching it costs less than a check in each tick."""
 _OWNER_GRACE: Final = 0.001
 """Seconds in which an external event loop may handle new data first. If it sleeps, this delays each packet."""
+_RESOLUTION: Final = 0.001
+"""The resolution of the selector's timeout, in seconds. Waking the helper cannot make it more punctual than that."""
+_MAX_SLEEP: Final = 24 * 3600.0
+"""Selectors refuse a timeout of several weeks."""
 
 
 class ServicedLoop(Protocol):
     """The helper's view of a loop; `Loop` describes the attributes."""
 
+    lock: Lock
+    descriptor: int
     due: float
     waits: int
     tick: float
     is_batching: bool
+    is_watched: bool
     is_check_pending: bool
-    next_check: float | None
+    last_check: tuple[float, int]
     observer: Callable[[], None] | None
 
-    @property
-    def has_waiter(self) -> bool:
-        """Whether a thread is waiting in the loop."""
-
-    def run_if_idle(self) -> bool:
-        """Run the loop unless a thread is waiting in it; return whether it was idle."""
-
-    def fileno(self) -> int:
-        """Return a descriptor that is readable when there is something to do."""
+    def run_if_idle(self) -> None:
+        """Run the loop and have it watched, unless a thread is waiting in it."""
 
     def is_closed(self) -> bool:
         """Return whether the loop cannot be used any more."""
 
 
 class Helper:
-    """The helper thread, and the loops that it services.
-
-    If a loop is in none of the tables, a thread is waiting in it, and calls `schedule_check` when it leaves.
-    """
+    """The helper thread. Any thread may call the public methods, with the lock of the loop held."""
 
     def __init__(self) -> None:
-        self._new: deque[ServicedLoop] = deque()
-        self._watched: dict[ServicedLoop, int] = {}
-        """Loops without a waiting thread, each with its `waits` count when it was added."""
-        self._descriptors: dict[ServicedLoop, int] = {}
-        """Descriptors of the watched loops."""
-        self._busy: dict[ServicedLoop, int] = {}
-        """Loops in which threads waited recently, each with its `waits` count at the last check."""
+        self._check_times: dict[ServicedLoop, float] = {}
+        """When to check each loop at the latest. It has all loops that are watched or busy."""
+        # Both epoll and kqueue apply a change to a wait that has already begun.
         self._selector: selectors.BaseSelector = native("selectors", "DefaultSelector")()
         self._reader, self._writer = socket_pair()
         self._reader.setblocking(False)
         self._writer.setblocking(False)
         self._selector.register(self._reader, selectors.EVENT_READ)
-        self._is_asleep = False
-        self._next_check = 0.0
+        self._wakes_at = -inf
+        """When the helper's sleep ends; minus infinity if it need not be woken."""
         native("_thread", "start_new_thread")(self._run, ())
 
-    def schedule_check(self, loop: ServicedLoop) -> None:
-        """Check a loop now, as a callback was scheduled in it or a thread has left it. Any thread may call this."""
+    def watch(self, loop: ServicedLoop) -> None:
+        """Run a loop as soon as it has something to do."""
+        if not loop.is_watched:
+            self._selector.register(loop.descriptor, selectors.EVENT_READ, loop)
+            loop.is_watched = True
+        self._check_at(loop, loop.due)
+
+    def unwatch(self, loop: ServicedLoop) -> None:
+        """Stop watching a loop. Its time stays set, so that the next `watch` need not wake the helper."""
+        loop.is_watched = False
+        self._selector.unregister(loop.descriptor)
+
+    def check_later(self, loop: ServicedLoop, seconds: float) -> None:
+        """Leave a loop to the program for a while, whatever happens in it."""
+        if loop.is_watched:
+            self.unwatch(loop)
         loop.is_check_pending = True
-        self._new.append(loop)
-        if self._is_asleep:
-            self._is_asleep = False
+        now = monotonic()
+        loop.last_check = now, loop.waits
+        self._check_at(loop, now + seconds)
+
+    def _check_at(self, loop: ServicedLoop, when: float) -> None:
+        self._check_times[loop] = when
+        if when < self._wakes_at - _RESOLUTION:
+            self._wakes_at = -inf
             self._writer.send(b"\0")
 
     def _run(self) -> None:
         while True:
             try:
                 self._step()
-            except Exception as error:  # All other loops need this thread.
+            except BaseException as error:  # All other loops need this thread.
                 note("an event loop in the background", error)
                 native("time", "sleep")(TICK)
 
     def _step(self) -> None:
-        """Wait until a loop needs attention, and run it."""
-        self._is_asleep = True
-        ready = self._selector.select(0.0 if self._new else self._select_timeout())
-        self._is_asleep = False
+        """Wait until loops need attention, and check them."""
+        self._wakes_at = inf  # Any time that the next line misses must wake this thread.
+        wakes_at = min(self._check_times.copy().values(), default=inf)
+        self._wakes_at = wakes_at
+        ready = self._selector.select(min(max(0.0, wakes_at - monotonic()), _MAX_SLEEP))
+        self._wakes_at = -inf
+        readable = {key.data for key, _ in ready}
+        if None in readable:
+            self._reader.recv(4096)
         now = monotonic()
-        for key, _ in ready:
-            if key.data is None:
-                self._reader.recv(4096)
-            elif key.data in self._watched:
-                self._handle_ready(key.data)
-        while self._new:
-            loop = self._new.popleft()
-            self._check(loop, self._watched.get(loop, self._busy.get(loop, 0)))
-        for loop, waits in [*self._watched.items()]:
-            if loop.due <= now:
-                self._check(loop, waits)
-        if now >= self._next_check:
-            self._next_check = now + TICK
-            for loop, waits in [*self._busy.items()]:
-                self._check(loop, waits)
+        for loop, when in self._check_times.copy().items():
+            if when <= now or loop in readable or loop.is_closed():
+                self._check(loop, now, is_readable=loop in readable)
 
-    def _select_timeout(self) -> float | None:
-        """Return the seconds until the next timer or check; None if there is none."""
-        due = min((loop.due for loop in self._watched), default=float("inf"))
-        if self._busy:
-            due = min(due, self._next_check)
-        return None if due == float("inf") else max(0.0, due - monotonic())
-
-    def _handle_ready(self, loop: ServicedLoop) -> None:
-        """Handle a loop whose descriptor is ready."""
-        waits = self._watched[loop]
-        if loop.observer is None:
-            self._check(loop, waits)
-        else:
-            self._unwatch(loop)
-            self._busy[loop] = waits
-            self._next_check = min(self._next_check, monotonic() + _OWNER_GRACE)
-
-    def _check(self, loop: ServicedLoop, waits: int) -> None:
-        """Run a loop, or leave it to the threads that wait in it.
-
-        Args:
-            loop: the loop.
-            waits: its `waits` count at the last check.
-        """
-        self._busy.pop(loop, None)
-        if loop.is_closed():
-            self._unwatch(loop)
-        elif loop.waits != waits:
-            self._unwatch(loop)
-            self._busy[loop] = loop.waits
-            tick = BATCH_TICK if loop.is_batching else loop.tick
-            self._next_check = min(self._next_check, monotonic() + tick)
-            loop.is_check_pending = True
-        else:
-            loop.is_check_pending = False
-            if loop.run_if_idle():
-                self._watch(loop, waits)
+    def _check(self, loop: ServicedLoop, now: float, *, is_readable: bool) -> None:
+        """Run a loop, or leave it to the program."""
+        checked_at, waits = loop.last_check
+        loop.last_check = now, loop.waits
+        is_busy = loop.waits - waits > _BUSY_RATE * max(0.0, now - checked_at)
+        tick = BATCH_TICK if loop.is_batching else loop.tick
+        if is_busy and loop.is_check_pending:
+            self._check_times[loop] = now + tick  # This needs no lock, which would interrupt the program.
+            return
+        with loop.lock:
+            del self._check_times[loop]
+            if is_busy:
+                self.check_later(loop, tick)
+            elif is_readable and loop.observer is not None:
+                self.check_later(loop, _OWNER_GRACE)
             else:
-                self._unwatch(loop)
-            if not loop.has_waiter and loop.waits != waits:  # A thread has just waited in it.
-                self.schedule_check(loop)
-
-    def _watch(self, loop: ServicedLoop, waits: int) -> None:
-        loop.next_check = loop.due
-        if loop in self._watched:
-            return
-        try:
-            descriptor = loop.fileno()
-            if descriptor in self._selector.get_map():  # It is still registered for a closed loop.
-                self._selector.unregister(descriptor)
-            self._selector.register(descriptor, selectors.EVENT_READ, loop)
-        except (OSError, ValueError, KeyError):  # The loop has just been closed.
-            return
-        self._watched[loop] = waits
-        self._descriptors[loop] = descriptor
-
-    def _unwatch(self, loop: ServicedLoop) -> None:
-        loop.next_check = None
-        if self._watched.pop(loop, None) is None:
-            return
-        descriptor = self._descriptors.pop(loop)
-        key = self._selector.get_map().get(descriptor)
-        if key is not None and key.data is loop:
-            self._selector.unregister(descriptor)
+                loop.is_check_pending = False
+                loop.run_if_idle()
 
 
 _helper: Helper | None = None

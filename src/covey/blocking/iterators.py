@@ -17,6 +17,7 @@ from covey.durations import check_duration
 from covey.system.threads import run_in_thread
 
 from .bursts import MAX_GAP
+from .logs import log_thread
 from .program import Program
 
 _log = logging.getLogger(__name__)
@@ -44,6 +45,8 @@ class Reader:
         is_subscription = hasattr(source, "next_many")
         # With `latest`, messages that waited in the buffer would become outdated.
         self._reads_ahead = is_subscription and not source.latest
+        self._is_exhausted = False
+        """Whether the subscription has ended, and has no messages left."""
         self._has_max_age = getattr(source, "max_age", None) is not None
         self._convert: Callable[[list[Any]], list[Any]] | None = None
         self._is_plain = not self._has_max_age
@@ -144,6 +147,8 @@ class Reader:
         began = monotonic()
         left = None if deadline is None else max(0.0, deadline - began)
         try:
+            if self._reads_ahead:
+                return self._wait_for_messages(left)
             return bool(self._program.wait_for(partial(self._fill, many=many), left))
         except TimeoutError as error:
             if deadline is None or monotonic() < deadline:
@@ -154,6 +159,32 @@ class Reader:
             bursts = self._program.bursts
             if began < bursts.continues_until:
                 bursts.continues_until = monotonic() + MAX_GAP
+
+    def _wait_for_messages(self, timeout: float | None) -> bool:
+        """Implement `_wait` for a subscription without a task, which would cost more than the message."""
+        program = self._program
+        program.check()
+        is_in_time = program.wait(self._is_readable, timeout, self._take_queued)
+        program.check()
+        if log_thread.has_warnings:
+            log_thread.catch_up()
+        if not is_in_time:
+            raise TimeoutError
+        return bool(self.buffer) or not self._is_exhausted
+
+    def _is_readable(self) -> object:
+        return self.buffer or self._source._is_readable() or not self._program.is_usable
+
+    def _take_queued(self) -> None:
+        if self.buffer:
+            return
+        source = self._source
+        if source.drain_callbacks:  # They write to publishers, which needs a running loop.
+            with self._program:
+                self.buffer.extend(source._take_queued())
+        else:
+            self.buffer.extend(source._take_queued())
+        self._is_exhausted = not self.buffer and source.has_ended
 
     async def _fill(self, *, many: bool) -> bool:
         async with self._filling:

@@ -8,7 +8,7 @@ covey's asyncio code runs on it unchanged. A thread uses it in three ways::
 
 Any number of threads may do so concurrently, in the leader/followers pattern. The first one to wait runs the loop. It
 releases the lock while the loop is idle, and wakes each follower when its result is ready. While no thread is waiting,
-the helper thread runs the loop (`helper.py`).
+an idle worker of a service runs the loop, or else the helper thread (`helper.py`).
 
 asyncio calls `select` once in each iteration. The leader checks its condition and releases the lock there, so few of
 asyncio's internals are needed.
@@ -21,6 +21,7 @@ import os
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from contextvars import Context
+from functools import partial
 from time import monotonic
 from types import TracebackType
 from typing import Any, Final, TypeVar, TypeVarTuple
@@ -29,10 +30,10 @@ from covey.errors import StateError
 from covey.internals import call_without_logging_lock, enter_task, leave_task, set_running_loop
 from covey.native import check_not_eventlet, in_thread, is_patched, native
 from covey.system import greenlets
-from covey.system.loops import running_loop
+from covey.unexpected import contained, note
 
 from . import logs
-from .helper import TICK, helper
+from .helper import BATCH_TICK, TICK, helper
 from .selector import Ready, Selector
 from .signals import Interrupted, Lock, signals
 
@@ -47,6 +48,7 @@ _ITERATIONS = 100
 _READS = 3
 """Maximum loop iterations and reads per `run_pending`, so that a busy peer cannot monopolize a thread."""
 _get_ident = native("_thread", "get_ident")
+_new_lock = native("_thread", "allocate_lock")
 _start_thread = native("_thread", "start_new_thread")
 
 
@@ -67,12 +69,14 @@ class Loop(NativeLoop):
 
     Attributes:
         lock: protects the loop and all objects that belong to it.
+        descriptor: is readable when there is something to do; -1 where the system has none.
         due: monotonic time of the next callback; 0.0 if one was scheduled since the last iteration.
-        waits: counts the waits that threads have started.
+        waits: counts how often the program has run the loop, or has shown that it soon will.
         uses: counts entries into the loop. While it is unchanged, so is the state of the loop's objects.
         tick: seconds between the helper's checks while threads keep using the loop.
-        is_check_pending: whether the helper is already due to check the loop.
-        next_check: when the helper will run the loop at the latest; None if it is not watching the loop.
+        is_watched: whether the helper runs the loop as soon as it has something to do.
+        is_check_pending: whether the helper leaves the loop alone until its next check.
+        last_check: the time of the helper's last check, and the count of `waits` then.
         can_wait: set in `with loop` to leave pending callbacks to the next call, or to the helper.
         is_batching: whether such callbacks are pending.
         pollers: the number of threads that poll the loop's descriptor themselves; see `begin_poll`.
@@ -96,6 +100,8 @@ class Loop(NativeLoop):
         self._is_done: Callable[[], object] | None = None
         self._until = _NEVER
         self._iterations = 0
+        self._max_iterations = _ITERATIONS
+        self._is_first_wait = False
         self._is_woken = False
         """Whether the leader has already been woken."""
         self._outer: list[_Outer] = []
@@ -104,8 +110,9 @@ class Loop(NativeLoop):
         self.waits = 0
         self.uses = 0
         self.tick = TICK
+        self.is_watched = False
         self.is_check_pending = False
-        self.next_check: float | None = None
+        self.last_check = monotonic(), 0
         self.can_wait = False
         self.is_batching = False
         self.pollers = 0
@@ -113,7 +120,7 @@ class Loop(NativeLoop):
         self._should_close = False
         self._selecting = Selector(self._select)
         super().__init__(self._selecting)
-        self._descriptor: int = self.fileno()
+        self.descriptor: int = self._selecting.fileno() if hasattr(self._selecting, "fileno") else -1
         self.set_debug(False)  # asyncio's debug mode allows only one thread.
         self._is_initialized = True
 
@@ -122,10 +129,11 @@ class Loop(NativeLoop):
         if self.is_inherited:
             return  # Closing it would stop watching descriptors for the parent, too.
         with self.lock:  # The helper may be running it.
-            if self._leader and self._descriptor < 0:  # Its dedicated thread closes it.
+            if self._leader and self.descriptor < 0:  # Its dedicated thread closes it.
                 self.end()
                 self.wake()
             else:
+                self._take_from_helper()
                 super().close()
 
     def __del__(self) -> None:
@@ -135,15 +143,12 @@ class Loop(NativeLoop):
     def abandon(self) -> None:
         """Disable the loop in a forked child, because it belongs to the parent."""
         self.lock = Lock()  # Another thread of the parent may have held it.
+        self.is_watched = False
         self._is_abandoned = True
 
     def is_closed(self) -> bool:
         """Return whether the loop cannot be used any more."""
         return self._is_abandoned or super().is_closed()
-
-    def fileno(self) -> int:
-        """Return a descriptor that is readable when there is something to do, -1 where the system has none."""
-        return self._selecting.fileno() if hasattr(self._selecting, "fileno") else -1
 
     @property
     def is_inherited(self) -> bool:
@@ -167,35 +172,49 @@ class Loop(NativeLoop):
         can_wait = self.can_wait
         self.can_wait = False
         try:
-            if can_wait and not self.has_waiter:  # The helper is not needed while a thread waits.
+            if self._followers:
+                self._wake_done()
+            if self._leader:
+                # A descriptor such as epoll's applies changes at once. Otherwise, the leader must wait anew.
+                is_unaffected = self.due and self.descriptor >= 0 and self._is_done and not self._is_done()
+                if not is_unaffected:
+                    self.wake()
+            elif can_wait and not self.pollers:
                 self.waits += 1
                 self.is_batching = True
                 self.hand_to_helper()
-            elif self._leader:
-                self.wake()
             elif self.due == 0.0:
                 self.run_pending()
-                self.hand_to_helper()
         finally:
             self.lock.__exit__()
 
     def run_pending(self) -> None:
         """Run all callbacks that are due, unless another thread is doing so."""
         with self.lock:
-            if not self._leader and not self.is_closed():
+            if self._leader or self.is_closed():
+                return
+            try:
                 self._lead(None, _NEVER)
-                if self.observer is not None:
-                    self.observer()
-                if self.pollers:
-                    self.wake()  # The data that they are waiting for may just have been read.
+            finally:
+                self.hand_to_helper()
+            if self.observer is not None:
+                self.observer()
+            if self.pollers:
+                self.wake()  # The data that they are waiting for may just have been read.
 
-    def run_if_idle(self) -> bool:
-        """Run the loop for the helper, unless a thread is waiting in it; return whether it was idle."""
-        with self.lock:
-            if self.has_waiter:
-                return False
+    def run_if_idle(self) -> None:
+        """Run the loop for the helper, unless a thread is waiting in it. The lock is held."""
+        if not self.has_waiter:
             self.run_pending()
-            return True
+
+    def run_one_iteration(self) -> None:
+        """Do what `await asyncio.sleep(0)` does in a burst: new callbacks are left to the next call or the helper."""
+        with self:
+            if not self.has_waiter and not self.is_closed():
+                self._lead(None, _NEVER, max_iterations=1)
+                self.can_wait = True
+                return
+        self.run(partial(asyncio.sleep, 0))
 
     def begin_poll(self) -> None:
         """Suspend the helper until `end_poll`, because this thread is about to poll the loop's descriptor itself.
@@ -205,13 +224,14 @@ class Loop(NativeLoop):
         self.waits += 1
         with self.lock:
             self.pollers += 1
+            self._take_from_helper()
 
     def end_poll(self) -> None:
         """Undo `begin_poll`."""
         with self.lock:
             self.pollers -= 1
             self._close_if_requested()
-        self.hand_to_helper()
+            self.hand_to_helper()
 
     def poll(self, poller: Any, descriptor: int, timeout: float | None) -> bool:
         """Wait for a descriptor instead of running the loop. The lock must be held exactly once.
@@ -233,6 +253,8 @@ class Loop(NativeLoop):
             left = due - monotonic()
             timeout = left if timeout is None or left < timeout else timeout
         self.waits += 1
+        if self.is_watched:
+            helper().unwatch(self)
         self._leader = _get_ident()
         try:
             ready = self.lock.wait(poller.poll, None if timeout is None else max(0.0, timeout) * 1000)
@@ -251,27 +273,39 @@ class Loop(NativeLoop):
         return self._leader != 0 or self.pollers > 0
 
     def hand_to_helper(self) -> None:
-        """Leave the loop to the helper."""
+        """Leave the loop to the helper, unless a thread is waiting in it. The lock is held."""
         if self.is_check_pending or self.is_closed():
             return
-        if self.next_check is not None and self.next_check <= self.due:
-            return
-        if self._descriptor < 0:  # The helper cannot poll this loop, so it gets a dedicated thread.
+        if self.descriptor < 0:  # The helper cannot poll this loop, so it gets a dedicated thread.
             self.is_check_pending = True
             _start_thread(self.wait, (lambda: self._should_close or self.is_closed(),))
+        elif self._leader or self.pollers:
+            return  # The last of them calls this again.
+        elif self.is_batching:
+            helper().check_later(self, BATCH_TICK)
         else:
-            helper().schedule_check(self)
+            helper().watch(self)
+
+    def _take_from_helper(self) -> None:
+        if self.is_watched:
+            helper().unwatch(self)
 
     def end(self) -> None:
         """Close the loop as soon as no thread is running it. Must be called from within the loop."""
         self._should_close = True
 
-    def wait(self, is_done: Callable[[], object], timeout: float | None = None) -> bool:
+    def wait(
+        self,
+        is_done: Callable[[], object],
+        timeout: float | None = None,
+        then: Callable[[], object] | None = None,
+    ) -> bool:
         """Wait until `is_done()`, which is called with the loop's lock held; return False after a timeout.
 
         Args:
             is_done: must have no side effects.
             timeout: in seconds; None for no limit.
+            then: called if the wait succeeds, with the lock still held.
 
         Raises:
             StateError: this thread is already running the loop.
@@ -279,18 +313,22 @@ class Loop(NativeLoop):
         self._check_thread()
         until = _NEVER if timeout is None else monotonic() + timeout
         if self._is_in_greenlet():
-            return self._wait_in_greenlet(is_done, until)
+            return self._wait_in_greenlet(is_done, until, then)
         while True:
             with self.lock:
                 if self._wait(is_done, until):
+                    if then is not None:
+                        then()
                     return True
             if until < _NEVER and monotonic() >= until:
                 return False
 
     def _is_in_greenlet(self) -> bool:
-        return self._yields_to_greenlets and greenlets.can_switch()
+        return self._yields_to_greenlets and is_patched() and greenlets.can_switch()
 
-    def _wait_in_greenlet(self, is_done: Callable[[], object], until: float) -> bool:
+    def _wait_in_greenlet(
+        self, is_done: Callable[[], object], until: float, then: Callable[[], object] | None
+    ) -> bool:
         """Wait without blocking other greenlets; return `is_done()`.
 
         A greenlet never leads, because the others share its thread, and thereby its lock. The helper runs the loop.
@@ -302,6 +340,8 @@ class Loop(NativeLoop):
                         self.run_pending()
                         self._hand_over()
                         if is_done():
+                            if then is not None:
+                                then()
                             return True
                         if monotonic() >= until:
                             return False
@@ -320,17 +360,19 @@ class Loop(NativeLoop):
 
     def _wait(self, is_done: Callable[[], object], until: float) -> bool:
         """Wait with the lock held exactly once; return `is_done()`. A signal ends the wait early."""
-        self.waits += 1
         is_late = until < _NEVER and monotonic() >= until
         if is_late:
+            self.waits += 1
             self.run_pending()
         try:
             while not is_done():
                 if is_late:
                     return False
+                self.waits += 1
                 if self._leader:
                     self._follow(is_done, until)
                 else:
+                    self._take_from_helper()
                     self._lead(is_done, until)
                 is_late = until < _NEVER and monotonic() >= until
         except Interrupted:
@@ -414,11 +456,31 @@ class Loop(NativeLoop):
 
     def post(self, function: Callable[[*Ts], object], *arguments: *Ts) -> None:
         """Call a function in the loop soon: in this thread, unless another one is ready to run it."""
-        if self.has_waiter or self.next_check is not None:
+        if self.has_waiter or self.is_watched:
             self.call_soon_threadsafe(function, *arguments)
         else:
             with self:
                 function(*arguments)
+
+    def call_here(self, function: Callable[[], object]) -> None:
+        """Call a function in the loop and in this thread, because waking another thread would take longer."""
+        with self, contained("a callback of the event loop"):
+            function()
+
+    def lead_until(self, is_done: Callable[[], object]) -> None:
+        """Let an idle worker run the loop until it gets a job, so that the job need not pass to another thread.
+
+        This returns early if any other thread waits. It does not count as a wait, because the job may take long.
+        """
+        with self.lock:
+            if self.has_waiter or is_patched() or self.is_closed() or is_done():
+                return
+            self._take_from_helper()
+            try:
+                self._lead(lambda: is_done() or self._followers, _NEVER)
+            except BaseException as error:  # The worker must be there for its next job.
+                note("an event loop in the background", error)
+            self._hand_over()
 
     def call_unlocked(self, function: Callable[[], object]) -> None:
         """Call application code soon, in the thread that runs the log handlers."""
@@ -454,24 +516,34 @@ class Loop(NativeLoop):
         self.due = 0.0
         return super().call_at(when, callback, *args, context=context)
 
-    def _lead(self, is_done: Callable[[], object] | None, until: float) -> None:
+    def _lead(
+        self, is_done: Callable[[], object] | None, until: float, max_iterations: int = _ITERATIONS
+    ) -> None:
         """Run the loop until `is_done()`; if that is None, until the loop is idle. The lock is held."""
         logs.install()
         self.uses += 1
-        self.is_batching = False
         self._is_done = is_done
         self._until = until
         self._iterations = 0
+        self._max_iterations = max_iterations
+        self._is_first_wait = True
         outer = _suspend_outer_loop()
         self._leader = _get_ident()
         try:
-            self.run_forever()
+            self.run_forever()  # This stops after the first events, which usually end the wait.
+            if is_done is not None and not (self.due and is_done()):
+                self._is_first_wait = False
+                self.run_forever()
         finally:
             self._leader = 0
+            self._is_done = None
             self._is_woken = False
+            self.is_batching = False
             _resume_outer_loop(outer)
-            self._wake_done()
-            self._close_if_requested()
+            if self._followers:
+                self._wake_done()
+            if self._should_close:
+                self._close_if_requested()
 
     def _close_if_requested(self) -> None:
         if self._should_close and self.pollers:
@@ -492,7 +564,7 @@ class Loop(NativeLoop):
     def _follow(self, is_done: Callable[[], object], until: float) -> None:
         """Wait until the thread that runs the loop sees `is_done()`, or stops running it. The lock is held."""
         logs.install()  # A dedicated thread may lead for the whole life of the loop.
-        gate = native("_thread", "allocate_lock")()
+        gate = _new_lock()
         gate.acquire()
         self._followers[gate] = is_done
         left = min(until - monotonic(), _MAX_WAIT)
@@ -523,7 +595,10 @@ class Loop(NativeLoop):
         if self._is_done is None:
             return self._select_now(select, timeout)
         if self._is_done() or (left := self._until - monotonic()) <= 0:
-            self.stop()
+            # If callbacks are ready, only the next iteration can tell that the helper need not be woken for them.
+            self._iterations += 1
+            if timeout != 0 or self._iterations > 1:
+                self.stop()
             return []
         if self._followers:
             self._wake_done()
@@ -532,7 +607,12 @@ class Loop(NativeLoop):
         left = min(left, _MAX_WAIT)
         if timeout is None or timeout > left:
             timeout = None if left == _NEVER else left
+        changes = self._selecting.changes
         ready = self.lock.wait(select, timeout)
+        if self._is_first_wait:
+            self.stop()  # asyncio still handles the events, and a whole iteration is saved.
+        if self._selecting.changes == changes:
+            return ready
         # Another thread may have unregistered a descriptor meanwhile, and registered it again. asyncio would see the
         # cancelled handle of the stale key, and unregister the descriptor permanently.
         watched = self._selecting.get_map()
@@ -543,7 +623,7 @@ class Loop(NativeLoop):
         ready = select(0)
         self._iterations += _ITERATIONS // _READS if ready else 1
         is_idle = not ready and timeout != 0
-        if is_idle or self._iterations > _ITERATIONS or self.lock.is_contended:
+        if is_idle or self._iterations >= self._max_iterations or self.lock.is_contended:
             self.stop()
         return ready
 
@@ -553,8 +633,9 @@ _Outer = tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None]
 
 def _suspend_outer_loop() -> _Outer:
     """Suspend this thread's running loop and current task, because asyncio allows only one of each."""
-    loop = running_loop()
-    if loop is None:
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:
         return None, None
     task = asyncio.current_task(loop)
     if task is not None:

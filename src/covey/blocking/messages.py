@@ -16,6 +16,8 @@ from covey.marks import FastPath
 from covey.messaging.sending import as_payload
 from covey.transports.link import Message
 
+from .bursts import MAX_GAP
+from .loop import Loop
 from .socket import LARGE, MAX_BATCH, SMALL, BlockingSocket
 
 T = TypeVar("T")
@@ -117,6 +119,18 @@ def as_dict(properties: Any) -> Any:
     return dict(properties) if isinstance(properties, Mapping) else properties
 
 
+def _collect(
+    program: Loop, node: Any, topic: str, content: bytes, kind: int, keep: int
+) -> tuple[int | None, bool]:
+    """Add a message to the batch if possible. Return the number of its receivers or None, and whether to yield."""
+    table = node._table or node._permitted_table(topic)
+    if table is None:
+        return None, False
+    program.uses += 1
+    program.waits += 1  # The helper leaves the batch open while this changes.
+    return table.collect(topic, content, kind, keep), table.must_yield
+
+
 def _make_publish() -> Callable[..., int]:
     # Programs with only sockets do not import this.
     from covey.mesh.values.codec import Encoding, encode_value
@@ -137,28 +151,35 @@ def _make_publish() -> Callable[..., int]:
     ) -> int:
         node = self._inner
         program = self._program
+        if timeout is not None:
+            check_duration("timeout", timeout)
         can_wait = program.bursts.note_call(monotonic())
         is_plain_call = not (wait or encoding or properties)
-        if can_wait and is_plain_call and program.is_usable:
+        if is_plain_call and program.is_usable:
             kind, content = encode_value(data)
-            with program.lock:
-                table = node._table or node._permitted_table(topic)
-                count: int | None = None
-                if table is not None:
-                    count = table.collect(topic, content, kind, int(keep) if keep else 0)
-                program.uses += 1
-                program.waits += 1  # The helper leaves the batch open while this changes.
+            keep = int(keep) if keep else 0
+            count: int | None = None
+            if can_wait:
+                count, must_yield = program.lock.call_in_burst(
+                    _collect, program, node, topic, content, kind, keep
+                )
+                if must_yield:
+                    program.run_one_iteration()
+                    program.bursts.continues_until = monotonic() + MAX_GAP
+            elif len(content) < SMALL:  # After a large message, the loop must run to read the receipts.
+                with program:
+                    if table := node._table or node._permitted_table(topic):
+                        count = table.publish(topic, content, kind, keep, is_alone=True)
+                program.bursts.continues_until = monotonic() + MAX_GAP
             if count is not None:
                 return count
             data = content  # It is not encoded a second time.
             encoding = names[kind]
-            keep = keep or 0
         elif not encoding and type(data) not in PLAIN_TYPES:
             kind, data = encode_value(data)  # This may call the application, so it happens outside the lock.
             encoding = names[kind]
         if properties is not None:
             properties = as_dict(properties)
-        check_duration("timeout", timeout)
         call = partial(node.publish, topic, data, keep, wait, encoding, properties)
         return program.call_quickly(call, timeout, can_wait=can_wait)  # type: ignore[no-any-return]
 

@@ -43,7 +43,7 @@ def poll(items: Sequence[tuple[Item, int]], timeout: float | None) -> list[tuple
         if isinstance(item, int):
             poller.register(item, sum(mask for bit, mask in _MASKS if wanted & bit))
     for socket, _ in sockets:
-        poller.register(socket.loop.fileno(), POLLIN)
+        poller.register(socket.loop.descriptor, POLLIN)
     while True:
         ready_sockets = _ready_sockets(sockets)
         left = until - monotonic()

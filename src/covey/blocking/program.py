@@ -79,7 +79,8 @@ class Program(Loop):
         self.bursts = BurstPredictor()
         self.reruns = Reruns(lambda subscription: self.spawn(subscription.aclose()), self._close_one)
         self.main_blocks: set[int] = set()
-        self.hand_to_helper()  # Other event loops may use it before any thread does.
+        with self.lock:
+            self.hand_to_helper()  # Other event loops may use it before any thread does.
         threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
         call_at_end_of_child(self, Program._send_held)
 
@@ -232,6 +233,11 @@ class Program(Loop):
         """Call a function in the loop soon, unless the program is exiting."""
         if self.is_usable:
             super().post(function, *arguments)
+
+    def call_here(self, function: Callable[[], object]) -> None:
+        """Call a function in the loop, unless the program is exiting."""
+        if self.is_usable:
+            super().call_here(function)
 
     def call(self, function: Callable[[], Any]) -> Any:
         """Call a function that does not wait, and return its result."""

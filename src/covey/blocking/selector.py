@@ -5,6 +5,7 @@ from __future__ import annotations
 import select
 import selectors
 from collections.abc import Callable
+from functools import partial
 from time import monotonic
 from typing import Any, Final
 
@@ -30,16 +31,26 @@ class Selector(_default()):  # type: ignore[misc]
 
     Args:
         wait: takes the real `select` and the timeout, and returns the ready keys.
+
+    Attributes:
+        changes: how often a key was replaced or removed.
     """
 
     def __init__(self, wait: Callable[[Callable[[float | None], Ready], float | None], Ready]) -> None:
         super().__init__()
-        self._wait = wait
-
-    def select(self, timeout: float | None = None) -> Ready:
-        """Return the ready keys with their events."""
+        self.changes = 0
         is_limited = isinstance(self, selectors.SelectSelector)
-        return self._wait(self._select_parts if is_limited else super().select, timeout)
+        self.select = partial(wait, self._select_parts if is_limited else super().select)
+
+    def modify(self, fileobj: Any, events: int, data: Any = None) -> Any:
+        """Change the events or the data of a key."""
+        self.changes += 1
+        return super().modify(fileobj, events, data)
+
+    def unregister(self, fileobj: Any) -> Any:
+        """Remove a key."""
+        self.changes += 1
+        return super().unregister(fileobj)
 
     def _select_parts(self, timeout: float | None) -> Ready:
         """Wait for more sockets than `select` accepts at once. Other threads may close some meanwhile."""

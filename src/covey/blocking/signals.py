@@ -74,6 +74,8 @@ class Signals:
 
     Attributes:
         main: the main thread's identifier.
+        depth: the number of nested calls of `hold`.
+        keeps_wrappers: whether the wrappers stay installed between calls.
         has_deferred: whether there are deferred handlers.
         may_interrupt: whether a signal raises `Interrupted`.
         notifications: how often the main thread has handled a notification from another thread.
@@ -84,7 +86,7 @@ class Signals:
         self.has_deferred = False
         self._deferred: dict[int, tuple[Handler, FrameType | None]] = {}
         """Deferred handlers by signal; as in Python itself, each is called only once."""
-        self._depth = 0
+        self.depth = 0
         self.may_interrupt = False
         self._found: list[Any] = []
         """The handlers of all signals before the wrappers were installed. They rarely change between two calls."""
@@ -93,8 +95,7 @@ class Signals:
         self._wrappers: list[tuple[int, _DeferringHandler]] = []
         self._notification_handler: int | None = None
         """The C function that was installed for notifications."""
-        self._keeps_wrappers = False
-        """Whether the wrappers stay installed between calls."""
+        self.keeps_wrappers = False
         self._allows_interrupts = False
         """Whether the handler for notifications stays installed."""
         self.notifications = 0
@@ -105,10 +106,10 @@ class Signals:
 
     def hold(self) -> None:
         """Start deferring handlers; calls may be nested."""
-        self._depth += 1
+        self.depth += 1
         try:
             if (
-                self._depth == 1
+                self.depth == 1
                 and (found := [*map(get_signal_handler, _DEFERRED_SIGNALS)]) != self._installed
             ):
                 if found != self._found:
@@ -128,21 +129,21 @@ class Signals:
 
     def release(self) -> None:
         """Call the deferred handlers, unless an outer `hold` is still active."""
-        if self._depth > 1:
-            self._depth -= 1
+        if self.depth > 1:
+            self.depth -= 1
             return
         self._calls += 1
-        if self._calls % _BURST_CALLS == 0 and not self._keeps_wrappers:
+        if self._calls % _BURST_CALLS == 0 and not self.keeps_wrappers:
             self._detect_burst()
         try:
-            if not self._keeps_wrappers:
+            if not self.keeps_wrappers:
                 for number, wrapper in self._wrappers:
                     if get_signal_handler(number) is wrapper:
                         replace_python_handler(number, wrapper.handler)
         finally:  # The handler of a signal that has just arrived may raise.
-            self._depth = 0
+            self.depth = 0
             if self.has_deferred:
-                self._call_deferred()
+                self.call_deferred()
 
     def _detect_burst(self) -> None:
         """Keep the wrappers installed if the most recent calls were a burst."""
@@ -150,7 +151,7 @@ class Signals:
         if now < self._since + _BURST_PERIOD and self._listen():
             try:
                 _start_thread(self._watch, ())
-                self._keeps_wrappers = True
+                self.keeps_wrappers = True
             except RuntimeError:  # The program is exiting, or has too many threads.
                 self._stop_listening()
         self._since = now
@@ -214,7 +215,7 @@ class Signals:
     def _notified(self, number: int, frame: FrameType | None) -> None:
         """Restore the program's handlers, and raise a pending exception. Inside a loop, leave that to `release`."""
         self.notifications += 1
-        if self._depth:
+        if self.depth:
             self._deferred[number] = self._notified, frame
             self.has_deferred = True
             if self._error is not None and self.may_interrupt:
@@ -222,7 +223,7 @@ class Signals:
             return
         error = self._error
         self._error = None
-        self._keeps_wrappers = False
+        self.keeps_wrappers = False
         self._stop_listening()
         self.hold()
         self.release()
@@ -231,7 +232,7 @@ class Signals:
 
     def arrived(self, number: int, frame: FrameType | None, handler: Handler) -> None:
         """Call a handler, now or as soon as the main thread may be interrupted."""
-        if not self._depth:
+        if not self.depth:
             handler(number, frame)
             return
         self._deferred[number] = handler, frame
@@ -239,23 +240,24 @@ class Signals:
         if self.may_interrupt:
             raise Interrupted
 
-    def _call_deferred(self) -> None:
+    def call_deferred(self) -> None:
+        """Call the handlers that were deferred."""
         self.has_deferred = False
         while self._deferred:
             number, (handler, frame) = self._deferred.popitem()
             try:
                 handler(number, frame)
             except BaseException:
-                self._call_deferred()
+                self.call_deferred()
                 raise
 
     def reset_after_fork(self) -> None:
         """Reset the state in a forked child, where the thread that forked is the main thread."""
         if self.main != _get_ident():
             self.main = _get_ident()
-            self._depth = 0
+            self.depth = 0
             self.may_interrupt = False
-        if self._keeps_wrappers or self._error is not None:
+        if self.keeps_wrappers or self._error is not None:
             self._error = None
             self._notified(0, None)
 
@@ -314,14 +316,38 @@ class Lock:
         if _get_ident() == signals.main:
             signals.hold()
         if not self._acquire(False):
-            self.is_contended = True
-            call_without_logging_lock(self._acquire)
-            self.is_contended = False
+            self._acquire_contended()
+
+    def _acquire_contended(self) -> None:
+        self.is_contended = True
+        call_without_logging_lock(self._acquire)
+        self.is_contended = False
 
     def __exit__(self, *_: object) -> None:
         self._release()
         if _get_ident() == signals.main:
             signals.release()
+
+    def call_in_burst(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a short function with the lock held, at half the cost of `with`.
+
+        It does not look for handlers that the program has just set, so the burst must use `with` every now and then.
+        """
+        if _get_ident() != signals.main or not signals.keeps_wrappers or signals.depth:
+            with self:
+                return function(*arguments)
+        signals.depth = 1
+        try:
+            if not self._acquire(False):
+                self._acquire_contended()
+            try:
+                return function(*arguments)
+            finally:
+                self._release()
+        finally:
+            signals.depth = 0
+            if signals.has_deferred:
+                signals.call_deferred()
 
     def wait(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a blocking function with the lock released.

@@ -418,7 +418,7 @@ class BlockingSocket(Generic[S]):
 
     def _watch(self, link: StreamLink) -> None:
         """Register a connection and the event loop with `_poller`. The loop is readable whenever the connection is."""
-        own = self.loop.fileno()
+        own = self.loop.descriptor
         self._direct = link.direct_descriptor() if own >= 0 else -1
         self._link = link
         if self._direct >= 0:
@@ -483,7 +483,7 @@ class BlockingSocket(Generic[S]):
     def fileno(self) -> int:
         """Return a descriptor that is readable when `poll_events` may find something new."""
         if self._signal is None:
-            self._signal = Signal(self.loop.fileno())
+            self._signal = Signal(self.loop.descriptor)
             self.loop.observer = self._observe
         return self._signal.fileno()
 

@@ -6,7 +6,7 @@ import asyncio
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from covey.errors import StateError
 
@@ -21,6 +21,21 @@ class OtherLoop(Protocol):
 
     def iterate(self, items: AsyncIterator[Any], convert: Callable[[Any], T]) -> AsyncIterator[T]:
         """Read, convert and close an iterator in it."""
+
+
+@runtime_checkable
+class SharedLoop(Protocol):
+    """An event loop that any thread can run, such as that of `covey.blocking`."""
+
+    @property
+    def has_waiter(self) -> bool:
+        """Whether a thread is running the loop, or waits for its events."""
+
+    def call_here(self, function: Callable[[], object]) -> None:
+        """Call a function in the loop, and in this thread."""
+
+    def lead_until(self, is_done: Callable[[], object]) -> None:
+        """Run the loop until `is_done()`, unless another thread does so."""
 
 
 def application_loop() -> OtherLoop | None:

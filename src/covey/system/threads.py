@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from covey.native import is_patched, native
 
 from .greenlets import start_worker, worker_queue
+from .loops import SharedLoop
 
 if TYPE_CHECKING:
     from queue import SimpleQueue
@@ -42,12 +43,17 @@ async def run_with_subprocess(function: Callable[[], T]) -> T:
 
 
 class ThreadCache:
-    """Calls functions in threads, and reuses idle ones, because starting a thread takes longer than most calls."""
+    """Calls functions in threads, and reuses idle ones, because starting a thread takes longer than most calls.
+
+    An idle thread runs a `SharedLoop` itself. It then reads a request, calls the function and sends the answer, and
+    waits only once for the GIL.
+    """
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._shared = self._loop if isinstance(self._loop, SharedLoop) else None
         self._idle: list[SimpleQueue[Callable[[], None] | None]] = []
-        """The queue of each idle thread. Only the event loop uses this list."""
+        """The queue of each idle thread; the last one gets the next call. Only the event loop uses this list."""
         self._finished: list[Callable[[], None]] = []
         self._lock = native("_thread", "allocate_lock")()
 
@@ -59,10 +65,12 @@ class ThreadCache:
         queue = idle.pop() if idle else self._new_thread(name)
 
         def finish(result: object, error: Exception | None) -> None:
-            if idle is self._idle and len(idle) < _MAX_IDLE:
-                idle.append(queue)
-            else:
+            if idle is not self._idle or len(idle) >= _MAX_IDLE:
                 queue.put(None)
+            elif self._shared is not None and self._shared.has_waiter:
+                idle.insert(0, queue)  # The thread that is running the loop must stay the last.
+            else:
+                idle.append(queue)
             on_done(result, error)
 
         def work() -> None:
@@ -73,8 +81,12 @@ class ThreadCache:
             with self._lock:
                 self._finished.append(callback)
                 is_first = len(self._finished) == 1
-            if is_first:  # Calls that end together share one wake-up of the event loop.
+            if not is_first:  # Calls that end together share one entry into the event loop.
+                return
+            if self._shared is None:
                 post(self._loop, self._deliver)
+            else:
+                self._shared.call_here(self._deliver)
 
         queue.put(work)
 
@@ -87,7 +99,7 @@ class ThreadCache:
 
     def _new_thread(self, name: str) -> SimpleQueue[Callable[[], None] | None]:
         queue: SimpleQueue[Callable[[], None] | None] = worker_queue()
-        _start(partial(_work, queue), name)
+        _start(partial(_work, queue, self._shared), name)
         return queue
 
     def _deliver(self) -> None:
@@ -98,10 +110,12 @@ class ThreadCache:
             callback()
 
 
-def _work(queue: SimpleQueue[Callable[[], None] | None]) -> None:
+def _work(queue: SimpleQueue[Callable[[], None] | None], shared: SharedLoop | None) -> None:
     while (function := queue.get()) is not None:
         function()
         del function  # An idle thread must not keep its last request alive.
+        if shared is not None:
+            shared.lead_until(queue.qsize)
 
 
 class ThreadedIterator(Generic[T]):
