@@ -18,7 +18,7 @@ from ..sighting import Place, Sighting, announces
 from .codec import BEACON_PERIOD, Beacon, BeaconCodec
 from .pace import DEFAULTS, Audience, BeaconSettings, Pace, phase_of
 from .replay import ReplayGuard
-from .routes import Mode, Route
+from .routes import BeaconRoute, Mode
 
 _MAX_REORDERING = 16
 """The number of a sender's beacons that may be overtaken by a newer one that arrives on another interface."""
@@ -85,13 +85,13 @@ class BeaconCore:
         self._unknown_nodes = RateLimits(
             settings.strangers, _UNKNOWN_NODE_BURST, _MAX_TRACKED_ADDRESSES, _GLOBAL_UNKNOWN_NODE_LIMIT
         )
-        self._routes: tuple[Route, ...] = ()
-        self._turn = -1
+        self._routes: tuple[BeaconRoute, ...] = ()
+        self._round = -1
         self._beacon_at = 0.0
-        self._fillers: list[tuple[float, list[Route]]] = []
+        self._fillers: list[tuple[float, list[BeaconRoute]]] = []
         """When and where the announcement is repeated before the next regular one."""
         self._unanswered: set[Mode] = set()
-        self._outgoing: list[tuple[Route, bytes]] = []
+        self._outgoing: list[tuple[BeaconRoute, bytes]] = []
         self.on_replay: Callable[[str], None] = lambda _source: None
         """Called with the source of a replayed beacon that is too old to be explained by reordering."""
         self._counts: Counter[str] = Counter()
@@ -117,7 +117,7 @@ class BeaconCore:
         """The number of other nodes."""
         return self._audience.total + (self._announcer.met if self._announcer is not None else 0)
 
-    def start(self, routes: Sequence[Route], now: float) -> None:
+    def start(self, routes: Sequence[BeaconRoute], now: float) -> None:
         """Announce on all these routes, now and again shortly afterwards; call again when the routes change."""
         self._routes = tuple(routes)
         self._pace.start(now)
@@ -158,11 +158,11 @@ class BeaconCore:
         if self._pace.last_was_answer:
             self._counts["answered"] += 1
         else:
-            turn = self._next_mode()
-            self._introduce([route for route in self._routes if route.mode in turn], now)
+            due_modes = self._next_mode()
+            self._introduce([route for route in self._routes if route.mode in due_modes], now)
             self._plan_fillers(now)
             if self._take_due_beacon(now):
-                modes = modes | turn
+                modes = modes | due_modes
         self._announce(route for route in self._routes if route.mode in modes)
 
     def next_timeout(self) -> float:
@@ -175,7 +175,7 @@ class BeaconCore:
             for copies in self._announcer.reports_to_broadcast(len(self._routes), now):
                 self._outgoing += zip(self._routes, copies, strict=True)
 
-    def datagrams_to_send(self) -> list[tuple[Route, bytes]]:
+    def datagrams_to_send(self) -> list[tuple[BeaconRoute, bytes]]:
         """Return the queued datagrams with their routes, and clear the queue."""
         outgoing = self._outgoing
         self._outgoing = []
@@ -236,7 +236,7 @@ class BeaconCore:
         """Return a snapshot of the counters."""
         return BeaconStatistics(known=self.node_count, interval=self._pace.interval, **self._counts)
 
-    def _introduce(self, routes: Iterable[Route], now: float) -> None:
+    def _introduce(self, routes: Iterable[BeaconRoute], now: float) -> None:
         if self._announcer is not None and self._announcer.advertisement is not None:
             self._advertise_intervals()
             self._outgoing += [(route, self._announcer.announcement(now)) for route in routes]
@@ -252,7 +252,7 @@ class BeaconCore:
             slow_links = self._announcer.slow_links()
             candidates = [route for route in candidates if route.interface.name in slow_links]
         heard_since = now - _FILLER_SUCCESSION * self.interval
-        routes: dict[str, Route] = {}
+        routes: dict[str, BeaconRoute] = {}
         for route in candidates:
             name = route.interface.name
             if not route.interface.has(Flag.LOOPBACK) and self._announcer.is_first_on(name, heard_since):
@@ -290,7 +290,7 @@ class BeaconCore:
             self._pace.shorten(now)
             self._advertise_intervals()
 
-    def _announce(self, routes: Iterable[Route], *, departing: bool = False) -> None:
+    def _announce(self, routes: Iterable[BeaconRoute], *, departing: bool = False) -> None:
         """Queue one datagram per route; each is sealed separately, so that the second does not look like a replay."""
         for route in routes:
             self._outgoing.append((route, self._codec.encode(self._announcement, departing=departing)))
@@ -304,7 +304,7 @@ class BeaconCore:
             return True
         if now < self._beacon_at + _DUE_FRACTION * self._settings.interval:
             return False
-        if self.is_stretched and self._turn % BEACON_PERIOD:
+        if self.is_stretched and self._round % BEACON_PERIOD:
             return False
         self._beacon_at = now
         return True
@@ -312,8 +312,8 @@ class BeaconCore:
     def _next_mode(self) -> set[Mode]:
         """Return the next mode in the rotation, so that a node sends only one datagram per interval."""
         modes = [mode for mode in Mode if any(route.mode is mode for route in self._routes)]
-        self._turn += 1
-        return {modes[self._turn % len(modes)]} if modes else set()
+        self._round += 1
+        return {modes[self._round % len(modes)]} if modes else set()
 
     def _record_sender(self, beacon: Beacon, now: float, mode: Mode) -> None:
         if beacon.port == 0:

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from covey.system.datagrams import receive_only_joined
 
 from .codec import MAX_DATAGRAM_SIZE
-from .routes import Mode, Route
+from .routes import BeaconRoute, Mode
 from .udp import Datagram, UdpSocket
 
 assert sys.platform == "linux"
@@ -80,7 +80,7 @@ class LinuxSocket(UdpSocket):
         poller.register(self._socket, select.POLLOUT)
         return not poller.poll(0)
 
-    def send(self, datagram: bytes, route: Route) -> None:
+    def send(self, datagram: bytes, route: BeaconRoute) -> None:
         """Send to all nodes on a route, from its interface's address."""
         index = route.interface.index
         address = route.interface.address

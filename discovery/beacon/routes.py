@@ -23,7 +23,7 @@ class Mode(enum.Enum):
     """IPv6, the link-local all-nodes group, sent from the link-local address."""
 
 
-class Route(Value):
+class BeaconRoute(Value):
     """An interface, a mode and the destination of its beacons."""
 
     mode: Mode
@@ -32,10 +32,10 @@ class Route(Value):
     destination: str
 
 
-def plan_routes(interfaces: Iterable[Interface], modes: Collection[Mode]) -> tuple[Route, ...]:
+def plan_routes(interfaces: Iterable[Interface], modes: Collection[Mode]) -> tuple[BeaconRoute, ...]:
     """Return a route for each of these interfaces and each of these modes that it supports."""
     return tuple(
-        Route(mode, interface, destination)
+        BeaconRoute(mode, interface, destination)
         for interface in interfaces
         for mode in Mode
         if mode in modes and (destination := _destination(interface, mode))

@@ -45,7 +45,7 @@ from ..topology import Role
 from .codec import PORT, BeaconCodec, OpenBeacons
 from .core import BeaconCore, BeaconStatistics
 from .pace import DEFAULTS, BeaconSettings, phase_of
-from .routes import Mode, Route, plan_routes
+from .routes import BeaconRoute, Mode, plan_routes
 from .sockets import BeaconSockets
 from .udp import Datagram
 
@@ -121,8 +121,8 @@ class BeaconService:
         self._pins = tuple(interfaces)
         self._modes = modes
         self._is_unicast = is_unicast
-        self._routes: tuple[Route, ...] = ()
-        self._listen_routes: tuple[Route, ...] = ()
+        self._routes: tuple[BeaconRoute, ...] = ()
+        self._listen_routes: tuple[BeaconRoute, ...] = ()
         """Routes on which this node only listens and answers, for IPv6-only nodes and nodes in containers."""
         self._announcer = announcement.announcer
         self._sockets = BeaconSockets(
@@ -176,10 +176,10 @@ class BeaconService:
         for route in self._bridge_routes():
             self._sockets.send(self._announcer.announcement(self._clock()), route)
 
-    def _beacon_routes(self) -> tuple[Route, ...]:
+    def _beacon_routes(self) -> tuple[BeaconRoute, ...]:
         return () if self._is_unicast else self._routes
 
-    def _bridge_routes(self) -> list[Route]:
+    def _bridge_routes(self) -> list[BeaconRoute]:
         if self._is_unicast:
             return []
         routes = (route for route in self._listen_routes if route.mode is Mode.BROADCAST)
@@ -235,7 +235,7 @@ class BeaconService:
         self._core.start(self._beacon_routes(), now)
         self._transmit()
 
-    def _plan(self) -> tuple[Route, ...]:
+    def _plan(self) -> tuple[BeaconRoute, ...]:
         """Return the current routes. Raises InterfaceError if there are none."""
         wants_ipv6 = None if self._modes is None else Mode.MULTICAST_V6 in self._modes
         if not (found := current_interfaces(self._pins, ipv6=wants_ipv6)):
@@ -249,7 +249,7 @@ class BeaconService:
             raise InterfaceError(names, "cannot carry beacons; configure a seed, a hub or an etcd store")
         return routes
 
-    def _use_routes(self, routes: tuple[Route, ...]) -> None:
+    def _use_routes(self, routes: tuple[BeaconRoute, ...]) -> None:
         self._sockets.use(routes, self._listen_routes)
         self._routes = routes
         self.announce()
@@ -303,9 +303,9 @@ class BeaconService:
         except ResourceError as error:
             _logger.info("beacon: cannot find nodes that have only IPv6: %s", error)
 
-    def _plan_or_wait(self, *, may_raise: bool = False) -> tuple[Route, ...]:
+    def _plan_or_wait(self, *, may_raise: bool = False) -> tuple[BeaconRoute, ...]:
         """Return the current routes. Having none, or only the loopback's, is not an error, since others may appear."""
-        routes: tuple[Route, ...] = ()
+        routes: tuple[BeaconRoute, ...] = ()
         reason = ""
         try:
             routes = self._plan()

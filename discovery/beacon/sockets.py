@@ -20,7 +20,7 @@ from covey.timers import EarliestTimer
 from covey.unexpected import note
 
 from ..sighting import Place
-from .routes import Mode, Route
+from .routes import BeaconRoute, Mode
 from .udp import Datagram, UdpSocket
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ class BeaconSockets:
         """The number of datagrams dropped because a buffer was full."""
         return sum(udp.overrun for udp in (*self._shared.values(), *self._own.values()))
 
-    def use(self, routes: tuple[Route, ...], heard: tuple[Route, ...] = ()) -> None:
+    def use(self, routes: tuple[BeaconRoute, ...], heard: tuple[BeaconRoute, ...] = ()) -> None:
         """Use these routes from now on, `heard` only to receive and answer. Raises ResourceError if a port is taken."""
         interfaces = [route.interface for route in (*routes, *heard)]
         families = dict.fromkeys(interface.family for interface in interfaces)
@@ -144,7 +144,7 @@ class BeaconSockets:
         self._shared.clear()
         self._own.clear()
 
-    def send(self, datagram: bytes, route: Route) -> bool:
+    def send(self, datagram: bytes, route: BeaconRoute) -> bool:
         """Send, and return whether the kernel accepted it; repeated refusals are logged once."""
         key = (route.interface.name, route.mode)
         try:

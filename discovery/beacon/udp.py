@@ -12,7 +12,7 @@ from covey.system.sockets import bind_port, open_socket
 from covey.values import Value
 
 from .codec import MAX_DATAGRAM_SIZE
-from .routes import Mode, Route
+from .routes import BeaconRoute, Mode
 
 _REASONS = dict.fromkeys(
     (errno.EACCES, errno.EPERM), ("not permitted to this user", "choose a port above 1023")
@@ -114,7 +114,7 @@ class UdpSocket:
         """Whether more than half of the send buffer is in use; False if the system does not report it."""
         return False
 
-    def listen(self, routes: Iterable[Route]) -> None:
+    def listen(self, routes: Iterable[BeaconRoute]) -> None:
         """Join the groups of these routes, and leave all others.
 
         Raises:
@@ -137,7 +137,7 @@ class UdpSocket:
         if refused is not None:
             raise refused
 
-    def send(self, datagram: bytes, route: Route) -> None:
+    def send(self, datagram: bytes, route: BeaconRoute) -> None:
         """Send to all nodes on a route. Raises OSError if sending fails; the next attempt may succeed."""
         if route.mode is Mode.MULTICAST_V4:
             set_multicast_interface(self._socket, route.interface.address, route.interface.index)

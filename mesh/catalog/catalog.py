@@ -28,7 +28,7 @@ from ..peer import ExpulsionReason, Peer
 from ..services.dispatcher import ServiceDispatcher
 from ..streams import EventBus
 from . import wire
-from .choice import CHECKING, Route
+from .choice import CHECKING, MeshRoute
 from .entries import NodeEntries, route_to, tags_of
 from .index import InstanceIndex
 from .instance import Instance, checked_tags, healthy, shared_names
@@ -48,7 +48,7 @@ _EXPULSIONS = frozenset(get_args(ExpulsionReason))
 _STILL_STARTING = "the node is still discovering its peers"
 _SHARED_NAME = "%d machines are named %s (%s), so DNS and Ansible use that name for none of them; rename them"
 _MAX_LOGGED_ADDRESSES = 8
-_OWN_ROUTE = Route(is_heard=True, is_local=True)
+_OWN_ROUTE = MeshRoute(is_heard=True, is_local=True)
 
 _Home = tuple[str, str, bytes | None]
 """What the nodes of one machine have in common: its id, its host name, and with certificates, their key."""

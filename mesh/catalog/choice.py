@@ -23,7 +23,7 @@ Verdict = Callable[[str], bool | None]
 """Returns whether an address answers; None until that is known. Asking starts probes of that address."""
 
 
-class Route(Value):
+class MeshRoute(Value):
     """How the mesh reaches a node."""
 
     seen: str = ""
@@ -49,7 +49,7 @@ class Choice(Value):
 
 
 def choose(
-    passing: Sequence[str], details: Details, route: Route, networks: Networks, answers: Verdict
+    passing: Sequence[str], details: Details, route: MeshRoute, networks: Networks, answers: Verdict
 ) -> Choice:
     """Choose among the addresses of a node at which a port is up: the best of each family, and other near ones."""
     if route.is_local:
@@ -105,7 +105,7 @@ def _why_unreachable(hosts: Sequence[str]) -> str:
     return f"this machine cannot reach {' or '.join(hosts)}"
 
 
-def choose_given(host: str, details: Details, route: Route, answers: Verdict) -> Choice:
+def choose_given(host: str, details: Details, route: MeshRoute, answers: Verdict) -> Choice:
     """Decide whether to use an address that the user named, and that may belong to another device."""
     if is_loopback(host) and not route.is_local:
         return Choice(reason=f"{host} can be used only on its own machine")
@@ -130,7 +130,7 @@ def choose_given(host: str, details: Details, route: Route, answers: Verdict) ->
     return Choice(reason=f"this machine cannot reach {host}")
 
 
-def _is_behind_nat(details: Details, route: Route) -> bool:
+def _is_behind_nat(details: Details, route: MeshRoute) -> bool:
     if details.direct or route.is_on_link:
         return False
     # A seed may pass on the private address of a node, so only an address that packets come from is evidence.
@@ -139,7 +139,7 @@ def _is_behind_nat(details: Details, route: Route) -> bool:
     return bool(route.seen) and route.seen not in details.hosts
 
 
-def _rank(host: str, details: Details, route: Route, networks: Networks) -> int | None:
+def _rank(host: str, details: Details, route: MeshRoute, networks: Networks) -> int | None:
     """Return how good an address is, the lower the better; None if it would lead to the wrong machine."""
     own = networks.containing(host)
     is_heard = route.is_heard_at(host)
@@ -152,7 +152,7 @@ def _rank(host: str, details: Details, route: Route, networks: Networks) -> int 
     return _ROUTE_OF_MESH if host == route.seen else _ROUTED
 
 
-def _may_lead_elsewhere(host: str, details: Details, route: Route, networks: Networks) -> bool:
+def _may_lead_elsewhere(host: str, details: Details, route: MeshRoute, networks: Networks) -> bool:
     """Whether an address that a node states may mean another machine here."""
     is_inner = details.hosts.index(host) >= len(details.addresses)
     if is_inner:

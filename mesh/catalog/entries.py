@@ -16,7 +16,7 @@ from ..headers import HEADER_ADDRESS, HEADER_HOST, SEALED_GROUP_PREFIX
 from ..peer import Liveness, Peer
 from ..peers.record import PeerRecord
 from . import wire
-from .choice import BEHIND_NAT, Choice, Route, choose, choose_given
+from .choice import BEHIND_NAT, Choice, MeshRoute, choose, choose_given
 from .instance import Instance, State
 from .machine import Networks
 from .paths import Paths
@@ -33,7 +33,7 @@ _ALL_HOSTS = -1
 _decode = lru_cache(maxsize=4096)(wire.decode)
 
 
-def route_to(connections: Connections, record: PeerRecord, networks: Networks) -> Route:
+def route_to(connections: Connections, record: PeerRecord, networks: Networks) -> MeshRoute:
     """Return how the mesh reaches a peer."""
     host, seen, port = _parse(record.endpoint)
     is_on_link = record.via == "beacon"
@@ -42,10 +42,10 @@ def route_to(connections: Connections, record: PeerRecord, networks: Networks) -
             is_local = wire.is_loopback(seen) or networks.has(seen)
         else:
             is_local = bool(host) and is_local_address(host)
-        return Route(seen, port, is_heard=True, is_on_link=is_on_link, is_local=is_local)
+        return MeshRoute(seen, port, is_heard=True, is_on_link=is_on_link, is_local=is_local)
     # Datagrams pass a firewall that blocks connections. Behind NAT, they come from the router's address.
     place = connections.announcer.direct_place(record.uuid)
-    return Route(seen, 0, is_heard=place is not None and place.host == host, is_on_link=is_on_link)
+    return MeshRoute(seen, 0, is_heard=place is not None and place.host == host, is_on_link=is_on_link)
 
 
 @lru_cache(maxsize=4096)
@@ -74,7 +74,7 @@ class NodeEntries:
     """
 
     def __init__(self, paths: Paths) -> None:
-        self.route = Route()
+        self.route = MeshRoute()
         self.details: wire.Details | None = None
         self._paths = paths
         self._text = ""
@@ -206,7 +206,7 @@ def _hosts_at(place: int | str, hosts: tuple[str, ...]) -> tuple[str, ...]:
     return selected or hosts
 
 
-def _guess(peer: Peer, route: Route, given: str) -> tuple[tuple[str], Choice] | None:
+def _guess(peer: Peer, route: MeshRoute, given: str) -> tuple[tuple[str], Choice] | None:
     """Return the address of a port whose node states none, because it belongs to an earlier release."""
     announced = wire.host_address(peer.headers.get(HEADER_ADDRESS, ""))
     usable = [host for host in (route.seen, announced) if host and not wire.is_loopback(host)]

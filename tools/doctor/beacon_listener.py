@@ -12,7 +12,7 @@ from typing import Self
 from uuid import UUID, uuid4
 
 from covey.discovery.beacon.codec import PORT, Beacon, BeaconCodec, decode, encode
-from covey.discovery.beacon.routes import Mode, Route, plan_routes
+from covey.discovery.beacon.routes import BeaconRoute, Mode, plan_routes
 from covey.discovery.beacon.sockets import BeaconSockets
 from covey.discovery.beacon.udp import Datagram
 from covey.discovery.nearby import NearbyNodes
@@ -88,7 +88,7 @@ class BeaconListener:
         uuids = {route: uuid4() for route in self.routes}
         for uuid in uuids.values():
             self.track_uuid(uuid)
-        accepted: Counter[Route] = Counter()
+        accepted: Counter[BeaconRoute] = Counter()
         deadline = asyncio.get_running_loop().time() + seconds
         for _ in range(series):
             for route, uuid in uuids.items():

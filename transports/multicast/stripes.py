@@ -84,7 +84,7 @@ class StripedReceiver(GroupReceiver):
     ) -> None:
         self._number = number
         self._stripe = 0
-        self._turn = 0
+        self._current = 0
         self._can_widen = sys.platform == "linux"
         super().__init__(endpoint, StreamOptions(), on_readable)
 
@@ -133,19 +133,19 @@ class StripedReceiver(GroupReceiver):
         sockets = self.sockets
         arrivals = list[Arrival]()
         count = len(sockets)
-        turn = self._turn
+        current = self._current
         size = 0
         empty = 0
         max_reads = _MAX_READS + self._stripe * count
         while empty < count and size < _MAX_READ_BYTES and len(arrivals) < max_reads:
             try:
-                arrival = receive(sockets[turn])
+                arrival = receive(sockets[current])
                 arrivals.append(arrival)
             except OSError:
-                turn = (turn + 1) % count
+                current = (current + 1) % count
                 empty += 1
             else:
-                self._turn = turn
+                self._current = current
                 size += len(arrival[0])
                 empty = 0
         if count > 1:

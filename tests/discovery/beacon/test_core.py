@@ -13,16 +13,16 @@ from covey.discovery.announce.wire import Advertisement, OpenSealing
 from covey.discovery.beacon.codec import Beacon, BeaconCodec, OpenBeacons, encode
 from covey.discovery.beacon.core import BeaconCore
 from covey.discovery.beacon.pace import BeaconSettings
-from covey.discovery.beacon.routes import Mode, Route
+from covey.discovery.beacon.routes import BeaconRoute, Mode
 from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
 from covey.discovery.sighting import Place, Sighting
 from covey.system.interface import Flag, Interface
 
 LAN = Flag.UP | Flag.BROADCAST | Flag.MULTICAST
-ETH0 = Route(Mode.BROADCAST, Interface("eth0", 2, LAN, 1, 4, "10.0.0.1", 24), "10.0.0.255")
-ETH1 = Route(Mode.BROADCAST, Interface("eth1", 3, LAN, 1, 4, "10.1.0.1", 24), "10.1.0.255")
-GROUP = Route(Mode.MULTICAST_V4, ETH0.interface, "239.255.56.70")
+ETH0 = BeaconRoute(Mode.BROADCAST, Interface("eth0", 2, LAN, 1, 4, "10.0.0.1", 24), "10.0.0.255")
+ETH1 = BeaconRoute(Mode.BROADCAST, Interface("eth1", 3, LAN, 1, 4, "10.1.0.1", 24), "10.1.0.255")
+GROUP = BeaconRoute(Mode.MULTICAST_V4, ETH0.interface, "239.255.56.70")
 ME, YOU = UUID(int=1), UUID(int=2)
 KEY = bytes(range(32))
 QUIET = BeaconSettings(burst=())

@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from covey.discovery.beacon.routes import Mode, Route, plan_routes
+from covey.discovery.beacon.routes import BeaconRoute, Mode, plan_routes
 from covey.system.interface import Flag, Hardware, Interface
 
 LAN = Flag.UP | Flag.BROADCAST | Flag.MULTICAST
@@ -11,10 +11,10 @@ LO = Interface("lo", 1, Flag.UP | Flag.LOOPBACK, Hardware.LOOPBACK, 4, "127.0.0.
 
 def test_each_interface_gets_routes_for_its_supported_modes() -> None:
     assert plan_routes([ETH0, ETH0_V6, LO], list(Mode)) == (
-        Route(Mode.BROADCAST, ETH0, "10.0.0.255"),
-        Route(Mode.MULTICAST_V4, ETH0, "239.255.56.70"),
-        Route(Mode.MULTICAST_V6, ETH0_V6, "ff02::1"),
-        Route(Mode.BROADCAST, LO, "127.255.255.255"),
+        BeaconRoute(Mode.BROADCAST, ETH0, "10.0.0.255"),
+        BeaconRoute(Mode.MULTICAST_V4, ETH0, "239.255.56.70"),
+        BeaconRoute(Mode.MULTICAST_V6, ETH0_V6, "ff02::1"),
+        BeaconRoute(Mode.BROADCAST, LO, "127.255.255.255"),
     )
 
 

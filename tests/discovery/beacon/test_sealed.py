@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from covey.discovery.beacon import Beacon, BeaconSettings, OpenBeacons
 from covey.discovery.beacon.core import BeaconCore
-from covey.discovery.beacon.routes import Mode, Route
+from covey.discovery.beacon.routes import BeaconRoute, Mode
 from covey.discovery.beacon.sealed import SealedBeacons
 from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
@@ -18,7 +18,7 @@ from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
 from covey.system.interface import Flag, Interface
 
-ETH0 = Route(
+ETH0 = BeaconRoute(
     Mode.BROADCAST, Interface("eth0", 2, Flag.UP | Flag.BROADCAST, 1, 4, "10.0.0.1", 24), "10.0.0.255"
 )
 SECRET = Secret(bytes(range(32)))

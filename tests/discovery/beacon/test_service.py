@@ -12,7 +12,7 @@ import pytest
 
 from covey.discovery.beacon import BeaconService, BeaconSettings
 from covey.discovery.beacon.codec import PORT
-from covey.discovery.beacon.routes import Mode, Route
+from covey.discovery.beacon.routes import BeaconRoute, Mode
 from covey.discovery.medium import Announcement
 from covey.errors import InterfaceError, ResourceError
 from tests.discovery.sighting_log import SightingLog
@@ -104,7 +104,7 @@ async def test_refused_sends_are_counted_logged_once_and_retried(
     works = asyncio.Event()
     send = Socket.send
 
-    def refuse_at_first(udp: Socket, datagram: bytes, route: Route) -> None:
+    def refuse_at_first(udp: Socket, datagram: bytes, route: BeaconRoute) -> None:
         if len(errors) < 3:
             errors.append(OSError(errno.ENETDOWN, "Network is down"))
             raise errors[-1]
