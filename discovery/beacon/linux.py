@@ -12,6 +12,7 @@ import struct
 import sys
 from array import array
 from collections.abc import Sequence
+from contextlib import suppress
 
 from covey.system.datagrams import receive_only_joined
 
@@ -61,7 +62,9 @@ class LinuxSocket(UdpSocket):
     """A `UdpSocket` that reports the receiving interface, and sends from the address of a route."""
 
     def __init__(self, family: int, port: int, own: int | None = None) -> None:
-        super().__init__(family, port, own, [(socket.SOL_SOCKET, _SO_RXQ_OVFL), _REPORT_INTERFACE[family]])
+        super().__init__(family, port, own, [_REPORT_INTERFACE[family]])
+        with suppress(OSError):  # Without this counter, as in WSL 1, `overrun` stays 0 as on other systems.
+            self._socket.setsockopt(socket.SOL_SOCKET, _SO_RXQ_OVFL, 1)
         if family == 4:
             receive_only_joined(self._socket)
         self._read_ancillary([])

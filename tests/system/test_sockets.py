@@ -126,3 +126,12 @@ def test_a_kernel_that_has_not_loaded_tipc_is_not_asked(
     assert not knows_tipc()
     monkeypatch.setattr("covey.system.sockets._PROTOCOLS", str(tmp_path / "missing"))
     assert not knows_tipc()
+
+
+@linux_only("other systems accept more values")
+def test_an_invalid_value_is_not_taken_for_a_missing_option() -> None:
+    with socket.socket() as sock:
+        with pytest.raises(OSError, match="Invalid argument"):
+            keep_alive(sock, idle=0)
+        keep_alive(sock, idle=7)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 7

@@ -355,7 +355,8 @@ class Lock:
         Raises:
             Interrupted: a signal arrived. Its handler is called as soon as this thread releases the lock.
         """
-        return call_without_logging_lock(self._wait, function, arguments)
+        result: T = call_without_logging_lock(self._wait, function, arguments)
+        return result
 
     def _wait(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         is_main = _get_ident() == signals.main

@@ -34,7 +34,7 @@ def c_handler(number: int) -> int | None:
     else:  # noqa: RET505 - for type checkers
         action = _Action()
         _sigaction(number, None, action)
-        return action[0]  # type: ignore[no-any-return]
+        return action[0]
 
 
 def replace_python_handler(number: int, handler: Any) -> None:

@@ -25,8 +25,6 @@ _SO_NWRITE: Final = 0x1024
 """macOS: number of bytes in the send buffer."""
 _USER_TIMEOUT_OPTIONS: Final = {"darwin": (0x80, 1000), "win32": (5, 1000)}
 """TCP_RXT_CONNDROPTIME and TCP_MAXRT, with their unit in milliseconds."""
-_WSAENOPROTOOPT: Final = 10042
-"""Windows' error for an unsupported socket option."""
 _IP_BOUND_IF: Final = {socket.AF_INET: (socket.IPPROTO_IP, 25), socket.AF_INET6: (socket.IPPROTO_IPV6, 125)}
 """macOS: the option that binds a socket to an interface by index."""
 _INFO: Final = struct.Struct("=3xB20xI28xI")
@@ -178,26 +176,54 @@ def keep_alive(sock: socket.socket, *, count: int = -1, idle: int = -1, interval
         if idle > 0 or interval > 0:
             pause = 1000 * (idle if idle > 0 else 7200)
             repeat = 1000 * (interval if interval > 0 else 1)
-            inner: socket.socket = getattr(sock, "_sock", sock)  # asyncio's transports wrap their socket.
-            inner.ioctl(socket.SIO_KEEPALIVE_VALS, (1, pause, repeat))
+            with sock.dup() as duplicate:  # The sockets of asyncio's transports have no `ioctl`.
+                duplicate.ioctl(socket.SIO_KEEPALIVE_VALS, (1, pause, repeat))
         return
     for name, value in (("TCP_KEEPCNT", count), (_KEEPIDLE, idle), ("TCP_KEEPINTVL", interval)):
-        if value >= 0:
-            set_option(sock, socket.IPPROTO_TCP, name, value)
+        if value >= 0 and hasattr(socket, name):
+            _tune_tcp(sock, getattr(socket, name), value)
 
 
 def set_user_timeout(sock: socket.socket, milliseconds: int) -> None:
-    """Make the system close a TCP connection if sent data stays unacknowledged for this long."""
+    """Make the system close a TCP connection if sent data stays unacknowledged for this long.
+
+    Where it cannot, as in WSL 1, heartbeats and the failure detector still end the connection.
+    """
     if sys.platform in _USER_TIMEOUT_OPTIONS:
         option, unit = _USER_TIMEOUT_OPTIONS[sys.platform]
+        rounded_up = (milliseconds + unit - 1) // unit
+        _tune_tcp(sock, option, rounded_up)
+    elif hasattr(socket, "TCP_USER_TIMEOUT"):
+        _tune_tcp(sock, socket.TCP_USER_TIMEOUT, milliseconds)
+
+
+_missing_tcp_options: set[int] = set()
+
+
+def _tune_tcp(sock: socket.socket, option: int, value: int) -> None:
+    """Set a TCP option that connections can do without, unless the kernel lacks it.
+
+    Raises:
+        OSError: the value is invalid, or the connection has ended.
+    """
+    if option in _missing_tcp_options:
+        return
+    try:
+        sock.setsockopt(socket.IPPROTO_TCP, option, value)
+    except OSError:
+        if _has_tcp_option(sock.family, option):
+            raise
+        _missing_tcp_options.add(option)
+
+
+def _has_tcp_option(family: int, option: int) -> bool:
+    """Try an option on a new socket. The error alone does not tell, because some kernels report it as EINVAL."""
+    with create_socket(family, socket.SOCK_STREAM, 0) as probe:
         try:
-            rounded_up = (milliseconds + unit - 1) // unit
-            sock.setsockopt(socket.IPPROTO_TCP, option, rounded_up)
-        except OSError as error:
-            if error.errno != _WSAENOPROTOOPT:
-                raise
-    else:
-        set_option(sock, socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", milliseconds)
+            probe.setsockopt(socket.IPPROTO_TCP, option, 1)
+        except OSError:
+            return False
+    return True
 
 
 def use_interface(sock: socket.socket, name: str) -> None:
@@ -266,7 +292,7 @@ def limit_unsent(sock: socket.socket, size: int) -> None:
     if sys.platform != "linux":
         return
     if sock.family in (socket.AF_INET, socket.AF_INET6):
-        sock.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size)
+        _tune_tcp(sock, _TCP_NOTSENT_LOWAT, size)
     elif sock.family == socket.AF_UNIX and 0 < size < send_buffer_size(sock):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size // 2)  # Linux doubles the value.
 

@@ -1,4 +1,4 @@
-"""Tests in a sandbox that forbids netlink, which Linux uses to list network interfaces."""
+"""Tests in sandboxes that forbid netlink, which Linux uses to list network interfaces, or that lack socket options."""
 
 from __future__ import annotations
 
@@ -31,3 +31,18 @@ async def test_nodes_meet_and_commands_work(lan: LanFactory, number: int) -> Non
     done = await one.run([*sandboxed, "doctor", "--wait", "0.5"])
     assert "receives its own broadcast beacons on eth0" in done.output
     await one.run([*sandboxed, "browse", "--wait", "0.1"])
+
+
+@pytest.mark.parametrize("number", [errno.ENOPROTOOPT, errno.EINVAL], ids=errno.errorcode.get)
+async def test_calls_and_topics_need_only_portable_socket_options(lan: LanFactory, number: int) -> None:
+    one, other = lan(2).hosts
+    limited = [sys.executable, str(Path(__file__).with_name("without_options.py")), str(number)]
+    await one.start([*limited, "serve", "echo", "--", "cat"])
+    reader = await one.start([*limited, "sub", "--json", "t"])
+    for host in (other, one):
+        assert "hello" in (await host.run([*limited, "call", "--wait", "30", "echo", "hello"])).output
+        await host.run([*limited, "pub", "--wait", "30", "t", "1"])
+        await reader.read_json(topic="t")
+    done = await other.run([*limited, "doctor", "--wait", "0.5"], check=False)
+    assert "receives its own broadcast beacons on eth0" in done.output
+    assert "Traceback" not in done.output
