@@ -398,8 +398,6 @@ class Topics:
         from .storage.keeper import Keeper
         from .storage.store import MessageStore
 
-        if not 0 <= commit_interval < inf:
-            raise OptionError("commit_interval", f"must be a number of seconds; got {commit_interval}")
         self.start_publishing()
         open_store = partial(MessageStore, path, max_size, max_age)
         return Keeper(
