@@ -153,7 +153,9 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"default: all of {', '.join(CASES)}")
-    parser.add_argument("--programs", default="covey,zenoh,nats", help=f"of {', '.join(PROGRAMS)}")
+    parser.add_argument(
+        "--programs", default="covey,zenoh,zenoh-asyncio,nats", help=f"of {', '.join(PROGRAMS)}"
+    )
     parser.add_argument("--rounds", type=int, default=5, help="after one that warms up; default: %(default)s")
     arguments = parser.parse_args()
     names = arguments.programs.split(",")

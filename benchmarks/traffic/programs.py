@@ -8,6 +8,7 @@ import json
 import os
 import threading
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -22,7 +23,7 @@ from tests.mesh.key_helpers import CertificateAuthority
 
 from .cases import DATACLASS, DICT, Calls, Reading, Stream
 
-_ZENOH_PORT, NATS_PORT = 7447, 4222
+NATS_PORT = 4222
 
 
 class Site(NamedTuple):
@@ -190,6 +191,7 @@ class Zenoh(Program):
     """Peers over TLS, with the blocking calls, which are the binding's fastest."""
 
     is_blocking = True
+    _port = 7447
 
     def __init__(self, site: Site) -> None:
         super().__init__(site)
@@ -205,7 +207,7 @@ class Zenoh(Program):
         settings = {
             "scouting": {"multicast": {"enabled": False}, "gossip": {"enabled": False}},
             "listen": {"endpoints": []},
-            role: {"endpoints": [f"tls/{address}:{_ZENOH_PORT}" for address in addresses]},
+            role: {"endpoints": [f"tls/{address}:{self._port}" for address in addresses]},
             # Real hosts would not share memory.
             "transport": {"shared_memory": {"enabled": False}, "link": {"tls": tls}},
         }
@@ -221,20 +223,27 @@ class Zenoh(Program):
             time.sleep(0.05)  # noqa: ASYNC251 - it runs without an event loop
 
     async def open_receiver(self, stack: AsyncExitStack) -> None:
-        def answer(queries: Any) -> None:
+        def answer_all(queries: Any) -> None:
             for query in queries:
-                with query:
-                    query.reply("echo", DICT.encode(DICT.decode(query.payload.to_bytes())))
-
-        def count(query: Any) -> None:
-            with query:
-                for number in range(DICT.decode(query.payload.to_bytes())):
-                    query.reply("count", DICT.encode(DICT.make(number)))
+                self._echo(query)
 
         self.session = self._open("listen", ["0.0.0.0"])
-        self.counter = self.session.declare_queryable("count", count)
+        self.counter = self.session.declare_queryable("count", self._count)
         self.samples = self.session.declare_subscriber("*/cell/*")
-        threading.Thread(target=answer, args=(self.session.declare_queryable("echo"),), daemon=True).start()
+        threading.Thread(
+            target=answer_all, args=(self.session.declare_queryable("echo"),), daemon=True
+        ).start()
+
+    @staticmethod
+    def _echo(query: Any) -> None:
+        with query:
+            query.reply("echo", DICT.encode(DICT.decode(query.payload.to_bytes())))
+
+    @staticmethod
+    def _count(query: Any) -> None:
+        with query:
+            for number in range(DICT.decode(query.payload.to_bytes())):
+                query.reply("count", DICT.encode(DICT.make(number)))
 
     async def read_answers(self, count: int) -> int:
         everything = self.zenoh.ConsolidationMode.NONE
@@ -265,6 +274,80 @@ class Zenoh(Program):
             asked = [self.querier.get(payload=DICT.encode(DICT.make(number))) for _ in range(calls.in_flight)]
             for replies in asked:
                 assert DICT.decode(replies.recv().ok.payload.to_bytes())["sequence"] == number
+
+
+class _Inbox:
+    """Passes items from zenoh's threads to a task. Items that arrive together share one wake-up of the event loop."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._items: deque[Any] = deque()
+        self._arrived = asyncio.Event()
+
+    def put(self, item: object) -> None:
+        self._items.append(item)
+        if len(self._items) == 1:
+            self._loop.call_soon_threadsafe(self._arrived.set)
+
+    async def get(self) -> Any:
+        while not self._items:
+            await self._arrived.wait()
+            self._arrived.clear()
+        return self._items.popleft()
+
+
+class ZenohInAsyncio(Zenoh):
+    """zenoh in an asyncio program. It has no API for that, so its callbacks pass everything to the event loop."""
+
+    is_blocking = False
+    _port = 7448
+
+    def _callback(self, function: Callable[[Any], object]) -> Any:
+        """Return a handler that runs in zenoh's own thread. By default, each one gets a further thread."""
+        return self.zenoh.handlers.Callback(function, indirect=False)
+
+    async def open_receiver(self, stack: AsyncExitStack) -> None:
+        loop = asyncio.get_running_loop()
+        self.session = self._open("listen", ["0.0.0.0"])
+        self.samples = _Inbox()
+        self.declarations = [
+            self.session.declare_queryable(
+                "count", self._callback(partial(loop.call_soon_threadsafe, self._count))
+            ),
+            self.session.declare_subscriber("*/cell/*", self._callback(self.samples.put)),
+            self.session.declare_queryable(
+                "echo", self._callback(partial(loop.call_soon_threadsafe, self._echo))
+            ),
+        ]
+
+    async def receive(self, stream: Stream, arrived: Callable[[], object]) -> None:
+        decode = stream.payload.decode
+        for _ in range(stream.bursts):
+            for _ in range(stream.burst_length):
+                sample = await self.samples.get()
+                _ = str(sample.key_expr), decode(sample.payload.to_bytes())
+            arrived()
+
+    async def call(self, value: object) -> Any:
+        loop = asyncio.get_running_loop()
+        reply = loop.create_future()
+        on_reply = self._callback(partial(loop.call_soon_threadsafe, reply.set_result))
+        self.querier.get(on_reply, payload=DICT.encode(value))
+        return DICT.decode((await reply).ok.payload.to_bytes())
+
+    async def read_answers(self, count: int) -> int:
+        replies = _Inbox()
+        everything = self.zenoh.ConsolidationMode.NONE
+        self.session.get(
+            "count",
+            self._callback(replies.put),
+            payload=DICT.encode(count),
+            consolidation=everything,
+            timeout=60,
+        )
+        return sum([1 for _ in range(count) if DICT.decode((await replies.get()).ok.payload.to_bytes())])
+
+    run_calls = Program.run_calls
 
 
 class Nats(Program):
@@ -329,6 +412,7 @@ class Nats(Program):
 PROGRAMS: dict[str, Callable[[Site], Program]] = {
     "covey": Covey,
     "zenoh": Zenoh,
+    "zenoh-asyncio": ZenohInAsyncio,
     "nats": Nats,
     "covey-authority": partial(Covey, has_authority=True),
     "covey-blocking": CoveyBlocking,
