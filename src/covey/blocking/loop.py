@@ -30,7 +30,7 @@ from covey.errors import StateError
 from covey.internals import call_without_logging_lock, enter_task, leave_task, set_running_loop
 from covey.native import check_not_eventlet, in_thread, is_patched, native
 from covey.system import greenlets
-from covey.unexpected import contained, note
+from covey.unexpected import note
 
 from . import logs
 from .helper import BATCH_TICK, TICK, helper
@@ -462,22 +462,22 @@ class Loop(NativeLoop):
             with self:
                 function(*arguments)
 
-    def call_here(self, function: Callable[[], object]) -> None:
-        """Call a function in the loop and in this thread, because waking another thread would take longer."""
-        with self, contained("a callback of the event loop"):
-            function()
+    def run_between_jobs(self, report: Callable[[], object], has_job: Callable[[], object]) -> None:
+        """Let a worker `report` its result in the loop, and run the loop until it `has_job` or another thread waits.
 
-    def lead_until(self, is_done: Callable[[], object]) -> None:
-        """Let an idle worker run the loop until it gets a job, so that the job need not pass to another thread.
-
-        This returns early if any other thread waits. It does not count as a wait, because the job may take long.
+        Neither the result nor the next job then passes between threads. This does not count among the `waits`, because
+        the helper must take over at once when the job begins.
         """
         with self.lock:
-            if self.has_waiter or is_patched() or self.is_closed() or is_done():
+            if self.is_closed():
                 return
-            self._take_from_helper()
+            self._take_from_helper()  # The answer to the result might otherwise wake it.
             try:
-                self._lead(lambda: is_done() or self._followers, _NEVER)
+                with self:
+                    report()
+                if not (self.has_waiter or is_patched() or has_job()):
+                    self._take_from_helper()
+                    self._lead(lambda: has_job() or self._followers, _NEVER)
             except BaseException as error:  # The worker must be there for its next job.
                 note("an event loop in the background", error)
             self._hand_over()

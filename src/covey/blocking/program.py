@@ -234,10 +234,10 @@ class Program(Loop):
         if self.is_usable:
             super().post(function, *arguments)
 
-    def call_here(self, function: Callable[[], object]) -> None:
-        """Call a function in the loop, unless the program is exiting."""
+    def run_between_jobs(self, report: Callable[[], object], has_job: Callable[[], object]) -> None:
+        """Let a worker run the loop, unless the program is exiting."""
         if self.is_usable:
-            super().call_here(function)
+            super().run_between_jobs(report, has_job)
 
     def call(self, function: Callable[[], Any]) -> Any:
         """Call a function that does not wait, and return its result."""

@@ -34,7 +34,7 @@ _NOTIFY_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
 """The signal that another thread uses to notify the main thread. The system ignores it by default."""
 _DEFAULT: Final = int(signal.SIG_DFL)
 _BURST_CALLS = 100
-_BURST_PERIOD = 0.05
+_BURST_PERIOD = 0.2
 """A burst is `_BURST_CALLS` calls within `_BURST_PERIOD` seconds."""
 _PAUSE: Final = 0.05
 """Seconds without a call after which a program has paused."""

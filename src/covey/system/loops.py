@@ -31,11 +31,8 @@ class SharedLoop(Protocol):
     def has_waiter(self) -> bool:
         """Whether a thread is running the loop, or waits for its events."""
 
-    def call_here(self, function: Callable[[], object]) -> None:
-        """Call a function in the loop, and in this thread."""
-
-    def lead_until(self, is_done: Callable[[], object]) -> None:
-        """Run the loop until `is_done()`, unless another thread does so."""
+    def run_between_jobs(self, report: Callable[[], object], has_job: Callable[[], object]) -> None:
+        """Call `report` in the loop, and run the loop until `has_job()` unless another thread does so."""
 
 
 def application_loop() -> OtherLoop | None:

@@ -81,12 +81,10 @@ class ThreadCache:
             with self._lock:
                 self._finished.append(callback)
                 is_first = len(self._finished) == 1
-            if not is_first:  # Calls that end together share one entry into the event loop.
-                return
-            if self._shared is None:
+            if (
+                is_first and self._shared is None
+            ):  # Calls that end together share one wake-up of the event loop.
                 post(self._loop, self._deliver)
-            else:
-                self._shared.call_here(self._deliver)
 
         queue.put(work)
 
@@ -99,7 +97,7 @@ class ThreadCache:
 
     def _new_thread(self, name: str) -> SimpleQueue[Callable[[], None] | None]:
         queue: SimpleQueue[Callable[[], None] | None] = worker_queue()
-        _start(partial(_work, queue, self._shared), name)
+        _start(partial(self._work, queue), name)
         return queue
 
     def _deliver(self) -> None:
@@ -109,13 +107,12 @@ class ThreadCache:
         for callback in finished:
             callback()
 
-
-def _work(queue: SimpleQueue[Callable[[], None] | None], shared: SharedLoop | None) -> None:
-    while (function := queue.get()) is not None:
-        function()
-        del function  # An idle thread must not keep its last request alive.
-        if shared is not None:
-            shared.lead_until(queue.qsize)
+    def _work(self, queue: SimpleQueue[Callable[[], None] | None]) -> None:
+        while (function := queue.get()) is not None:
+            function()
+            del function  # An idle thread must not keep its last request alive.
+            if self._shared is not None:
+                self._shared.run_between_jobs(self._deliver, queue.qsize)
 
 
 class ThreadedIterator(Generic[T]):
