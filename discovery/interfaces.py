@@ -29,7 +29,8 @@ _DUPLICATE = "has another address in the same network, which is used"
 _SPARE = "has another address, which is used"
 _SELECTED = "was selected"
 _NOT_NEEDED = "is not needed alongside IPv4"
-_AGGREGATES = frozenset({"bridge", "bond", "team", "openvswitch"})
+_AGGREGATES = {"bridge": "a bridge", "bond": "a bond", "team": "a team", "openvswitch": "an Open vSwitch"}
+"""Kinds of masters that receive all packets of their ports."""
 _HOST_PREFIX = 32
 _SELF_ASSIGNED_PREFIX = 16
 _MAX_NAMED = 12
@@ -68,10 +69,12 @@ def current_candidates(pins: Sequence[str] = (), *, ipv6: bool | None = None) ->
     if rows is not decided_rows:
         decisions = {}
         _latest = rows, decisions
-    options = tuple(pins), ipv6
-    if options not in decisions:
-        decisions[options] = choose(rows, pins, ipv6=ipv6)
-    return decisions[options]
+    pins = tuple(pins)
+    if (pins, True) not in decisions:
+        decisions[pins, True] = choose(rows, pins, ipv6=True)
+    if (pins, ipv6) not in decisions:  # This is the last step of `choose`, and much cheaper than the others.
+        decisions[pins, ipv6] = _with_ipv6(decisions[pins, True], ipv6=ipv6)
+    return decisions[pins, ipv6]
 
 
 def usable_interfaces(pins: Sequence[str] = (), *, ipv6: bool | None = None) -> list[Interface]:
@@ -273,7 +276,7 @@ def _why_unusable(interface: Interface) -> str:
     if not interface.has(Flag.UP):
         return _DOWN
     if interface.part_of in _AGGREGATES:
-        return f"is part of a {interface.part_of}"
+        return f"is part of {_AGGREGATES[interface.part_of]}"
     if not interface.address:
         return _NO_ADDRESS
     if interface.family == 6:

@@ -121,7 +121,7 @@ class Interface(Value):
         """
         if self.family != 4 or not self.address or self.prefix_length > 30:
             return ""
-        return str(self.network.broadcast_address)
+        return _broadcast(self.address, self.prefix_length)
 
     @property
     def network(self) -> IPv4Network:
@@ -146,3 +146,8 @@ class Interface(Value):
 @lru_cache(_MAX_NETWORKS)
 def _network(address: str, prefix_length: int) -> IPv4Network:
     return IPv4Network((address, prefix_length), strict=False)
+
+
+@lru_cache(_MAX_NETWORKS)
+def _broadcast(address: str, prefix_length: int) -> str:
+    return str(_network(address, prefix_length).broadcast_address)

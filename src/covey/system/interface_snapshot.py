@@ -13,9 +13,10 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from contextvars import Context, copy_context
+from contextvars import copy_context
+from math import inf
 from typing import Protocol
 
 from msgspec.structs import astuple
@@ -27,10 +28,15 @@ from .interface import Interface
 from .netlink import subscribe
 from .readers import socket_watcher
 
+_DEBOUNCE = 0.1
+"""Seconds between the first notification and the report, since a new interface causes several."""
 _POLL_INTERVAL = 3.0
 """Seconds between polls, on systems without notifications."""
 _MAX_AGE = 0.5
 """Seconds for which those systems' list is reused, so that all who react to one event share it."""
+_BURST_TIME = 0.25
+"""Seconds after a step in which a loop counts as following a burst of changes. Readers then leave the rest of the burst
+to that loop, which works in short steps, instead of blocking for all of it."""
 
 _logger = logging.getLogger(__name__)
 
@@ -41,8 +47,12 @@ class InterfaceTable(Protocol):
     version: int
     """Increases when the rows may have changed."""
 
-    def rows(self) -> tuple[Interface, ...]:
-        """Return the current rows, as the same object until they change. Raises OSError if they cannot be read."""
+    def rows(self, *, may_lag: bool) -> tuple[Interface, ...]:
+        """Return the current rows, as the same object until they change. Raises OSError if they cannot be read.
+
+        Args:
+            may_lag: whether a backlog of changes may be left to `step`.
+        """
         ...
 
     def step(self, *, may_ask: bool) -> bool:
@@ -51,6 +61,10 @@ class InterfaceTable(Protocol):
         Args:
             may_ask: False if this thread is in another namespace, which would answer any request.
         """
+        ...
+
+    def prepare(self) -> Iterator[None]:
+        """Do the work of the next call of `rows` in advance, and yield after each part of it."""
         ...
 
 
@@ -77,7 +91,7 @@ class _PolledTable:
         self._rows = tuple(read_interfaces())
         self._read_at = time.monotonic()
 
-    def rows(self) -> tuple[Interface, ...]:
+    def rows(self, *, may_lag: bool = False) -> tuple[Interface, ...]:
         if time.monotonic() >= self._read_at + _MAX_AGE:
             rows = tuple(read_interfaces())
             self._read_at = time.monotonic()
@@ -92,116 +106,145 @@ class _PolledTable:
                 self.rows()
         return False
 
+    def prepare(self) -> Iterator[None]:
+        return iter(())
+
 
 class Subscription:
-    """Calls a function in the running loop's thread after each change, until it is closed.
+    """Calls a function in the running loop's thread after each burst of changes, until it is closed.
 
     Raises:
         OSError: the interfaces cannot be watched.
     """
 
     def __init__(self, on_change: Callable[[], None]) -> None:
-        self.loop = asyncio.get_running_loop()
         self._on_change = on_change
-        self._context: Context = copy_context()
-        self._is_open = True
+        self._context = copy_context()
+        self._loop = asyncio.get_running_loop()
         with _lock:
             namespace = _current_namespace()
-            self._snapshot = _snapshots.get(namespace) or _Snapshot(namespace)
-            self._snapshot.add(self)
+            snapshot = _snapshots.get(namespace) or _Snapshot(namespace)
+            self._follower = snapshot.followers.get(self._loop) or _Follower(snapshot, self._loop)
+            self._follower.subscriptions.append(self)
 
     def close(self) -> None:
         """Stop the calls. This must run in the loop's thread."""
-        self._is_open = False
         with _lock:
-            self._snapshot.remove(self)
+            if self in self._follower.subscriptions:
+                self._follower.subscriptions.remove(self)
+                if not self._follower.subscriptions:
+                    self._follower.close()
 
     def notify(self) -> None:
-        """Schedule a call, from any thread. Raises RuntimeError if the loop is closed."""
-        self.loop.call_soon_threadsafe(self._call, context=self._context)
+        """Schedule a call."""
+        self._loop.call_soon(self._call, context=self._context)
 
     def _call(self) -> None:
-        if self._is_open:
+        if self in self._follower.subscriptions:
             self._on_change()
 
 
 class _Snapshot:
-    """The table of one network namespace, with its subscribers. Callers hold `_lock`."""
+    """The table of one network namespace, and the loops that follow it. Callers hold `_lock`."""
 
     def __init__(self, namespace: object) -> None:
-        self._namespace = namespace
-        self._socket, self._table = _open_table()
-        self._reported_version = self._table.version
-        self._subscriptions: dict[asyncio.AbstractEventLoop, list[Subscription]] = {}
-        self._timers: dict[asyncio.AbstractEventLoop, asyncio.Handle] = {}
-        """Each loop's next poll, or its next step of unfinished work."""
+        self.namespace = namespace
+        self.socket, self.table = _open_table()
+        self.followers: dict[asyncio.AbstractEventLoop, _Follower] = {}
+        self._reported_version = self.table.version
+        self._stepped_at = -inf
         _snapshots[namespace] = self
 
     def rows(self) -> tuple[Interface, ...]:
         try:
-            return self._table.rows()
+            return self.table.rows(may_lag=time.monotonic() < self._stepped_at + _BURST_TIME)
         finally:
             self._report()
 
-    def add(self, subscription: Subscription) -> None:
-        loop = subscription.loop
-        if loop not in self._subscriptions:
-            if self._socket is None:
-                self._timers[loop] = loop.call_later(_POLL_INTERVAL, self._update, loop)
-            else:
-                socket_watcher(loop).add_reader(self._socket, self._update, loop)
-        self._subscriptions.setdefault(loop, []).append(subscription)
-
-    def remove(self, subscription: Subscription) -> None:
-        loop = subscription.loop
-        subscriptions = self._subscriptions.get(loop, [])
-        if subscription not in subscriptions:
-            return
-        subscriptions.remove(subscription)
-        if not subscriptions:
-            self._cancel_timer(loop)
-            if self._socket is not None:
-                socket_watcher(loop).remove_reader(self._socket)
-            self._forget(loop)
-
-    def abandon(self) -> None:
-        """Forget all subscribers without touching their loops, whose selectors a child shares with its parent."""
-        self._subscriptions.clear()
-
-    def _forget(self, loop: asyncio.AbstractEventLoop) -> None:
-        del self._subscriptions[loop]
-        self._timers.pop(loop, None)
-        if not self._subscriptions:
-            del _snapshots[self._namespace]
-            if self._socket is not None:
-                self._socket.close()
-
-    def _cancel_timer(self, loop: asyncio.AbstractEventLoop) -> None:
-        if (timer := self._timers.pop(loop, None)) is not None:
-            timer.cancel()
-
-    def _update(self, loop: asyncio.AbstractEventLoop) -> None:
-        with _lock:
-            if loop not in self._subscriptions:
-                return
-            self._cancel_timer(loop)
-            if self._table.step(may_ask=_current_namespace() == self._namespace):
-                self._timers[loop] = loop.call_soon(self._update, loop)
-                return
-            if self._socket is None:
-                self._timers[loop] = loop.call_later(_POLL_INTERVAL, self._update, loop)
+    def step(self) -> bool:
+        """Look for changes for a short time, and return whether more work may remain."""
+        is_at_home = _current_namespace() == self.namespace
+        if is_at_home:
+            self._stepped_at = time.monotonic()
+        has_more = self.table.step(may_ask=is_at_home)
+        if not has_more:
             self._report()
+        return has_more
+
+    def forget(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Forget a loop, and end the snapshot if it was the last."""
+        self.followers.pop(loop).subscriptions.clear()
+        if not self.followers:
+            del _snapshots[self.namespace]
+            if self.socket is not None:
+                self.socket.close()
 
     def _report(self) -> None:
-        if self._reported_version == self._table.version:
+        if self._reported_version == self.table.version:
             return
-        self._reported_version = self._table.version
-        for loop, subscriptions in list(self._subscriptions.items()):
-            try:
-                for subscription in subscriptions:
-                    subscription.notify()
-            except RuntimeError:  # The program has closed the loop without closing its node.
-                self._forget(loop)
+        self._reported_version = self.table.version
+        for loop, follower in list(self.followers.items()):
+            if loop.is_closed():  # The program has not closed its node.
+                self.forget(loop)
+            else:
+                follower.wake()
+
+
+class _Follower:
+    """Keeps a snapshot current from one event loop, and notifies the subscribers in that loop."""
+
+    def __init__(self, snapshot: _Snapshot, loop: asyncio.AbstractEventLoop) -> None:
+        self.subscriptions: list[Subscription] = []
+        self._snapshot = snapshot
+        self._loop = loop
+        self._context = copy_context()
+        self._next_step: asyncio.Handle | None = None
+        self._next_report: asyncio.Handle | None = None
+        if snapshot.socket is None:
+            self._next_step = loop.call_later(_POLL_INTERVAL, self._step)
+        else:
+            socket_watcher(loop).add_reader(snapshot.socket, self._step)
+        snapshot.followers[loop] = self
+
+    def close(self) -> None:
+        for handle in (self._next_step, self._next_report):
+            if handle is not None:
+                handle.cancel()
+        if self._snapshot.socket is not None:
+            socket_watcher(self._loop).remove_reader(self._snapshot.socket)
+        self._snapshot.forget(self._loop)
+
+    def wake(self) -> None:
+        """Report a change, from any thread."""
+        with suppress(RuntimeError):  # The loop has just been closed.
+            self._loop.call_soon_threadsafe(self._debounce, context=self._context)
+
+    def _step(self) -> None:
+        if self._next_step is not None:
+            self._next_step.cancel()
+        with _lock:
+            if not self.subscriptions:
+                return
+            has_more = self._snapshot.step()
+        if has_more:
+            self._next_step = self._loop.call_soon(self._step)
+        elif self._snapshot.socket is None:
+            self._next_step = self._loop.call_later(_POLL_INTERVAL, self._step)
+
+    def _debounce(self) -> None:
+        if self.subscriptions and self._next_report is None:
+            self._next_report = self._loop.call_later(_DEBOUNCE, self._report, self._snapshot.table.prepare())
+
+    def _report(self, preparation: Iterator[None]) -> None:
+        """Notify the subscribers once the rows that they will ask for are ready. Each step gets its own iteration."""
+        with _lock, suppress(StopIteration):
+            if _current_namespace() == self._snapshot.namespace:
+                next(preparation)
+                self._next_report = self._loop.call_soon(self._report, preparation)
+                return
+        self._next_report = None
+        for subscription in self.subscriptions:
+            subscription.notify()
 
 
 def _open_table() -> tuple[socket.socket | None, InterfaceTable]:
@@ -238,8 +281,10 @@ def current_rows() -> tuple[Interface, ...]:
 def _after_fork_in_child() -> None:
     global _lock
     _lock = native("_thread", "RLock")()
+    # The parent's loops must not be touched, because the child shares their selectors.
     for snapshot in _snapshots.values():
-        snapshot.abandon()
+        for follower in snapshot.followers.values():
+            follower.subscriptions.clear()
     _snapshots.clear()
 
 

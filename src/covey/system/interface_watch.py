@@ -8,9 +8,6 @@ from typing import Self
 
 from .interface_snapshot import Subscription
 
-_DEBOUNCE = 0.1
-"""Debounce time in seconds after the first notification, since a new interface causes several."""
-
 
 class InterfaceWatch:
     """Calls `on_change` in the loop's thread, once per burst of changes."""
@@ -18,7 +15,7 @@ class InterfaceWatch:
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
         self._subscription: Subscription | None = None
-        self._timer: asyncio.TimerHandle | None = None
+        self._repeat: asyncio.TimerHandle | None = None
 
     async def __aenter__(self) -> Self:
         self.start()
@@ -30,26 +27,25 @@ class InterfaceWatch:
     def start(self) -> None:
         """Start watching in the running loop, unless it has started. Raises OSError if that is impossible."""
         if self._subscription is None:
-            self._subscription = Subscription(lambda: self.repeat(_DEBOUNCE))
+            self._subscription = Subscription(self._report)
 
     def stop(self) -> None:
         """Stop watching; `on_change` is no longer called."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._cancel_repeat()
         if self._subscription is not None:
             self._subscription.close()
             self._subscription = None
 
     def repeat(self, delay: float = 1.0) -> None:
-        """Call `on_change` after at most `delay` seconds, because it could not handle the change yet."""
-        loop = asyncio.get_running_loop()
-        if self._timer is not None:
-            if self._timer.when() <= loop.time() + delay:
-                return
-            self._timer.cancel()
-        self._timer = loop.call_later(delay, self._report)
+        """Call `on_change` again after at most `delay` seconds, because it could not handle the change yet."""
+        if self._repeat is None:
+            self._repeat = asyncio.get_running_loop().call_later(delay, self._report)
 
     def _report(self) -> None:
-        self._timer = None
+        self._cancel_repeat()
         self._on_change()
+
+    def _cancel_repeat(self) -> None:
+        if self._repeat is not None:
+            self._repeat.cancel()
+            self._repeat = None

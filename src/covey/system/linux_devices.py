@@ -146,11 +146,15 @@ def describe(
     by_index: dict[int, list[Address]] = {}
     for address in sorted(addresses, key=lambda address: address.family):
         by_index.setdefault(address.index, []).append(address)
+    # The notification about the first end of a new veth pair does not name the second.
+    other_ends = {
+        device.parent: device for device in devices.values() if device.kind == "veth" and device.parent
+    }
     wifi = _WifiSearch(devices, ports)
     rows: list[Interface] = []
     for index, device in sorted(devices.items()):
         master = devices.get(device.master)
-        parent = devices.get(device.parent)
+        parent = devices.get(device.parent) or (other_ends.get(index) if device.kind == "veth" else None)
         port_names = tuple(port.name for port in ports[index]) if index in ports else ()
         rows += [
             Interface(

@@ -111,12 +111,14 @@ class _Contents:
             if index in routed.default or index in routed.to_hosts:
                 del self._routes[family]
 
+    def routes(self, family: int) -> RoutedInterfaces:
+        if family not in self._routes:
+            self._routes[family] = routed_interfaces(family)
+        return self._routes[family]
+
     def rows(self) -> list[Interface]:
-        for family in (socket.AF_INET, socket.AF_INET6):
-            if family not in self._routes:
-                self._routes[family] = routed_interfaces(family)
-        ipv4 = self._routes[socket.AF_INET]
-        ipv6 = self._routes[socket.AF_INET6]
+        ipv4 = self.routes(socket.AF_INET)
+        ipv6 = self.routes(socket.AF_INET6)
         return describe(self._devices, self._addresses.values(), ipv4.default | ipv6.default, ipv4.to_hosts)
 
 
@@ -134,15 +136,19 @@ class LinkTable:
         self._contents.is_complete = False
         self._loading: Iterator[None] | None = None
         self._loads = 0
+        """How often the contents were loaded, since the start or since a load failed."""
         self._rows: tuple[Interface, ...] | None = None
 
-    def rows(self) -> tuple[Interface, ...]:
+    def rows(self, *, may_lag: bool) -> tuple[Interface, ...]:
         """Return the current rows. Raises OSError if they cannot be read."""
         loads = self._loads
         try:
-            # While devices come and go, no load may ever be complete, so one has to do.
-            while self._advance() and self._loads == loads:
-                pass
+            if may_lag and loads:
+                self._receive()
+            else:
+                # While devices come and go, no load may ever be complete, so one has to do.
+                while self._advance() and self._loads == loads:
+                    pass
             if self._rows is None:
                 self._rows = tuple(self._contents.rows())
         except (OSError, ProtocolError):  # A sandbox may permit notifications, but no requests.
@@ -156,11 +162,22 @@ class LinkTable:
         with suppress(OSError, ProtocolError):
             if may_ask:
                 return self._advance()
-        # The subscribers will call `rows`, which tries again.
+        # The subscribers will call `rows`, which then must not rely on the old contents.
+        self._loads = 0
         self._loading = None
         self._discard_notifications()
         self._changed()
         return False
+
+    def prepare(self) -> Iterator[None]:
+        """Read the routes and build the rows, in separate steps. Errors are left to `rows`."""
+        with suppress(OSError, ProtocolError):
+            for family in (socket.AF_INET, socket.AF_INET6):
+                self._contents.routes(family)
+                yield
+            if self._rows is None and self._loads:
+                self._rows = tuple(self._contents.rows())
+            yield
 
     def _advance(self) -> bool:
         if self._contents.is_complete:
@@ -188,6 +205,8 @@ class LinkTable:
 
     def _receive(self) -> bool:
         for _ in range(_MESSAGES_PER_STEP):
+            if not self._contents.is_complete:
+                break
             if (datagram := self._next_notification()) is None:
                 return not self._contents.is_complete
             try:

@@ -202,8 +202,11 @@ class _LinkTable:
         self.version = 0
         self._socket = notifications
 
-    def rows(self):
+    def rows(self, *, may_lag):
         return tuple(_describe(self._socket.host))
+
+    def prepare(self):
+        return iter(())
 
     def step(self, *, may_ask):
         if self._socket.is_readable():

@@ -215,3 +215,40 @@ async def test_a_full_interface_queue_delays_datagrams_instead_of_dropping_them(
             await until(drained.is_set)
         await until(lambda: len(received) == len(datagrams))
     assert sorted(received) == datagrams
+
+
+@pytest.mark.parametrize("late", ["sender", "receiver"])
+@pytest.mark.parametrize("before", ["ip addr flush dev eth0", "ip link set eth0 down"])
+def test_pgm_sockets_wait_for_their_interface(lan, late, before) -> None:
+    sender, receiver = lan(2).hosts
+    host = sender if late == "sender" else receiver
+    host.shell(before)
+    streams = Streams({kind: endpoint for kind, endpoint in ENDPOINTS.items() if "pgm" in kind})
+    with running(receiver, streams.receive), running(sender, streams.send):
+        blocking_until(lambda: streams.sent > 3)
+        assert not any(streams.received.values())
+        host.shell("ip link set eth0 down; ip link set eth0 up")
+        host.change_address("10.77.0.99/24")
+        host.shell("ip addr add fe80::99/64 dev eth0")
+        streams.wait_for_new_messages()
+
+
+async def test_a_waiting_socket_checks_its_options_and_can_be_closed(lan) -> None:
+    async def attempt():
+        async with asyncio.timeout(60), covey.Pub(linger=0) as pub, covey.Sub() as sub:
+            await pub.bind(endpoint)
+            await pub.send(b"lost")
+            await sub.connect(endpoint)
+            assert pub.statistics() is not None
+        async with covey.Pub(multicast_maxtpdu=68) as pub:
+            with pytest.raises(covey.OptionError):
+                await pub.bind(endpoint)
+
+    def run():
+        with host.inside():
+            asyncio.run(attempt())
+
+    (host,) = lan(1).hosts
+    host.shell("ip addr flush dev eth0")
+    endpoint = "epgm://eth0;239.192.1.1:5555"
+    await asyncio.to_thread(run)
