@@ -12,11 +12,9 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any
 
-import netifaces
-
 from .interface import Flag, Hardware, Interface
 
-_FAMILIES = {4: netifaces.AF_INET, 6: netifaces.AF_INET6}
+_FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 _UNUSABLE = 0x02 | 0x04
 """IN6_IFF_TENTATIVE and IN6_IFF_DUPLICATED (netinet6/in6_var.h)."""
 _EXPIRING = 0x10 | 0x80
@@ -30,21 +28,18 @@ _Entries = Mapping[int, list[dict[str, Any]]]
 
 def list_devices() -> list[Interface]:
     """Return every interface of this host, IPv4 addresses first."""
-    with_gateway = _with_default_route()
+    import netifaces  # Other systems do not install it, but tools import all modules.
+
+    with_gateway: set[str] = set()
+    with suppress(OSError):  # A sandbox may hide the routes.
+        gateways: Any = netifaces.gateways()
+        with_gateway = {name for family in _FAMILIES.values() for _, name, *_ in gateways.get(family, ())}
     rows: list[Interface] = []
     # netifaces' own lists of all devices leak memory, and this function runs every few seconds.
     for index, name in sorted(socket.if_nameindex()):
         with suppress(ValueError):  # The device has just gone.
             rows += _rows(name, index, netifaces.ifaddresses(name), has_gateway=name in with_gateway)
     return rows
-
-
-def _with_default_route() -> set[str]:
-    try:
-        gateways: Any = netifaces.gateways()
-    except OSError:  # A sandbox may hide the routes.
-        return set()
-    return {name for family in _FAMILIES.values() for _, name, *_ in gateways.get(family, ())}
 
 
 def _rows(name: str, index: int, entries: _Entries, *, has_gateway: bool) -> Iterator[Interface]:
@@ -72,9 +67,11 @@ def _rows(name: str, index: int, entries: _Entries, *, has_gateway: bool) -> Ite
 
 def _link_type(name: str, entries: _Entries, addresses: list[dict[str, Any]]) -> tuple[int, int]:
     """Return a device's flags and its hardware type."""
+    from netifaces import AF_LINK
+
     if any(ip_address(_host(entry)).is_loopback for entry in addresses):
         return Flag.LOOPBACK | Flag.MULTICAST, Hardware.LOOPBACK
-    has_link_layer = any(entry.get("addr") for entry in entries.get(netifaces.AF_LINK, ()))
+    has_link_layer = any(entry.get("addr") for entry in entries.get(AF_LINK, ()))
     if not has_link_layer or any("peer" in entry for entry in addresses):
         return Flag.POINT_TO_POINT | Flag.MULTICAST, Hardware.NONE
     if name.rstrip("0123456789") in _PEER_TO_PEER:
