@@ -23,7 +23,7 @@ from covey.security.secret import Secret
 from covey.security.trust.pinned import Pin, PinKeys
 from covey.security.trust.signed_seal import MemberAnnouncements, SignedSealer, short_id
 from covey.security.trust.signing import Signer
-from covey.system import netlink as netlink
+from covey.system import linux_devices, netlink
 from covey.transports.tipc.topology import decode_event, encode_subscription
 
 from .keys import ALICE, BOB
@@ -233,9 +233,18 @@ def _attribute(kind: int, value: bytes) -> bytes:
     return struct.pack("=HH", 4 + len(value), kind) + value
 
 
+def _notifications(data: bytes) -> list[object]:
+    """Decode a datagram of the kernel.
+
+    Raises:
+        ProtocolError: it is malformed.
+    """
+    return [linux_devices.decode(kind, body) for kind, body in netlink.messages(data)]
+
+
 _LINK = _netlink(16, struct.pack("=BxHiII", 0, 1, 2, 3, 4) + _attribute(3, b"eth\0"))
 _ADDRESS = _netlink(20, struct.pack("=BBBBI", 2, 24, 0, 0, 2) + _attribute(1, b"\1\2\3\4"))
-decoder("netlink", netlink.is_change_notification, _LINK, _ADDRESS + _LINK)
+decoder("netlink", _notifications, _LINK, _ADDRESS + _LINK)
 decoder(
     "netlink_tipc",
     lambda data: list(netlink.messages(data)),
@@ -247,10 +256,10 @@ decoder("netlink_tipc_attributes", netlink.attributes, _attribute(3, b"eth\0") +
 
 decoder("tipc_topology", decode_event, struct.pack("=5I", 1, 2, 3, 4, 5) + encode_subscription(100))
 
-grows("netlink messages", netlink.is_change_notification, lambda size: _LINK * (size // len(_LINK)))
+grows("netlink messages", _notifications, lambda size: _LINK * (size // len(_LINK)))
 grows(
     "netlink attributes",
-    netlink.is_change_notification,
+    _notifications,
     lambda size: _netlink(16, bytes(16) + _attribute(3, b"") * (size // 4)),
 )
 grows(

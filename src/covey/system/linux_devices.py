@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import os
 import socket
+import struct
 from collections.abc import Collection, Mapping
-from struct import Struct
 
+from covey.errors import ProtocolError
 from covey.values import Value
 
 from .interface import Hardware, Interface
-from .netlink import attributes, integer
+from .netlink import RTM_DELADDR, RTM_DELLINK, RTM_NEWADDR, RTM_NEWLINK, attributes, integer
 
-_LINK_HEAD = Struct("=BxHiH6x")
+_LINK_HEAD = struct.Struct("=BxHiH6x")
 """Family, hardware type, interface index and flags (ifinfomsg)."""
-_ADDRESS_HEAD = Struct("=BBBxI")
+_ADDRESS_HEAD = struct.Struct("=BBBxI")
 """Family, prefix length, flags and interface index (ifaddrmsg)."""
 _IFLA_NAME = 3
 _IFLA_LINK = 5
@@ -74,7 +75,23 @@ class Address(Value):
         return self.index, self.address, self.prefix_length, self.peer
 
 
-def decode_device(body: bytes) -> Device | None:
+def decode(kind: int, body: bytes) -> Device | Address | None:
+    """Decode a netlink message; None if it describes neither a device nor an address.
+
+    Raises:
+        ProtocolError: it is malformed.
+    """
+    try:
+        if kind in (RTM_NEWLINK, RTM_DELLINK):
+            return _decode_device(body)
+        if kind in (RTM_NEWADDR, RTM_DELADDR):
+            return _decode_address(body)
+    except (struct.error, KeyError, ValueError) as error:
+        raise ProtocolError(f"malformed netlink message of type {kind}: {error}") from error
+    return None
+
+
+def _decode_device(body: bytes) -> Device | None:
     """Decode a message about a link; None if it is only an event of Wi-Fi, or a bridge's view of its port."""
     family, hardware, index, flags = _LINK_HEAD.unpack_from(body)
     if family != socket.AF_UNSPEC:
@@ -89,7 +106,7 @@ def decode_device(body: bytes) -> Device | None:
     return Device(name, index, kind, master, parent, flags, hardware, is_radio(name, index, kind))
 
 
-def decode_address(body: bytes) -> Address | None:
+def _decode_address(body: bytes) -> Address | None:
     """Decode a message about an address; None if it is not one of IP."""
     family, prefix_length, flags, index = _ADDRESS_HEAD.unpack_from(body)
     if family not in (socket.AF_INET, socket.AF_INET6):
@@ -111,7 +128,7 @@ def decode_address(body: bytes) -> Address | None:
 
 
 def _text(fields: dict[int, bytes], kind: int) -> str:
-    return os.fsdecode(fields.get(kind, b"").rstrip(b"\0"))
+    return fields.get(kind, b"").rstrip(b"\0").decode(errors="replace")
 
 
 def is_radio(name: str, index: int, kind: str = "") -> bool | None:

@@ -14,7 +14,7 @@ from struct import Struct, calcsize
 from covey.errors import ProtocolError
 
 from .interface import Hardware, Interface
-from .linux_devices import Address, Device, decode_address, decode_device, describe, is_radio
+from .linux_devices import Address, Device, decode, describe, is_radio
 from .linux_routes import RoutedInterfaces, is_relevant, routed_interfaces
 from .netlink import (
     NLMSG_OVERRUN,
@@ -24,8 +24,6 @@ from .netlink import (
     RTM_DELROUTE,
     RTM_GETADDR,
     RTM_GETLINK,
-    RTM_NEWADDR,
-    RTM_NEWLINK,
     RTM_NEWROUTE,
     dump_messages,
     messages,
@@ -86,24 +84,22 @@ class _Contents:
         """Apply a message of the kernel, and return whether it may have changed a row."""
         if kind == NLMSG_OVERRUN:
             self.is_complete = False
-        elif kind in (RTM_NEWLINK, RTM_DELLINK) and (device := decode_device(body)):
-            if kind == RTM_NEWLINK:
-                self._devices[device.index] = device
-            else:
-                self._devices.pop(device.index, None)
-            self._doubt_routes(device.index)
-            return True
-        elif kind in (RTM_NEWADDR, RTM_DELADDR) and (address := decode_address(body)):
-            if kind == RTM_NEWADDR:
-                self._addresses[address.key] = address
-            else:
-                self._addresses.pop(address.key, None)
-            self._doubt_routes(address.index)
-            return True
-        elif kind in (RTM_NEWROUTE, RTM_DELROUTE) and is_relevant(body):
+            return False
+        if kind in (RTM_NEWROUTE, RTM_DELROUTE) and is_relevant(body):
             self._routes.pop(body[0], None)
             return True
-        return False
+        if (subject := decode(kind, body)) is None:
+            return False
+        if isinstance(subject, Device):
+            self._devices[subject.index] = subject
+            if kind == RTM_DELLINK:
+                del self._devices[subject.index]
+        else:
+            self._addresses[subject.key] = subject
+            if kind == RTM_DELADDR:
+                del self._addresses[subject.key]
+        self._doubt_routes(subject.index)
+        return True
 
     def _doubt_routes(self, index: int) -> None:
         """Forget the routes that involve a changed device, because the kernel removes them without a notification."""
