@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from base64 import b64encode, urlsafe_b64encode
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -23,7 +23,7 @@ from uuid import UUID, uuid4
 
 from .iterators import replayed
 from .models import is_pydantic
-from .schemas import RECORDS, Schema, fields_in, parses_input, runs_application_code, schemas_in
+from .schemas import RECORDS, Schema, fields_in, may_mask, parses_input, runs_application_code, schemas_in
 
 _STAND_IN = uuid4().hex
 """The start of the text that stands for a part without a JSON form. No value contains it by chance."""
@@ -41,8 +41,8 @@ class Serializers(NamedTuple):
     """Whether one runs only for JSON, or can ask which dump it runs for."""
     is_parsed: dict[str, bool]
     """By the name of a field, whether it has a validator that may expect exactly what its serializer writes."""
-    names: dict[str, str]
-    """The names of the fields by the aliases under which they are dumped."""
+    uses_aliases: bool
+    """Whether the JSON of a class has aliases by default, which its serializer may look for."""
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
@@ -50,16 +50,16 @@ def serializers_of(kinds: frozenset[type]) -> Serializers:
     """Describe the serializers of those types that are pydantic's, and of the types of their fields."""
     schemas = [part for kind in filter(is_pydantic, kinds) for part in schemas_in(_schema_of(kind))]
     serializers = [schema["serialization"] for schema in schemas if "serialization" in schema]
-    may_mask = any(map(_may_mask, serializers)) or any(map(_has_own_json, kinds))
+    is_masking = any(map(may_mask, serializers)) or any(map(_has_own_json, kinds))
 
     is_parsed: dict[str, bool] = {}
-    names = {}
-    for name, field in _fields_among(schemas):
-        is_parsed[name] = is_parsed.get(name, False) or any(map(_may_expect_json, schemas_in(field)))
-        names[field.get("serialization_alias", name)] = name
-    for validator in filter(_may_expect_json, schemas):
-        is_parsed |= {name: True for name, _ in _fields_among(list(schemas_in(validator)))}
-    return Serializers(may_mask or any(map(runs_application_code, serializers)), may_mask, is_parsed, names)
+    for record in (schema for schema in schemas if schema["type"] in RECORDS):
+        for name, field in fields_in(record).items():
+            is_parsed[name] = is_parsed.get(name, False) or any(map(_may_expect_json, schemas_in(field)))
+    uses_aliases = any(schema.get("config", {}).get("serialize_by_alias") for schema in schemas)
+    return Serializers(
+        is_masking or any(map(runs_application_code, serializers)), is_masking, is_parsed, uses_aliases
+    )
 
 
 def _schema_of(kind: Any) -> Schema:
@@ -67,16 +67,6 @@ def _schema_of(kind: Any) -> Schema:
         return dict(kind.__pydantic_core_schema__)
     except (AttributeError, TypeError, RuntimeError):
         return {}  # The class is complete only as a part of another, whose schema then includes it.
-
-
-def _fields_among(schemas: list[Schema]) -> list[tuple[str, Schema]]:
-    return [field for schema in schemas if schema["type"] in RECORDS for field in fields_in(schema).items()]
-
-
-def _may_mask(serializer: Schema) -> bool:
-    default = "json" if serializer["type"] in ("format", "to-string") else "always"
-    is_only_for_json = serializer.get("when_used", default).startswith("json")
-    return is_only_for_json or (serializer.get("info_arg", False) and runs_application_code(serializer))
 
 
 def _may_expect_json(schema: Schema) -> bool:
@@ -115,7 +105,7 @@ class Mask:
     def _dump_with_stand_ins(self, model: Any) -> Any:
         """pydantic fails at bytes that are not UTF-8, so a model that has some is dumped with text in their place."""
         with suppress(ValueError):
-            return self._dump(replayed(model))
+            return self._dump(model)
 
         def replace_binary(part: Any) -> Any:
             needs_stand_in = _is_binary(part) and id(part) not in serialized
@@ -123,23 +113,33 @@ class Mask:
 
         serialized: set[int] = set()
         self._originals.clear()
-        shown = self._dump(replayed(model, replace_binary))
+        shown = self._dump(model, replace_binary)
         # A stand-in that is missing from the JSON was hidden or converted. Its serializer must get the real bytes.
-        present = set(_texts_in(shown))
+        present = set(_leaves_of(shown, with_keys=True))
         serialized = {id(part) for text, part in self._originals.items() if text not in present}
-        return self._dump(replayed(model, replace_binary)) if serialized else shown
+        return self._dump(model, replace_binary) if serialized else shown
 
-    def _dump(self, model: Any) -> Any:
+    def _dump(self, model: Any, replace: Callable[[Any], Any] = lambda part: part) -> Any:
+        """Return the JSON with the names of the fields, unless the model's usual JSON shows something else."""
+
+        def dump(*, by_alias: bool | None) -> Any:
+            return model.__pydantic_serializer__.to_python(
+                replayed(model, replace),
+                mode="json",
+                by_alias=by_alias,
+                round_trip=True,
+                warnings=False,
+                fallback=self._stand_in,
+            )
+
+        by_name = dump(by_alias=False)
+        usual = dump(by_alias=None) if self._serializers.uses_aliases else by_name
         if _has_own_json(type(model)):
             for options in ({"round_trip": True}, {}):
-                # The method may take no options, or fail at a part that has no JSON form.
-                with suppress(TypeError, ValueError):
-                    return json.loads(model.model_dump_json(**options))
-        # A serializer may look for the keys that the model's JSON has by default.
-        by_alias = getattr(model, "model_config", {}).get("serialize_by_alias", False)
-        return model.__pydantic_serializer__.to_python(
-            model, mode="json", by_alias=by_alias, round_trip=True, warnings=False, fallback=self._stand_in
-        )
+                with suppress(TypeError, ValueError):  # It may take no options, or fail at an array.
+                    usual = json.loads(replayed(model, replace).model_dump_json(**options))
+                    break
+        return by_name if usual is by_name or _leaves_of(usual) == _leaves_of(by_name) else usual
 
     def _stand_in(self, part: Any) -> str:
         text = f"{_STAND_IN}{id(part):x}"
@@ -155,7 +155,8 @@ class Mask:
             return self._originals[shown]
         if isinstance(dumped, (set, frozenset)) and isinstance(shown, list):
             # The two dumps may list the members in different orders.
-            members = {repr(self._to_json(member)): member for member in dumped}
+            members = {repr(form): member for member in dumped for form in _other_forms(member)}
+            members |= {repr(self._to_json(member)): member for member in dumped}
             dumped = [members.get(repr(item)) for item in shown]
         elif isinstance(dumped, (tuple, deque, Iterator)) and isinstance(shown, list):
             dumped = list(dumped)
@@ -173,9 +174,8 @@ class Mask:
     def _merge_dict(
         self, dumped: dict[Any, Any], shown: dict[str, Any], *, is_parsed: bool
     ) -> dict[Any, Any]:
-        keys = {key if type(key) is str else self._key_to_json(key): key for key in dumped}
-        if not shown.keys() <= keys.keys():
-            keys |= {alias: name for alias, name in self._serializers.names.items() if name in dumped}
+        keys = {} if is_parsed else {form: key for key in dumped for form in _other_forms(key)}
+        keys |= {key if type(key) is str else self._key_to_json(key): key for key in dumped}
         merged = {}
         for text, item in shown.items():
             key = keys[text] if text in keys else self._merge(None, text, is_parsed=True)
@@ -205,6 +205,8 @@ class Mask:
             return repr(self._to_json(part.tolist())) == repr(self._to_json(shown))
         if repr(self._to_json(part)) == repr(shown):
             return True
+        if isinstance(part, (date, time)) and shown == part.isoformat():
+            return True
         return not is_parsed and shown in _other_forms(part)
 
     def _to_json(self, part: Any) -> Any:
@@ -221,12 +223,14 @@ class Mask:
 
 def _other_forms(part: Any) -> list[Any]:
     """Return the usual ways in which serializers write a value without losing any of it."""
+    if type(part) is str:
+        return []
     if isinstance(part, Enum):
         return [part.name]
     if isinstance(part, (bytes, bytearray)):
         return [b64encode(part).decode(), urlsafe_b64encode(part).decode(), part.hex()]
     if isinstance(part, (date, time)):
-        forms: list[Any] = [part.isoformat(), str(part)]
+        forms: list[Any] = [str(part)]
         if isinstance(part, datetime):
             with suppress(ValueError, OverflowError, OSError):  # The platform's clock has a limited range.
                 forms += [part.timestamp(), part.timestamp() * 1000]
@@ -251,9 +255,10 @@ def _is_binary(part: Any) -> bool:
     return False
 
 
-def _texts_in(shown: Any) -> Iterator[str]:
-    if isinstance(shown, str):
-        yield shown
-    elif isinstance(shown, (list, dict)):
-        for part in [*shown, *shown.values()] if isinstance(shown, dict) else shown:
-            yield from _texts_in(part)
+def _leaves_of(shown: Any, *, with_keys: bool = False) -> list[Any]:
+    """Return the texts, numbers and truth values in JSON."""
+    if isinstance(shown, dict):
+        shown = [*shown, *shown.values()] if with_keys else list(shown.values())
+    if isinstance(shown, list):
+        return [leaf for part in shown for leaf in _leaves_of(part, with_keys=with_keys)]
+    return [] if shown is None else [shown]

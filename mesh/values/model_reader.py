@@ -18,7 +18,18 @@ from itertools import chain, repeat
 from typing import Any, NamedTuple
 
 from .models import derived_fields
-from .schemas import RECORDS, Schema, Validator, alias_of, decodes_text, fields_in, parses_input, schemas_in
+from .schemas import (
+    RECORDS,
+    Schema,
+    Validator,
+    alias_of,
+    decodes_text,
+    fields_in,
+    may_mask,
+    parses_input,
+    runs_application_code,
+    schemas_in,
+)
 
 _JSON_SCALARS = frozenset({str, bool, int, float, type(None)})
 _NUMBERS = frozenset({int, float})
@@ -52,6 +63,8 @@ class ModelReader:
         self._definitions = {schema["ref"]: schema for schema in schemas if "ref" in schema}
         self._has_bytes = any(schema["type"] == "bytes" for schema in schemas)
         self._is_simple = all(map(_is_simple, schemas))
+        custom = list(filter(runs_application_code, schemas))
+        self._may_undo_serializers = any(map(_asks_for_mode, custom)) and any(map(may_mask, custom))
         self._union_validators = {
             id(schema): self._core.SchemaValidator(schema) for schema in schemas if _is_plain_union(schema)
         }
@@ -80,12 +93,20 @@ class ModelReader:
         as_json = partial(self._validate_json, adapted)
         if adapted.is_json_exact:
             return [as_json, partial(self._validate_python, adapted.value)]
-        if self._union_validators:
-            finished = _Adapter(self._definitions, self._union_validators, is_json=is_json)
-            as_python = partial(self._validate_python, finished.adapt(self._schema, value).value)
-        else:
-            as_python = partial(self._validate_python, adapted.value)
-        return [as_python] if adapted.misfits else [as_python, as_json]
+        value = (
+            self._with_finished_unions(value, is_json=is_json) if self._union_validators else adapted.value
+        )
+        attempts = [partial(self._validate_python, value)]
+        if self._may_undo_serializers:
+            attempts.insert(0, partial(self._validator.validate_in_json_mode, value))
+        return attempts if adapted.misfits else [*attempts, as_json]
+
+    def _with_finished_unions(self, value: Any, *, is_json: bool) -> Any:
+        return (
+            _Adapter(self._definitions, self._union_validators, is_json=is_json)
+            .adapt(self._schema, value)
+            .value
+        )
 
     def _validate_json(self, adapted: _Adapted) -> Any:
         bytes_mode = min(adapted.bytes_modes, default="utf8")
@@ -105,10 +126,12 @@ def _is_simple(schema: Schema) -> bool:
     """Return whether a schema reads a message as it is, and in the same way as it reads JSON."""
     config = schema.get("config", {})
     is_strict = schema.get("strict") or config.get("strict")
-    asks_for_mode = isinstance(schema.get("function"), dict) and schema["function"]["type"] == "with-info"
-    return not (
-        schema["type"] in _MODE_DEPENDENT or "validation_alias" in schema or is_strict or asks_for_mode
-    )
+    has_alias = "validation_alias" in schema
+    return not (schema["type"] in _MODE_DEPENDENT or has_alias or is_strict or _asks_for_mode(schema))
+
+
+def _asks_for_mode(schema: Schema) -> bool:
+    return isinstance(schema.get("function"), dict) and schema["function"]["type"] == "with-info"
 
 
 def _is_plain_union(schema: Schema) -> bool:
@@ -135,8 +158,8 @@ class _Adapted:
         self.value: Any = None
         self.misfits = 0
         """How many parts do not look as their schemas demand. This only ranks the alternatives of a union."""
-        self.decoded = 0
-        """How many texts were taken for base64."""
+        self.doubts = 0
+        """How many texts were taken for bytes, although they may well be text."""
         self.is_pure_json = True
         self.is_restorable = True
         """Whether the schemas restore the parts that become text in JSON: bytes, times and keys."""
@@ -232,6 +255,8 @@ class _Adapter:
         found = scope.found
         if kind == "bytes" and type(value) is str and self._is_json:
             value = _from_base64(value, scope)
+        elif kind == "bytes" and type(value) is str:
+            found.doubts += 1
         if kind == "literal":
             expected = (getattr(choice, "value", choice) for choice in schema["expected"])
             found.misfits += type(value) not in _JSON_SCALARS or value not in expected
@@ -306,12 +331,15 @@ class _Adapter:
             labelled = choices.values() if isinstance(choices, dict) else choices
             alternatives = [choice[0] if isinstance(choice, tuple) else choice for choice in labelled]
             results = [self.adapt(part, value, scope) for part in alternatives if isinstance(part, dict)]
-            self._choices[key] = value, min(results, key=lambda result: (result.misfits, result.decoded))
+            best = min(results, key=lambda result: (result.misfits, result.doubts))
+            if not self._is_json and any(result.doubts > best.doubts for result in results):
+                best.add_text(is_restorable=False)  # In JSON, pydantic would take this text for bytes.
+            self._choices[key] = value, best
         best = self._choices[key][1]
 
         found = scope.found
         found.misfits += best.misfits
-        found.decoded += best.decoded
+        found.doubts += best.doubts
         found.bytes_modes |= best.bytes_modes
         if not best.is_pure_json:
             # As text, the part could match another alternative.
@@ -372,6 +400,6 @@ def _from_base64(text: str, scope: _Scope) -> bytes | str:
     with suppress(ValueError):
         data = b64decode(text, validate=True)
         if b64encode(data).decode() == text:
-            scope.found.decoded += 1
+            scope.found.doubts += not text.endswith("=")
             return data
     return text

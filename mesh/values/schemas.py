@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from functools import partial
+from contextvars import ContextVar
+from functools import cached_property, partial
 from importlib import import_module
 from typing import Any, TypeAlias
 
@@ -13,6 +14,7 @@ RECORDS = ("model-fields", "dataclass-args", "typed-dict")
 """The schemas that have named fields."""
 _DATA_KEYS = ("default", "expected", "members", "metadata")
 """Under these keys, a schema has the application's values instead of further schemas."""
+_python_input: ContextVar[Any] = ContextVar("python_input")
 
 
 class Validator:
@@ -37,6 +39,22 @@ class Validator:
             validator = import_module("pydantic_core").SchemaValidator(_rewrite(schema, _prevent_reuse))
         self.validate_python = partial(validator.validate_python, **options)
         self.validate_json = partial(validator.validate_json, **options)
+        self._options = options
+        self._schema = _rewrite(schema, _prevent_reuse)
+
+    def validate_in_json_mode(self, value: Any) -> Any:
+        """Validate a value that has no JSON form, but tell the application's validators that it is JSON."""
+        token = _python_input.set(value)
+        try:
+            return self._json_mode_validator.validate_json("null", **self._options)
+        finally:
+            _python_input.reset(token)
+
+    @cached_property
+    def _json_mode_validator(self) -> Any:
+        core = import_module("pydantic_core")
+        run_before = core.core_schema.no_info_before_validator_function
+        return core.SchemaValidator(run_before(lambda _: _python_input.get(), self._schema))
 
 
 def schemas_in(part: Any) -> Iterator[Schema]:
@@ -83,6 +101,13 @@ def runs_application_code(schema: Schema) -> bool:
         function = function["function"]
     module = getattr(getattr(function, "func", function), "__module__", None) or ""
     return not module.startswith("pydantic.")
+
+
+def may_mask(serializer: Schema) -> bool:
+    """Return whether a serializer runs only for JSON, or can ask which dump it runs for."""
+    default = "json" if serializer["type"] in ("format", "to-string") else "always"
+    is_only_for_json = serializer.get("when_used", default).startswith("json")
+    return is_only_for_json or (serializer.get("info_arg", False) and runs_application_code(serializer))
 
 
 def parses_input(schema: Schema) -> bool:
