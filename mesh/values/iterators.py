@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from copy import copy
 from functools import partial
+from io import IOBase
 from itertools import tee
 from sys import getsizeof
 from typing import Any
@@ -16,6 +17,11 @@ from .models import PLAIN_TYPES
 from .parts import all_parts, parts_of, replace_parts
 
 _POINTER_SIZE = 8
+
+
+def is_iterator(kind: type) -> bool:
+    """Return whether a type is an iterator, but not a file, which its serializer reads in other ways."""
+    return issubclass(kind, Iterator) and not issubclass(kind, IOBase)
 
 
 class IteratorReader:
@@ -42,7 +48,7 @@ class IteratorReader:
 
     def record(self, part: Any) -> Any:
         """Return a `Replay` for an iterator, and anything else unchanged. Nothing is read yet."""
-        if type(part) in PLAIN_TYPES or not isinstance(part, Iterator):
+        if not is_iterator(type(part)):
             return part
         items = _replace_in_items(self.read(part), self.record)
         return Replay(part, tee(items, 1)[0])
@@ -62,7 +68,7 @@ class Replay:
         return next(self.__items)
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self.__source, name)  # A serializer may want the name of a file, and not its lines.
+        return getattr(self.__source, name)  # A serializer may want an attribute, and not the items.
 
     def replay(self, replace: Callable[[Any], Any]) -> Replay:
         """Return a new iterator over the items, with their parts replaced."""

@@ -21,14 +21,17 @@ from math import isfinite
 from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
+import msgspec
+
 from .iterators import replayed
-from .models import is_pydantic
+from .models import is_binary, is_pydantic
 from .schemas import RECORDS, Schema, fields_in, may_mask, parses_input, runs_application_code, schemas_in
 
 _STAND_IN = uuid4().hex
 """The start of the text that stands for a part without a JSON form. No value contains it by chance."""
 _SECRET = "*" * 10
 """What pydantic's JSON shows of a secret."""
+_NUMBERS = frozenset({int, float})
 _CACHE_SIZE = 256
 
 
@@ -108,7 +111,7 @@ class Mask:
             return self._dump(model)
 
         def replace_binary(part: Any) -> Any:
-            needs_stand_in = _is_binary(part) and id(part) not in serialized
+            needs_stand_in = is_binary(part) and id(part) not in serialized
             return type(part)(self._stand_in(part).encode()) if needs_stand_in else part
 
         serialized: set[int] = set()
@@ -153,6 +156,8 @@ class Mask:
             if shown not in self._originals:
                 raise TypeError("a serializer needs the JSON of an array or of binary data, which have none")
             return self._originals[shown]
+        if type(dumped) is list and _NUMBERS.issuperset(map(type, dumped)) and dumped == shown:
+            return shown  # This saves a long list of numbers the loop below.
         if isinstance(dumped, (set, frozenset)) and isinstance(shown, list):
             # The two dumps may list the members in different orders.
             members = {repr(form): member for member in dumped for form in _other_forms(member)}
@@ -202,7 +207,8 @@ class Mask:
         if hasattr(part, "get_secret_value"):
             return shown in (_SECRET, str(part))  # The encoder then refuses it.
         if hasattr(part, "__array__") and hasattr(part, "tolist"):
-            return repr(self._to_json(part.tolist())) == repr(self._to_json(shown))
+            # msgspec writes NaN as null, as some versions of pydantic do.
+            return msgspec.json.encode(part.tolist(), enc_hook=str) == msgspec.json.encode(shown)
         if repr(self._to_json(part)) == repr(shown):
             return True
         if isinstance(part, (date, time)) and shown == part.isoformat():
@@ -243,16 +249,6 @@ def _other_forms(part: Any) -> list[Any]:
     if isinstance(part, UUID):
         return [part.hex]
     return [str(part)] if isinstance(part, (int, float)) else []
-
-
-def _is_binary(part: Any) -> bool:
-    if not isinstance(part, (bytes, bytearray)):
-        return False
-    try:
-        part.decode()
-    except UnicodeDecodeError:
-        return True
-    return False
 
 
 def _leaves_of(shown: Any, *, with_keys: bool = False) -> list[Any]:

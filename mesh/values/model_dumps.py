@@ -7,10 +7,9 @@ would keep a reader from building the model again.
 from __future__ import annotations
 
 import os
-from base64 import b64encode, urlsafe_b64encode
+from base64 import b64encode, encodebytes, urlsafe_b64encode
 from collections import deque
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from functools import lru_cache
 from importlib import import_module
 from itertools import combinations
@@ -19,13 +18,12 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from msgspec import UNSET
 
-from .iterators import IteratorReader, replayed
+from .iterators import IteratorReader, is_iterator, replayed
 from .masks import Mask, Serializers, serializers_of
-from .models import PLAIN_TYPES, derived_fields, field_aliases, is_pydantic, pydantic_fields
+from .models import SCALAR_TYPES, derived_fields, field_aliases, is_pydantic, pydantic_fields
 from .parts import all_parts, replace_parts
 
 _SEQUENCES = (list, tuple, deque)
-_UNCORRECTED = PLAIN_TYPES - {bytes}
 _CACHE_SIZE = 256
 
 
@@ -49,15 +47,12 @@ def _dump_fields(model: Any) -> Any:
             return _dump_masked(replace_parts(model, reader.record), serializers._replace(may_mask=True))
         finally:
             reader.check()
-    if not serializers.exist:
-        with suppress(TypeError):
-            return _dump(model)
     return _dump_masked(model, serializers)
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def _has_iterator(kinds: frozenset[type]) -> bool:
-    return any(issubclass(kind, Iterator) for kind in kinds)
+    return any(map(is_iterator, kinds))
 
 
 def _dump(model: Any) -> Any:
@@ -66,21 +61,33 @@ def _dump(model: Any) -> Any:
 
 def _dump_masked(model: Any, serializers: Serializers) -> Any:
     try:
+        dumped = _dump(replayed(model) if serializers.may_mask else model)
+    except (TypeError, ValueError):
+        # pydantic has no Python dump of models in a set. The mask can also be applied to the fields themselves.
+        fields = {name: getattr(model, name, None) for name in _dumped_fields(model.__class__) or ()}
+        unserialized = replayed(fields["root"] if _is_root_model(model) else fields)
+        return Mask(model, serializers).apply(unserialized)
+
+    needs_mask = serializers.may_mask or (serializers.exist and _may_have_other_model(model, dumped))
+    if not needs_mask:
+        return dumped
+    try:
         mask = Mask(model, serializers)
     except (TypeError, ValueError, RecursionError) as error:
         if not serializers.may_mask:
-            return _dump(model)
+            return dumped
         raise TypeError(
             f"this {type(model).__name__} cannot be published, because its serializers may hide fields in JSON, and"
             f" pydantic cannot write that JSON: {error}"
         ) from error
-    try:
-        dumped = _dump(replayed(model))
-    except (TypeError, ValueError):
-        # pydantic has no Python dump of models in a set or as keys. The mask corrects the fields themselves, too.
-        fields = {name: getattr(model, name, None) for name in _dumped_fields(model.__class__) or ()}
-        dumped = replayed(fields["root"] if _is_root_model(model) else fields)
     return mask.apply(dumped)
+
+
+def _may_have_other_model(model: Any, dumped: Any) -> bool:
+    """Return whether a serializer may have returned a model, which has serializers of its own. That leaves a dict."""
+    if model.__pydantic_decorators__.model_serializers or _is_root_model(model):
+        return True
+    return any(isinstance(part, (dict, Iterator)) and part is not dumped for part in all_parts(dumped))
 
 
 def _is_root_model(value: Any) -> bool:
@@ -137,9 +144,10 @@ def _correct(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool,
     """
     if value is dumped:
         return dumped
-    if type(value) is bytes and type(dumped) is bytes:
+    if type(value) is bytes and type(dumped) is bytes and value != dumped:
         # `Base64Bytes` dumps its text as bytes, which would be encoded once more for readers of JSON.
-        return dumped.decode() if value and dumped in (b64encode(value), urlsafe_b64encode(value)) else dumped
+        is_base64 = any(encode(value) == dumped for encode in (b64encode, urlsafe_b64encode, encodebytes))
+        return dumped.decode() if is_base64 else dumped
 
     kind: type = type(value)
     is_in_model = is_in_model or hasattr(kind, "model_fields")
@@ -151,11 +159,15 @@ def _correct(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool,
     if _is_root_model(value):
         return correct(value.root, dumped)
     if isinstance(value, _SEQUENCES) and isinstance(dumped, _SEQUENCES) and len(value) == len(dumped):
-        is_plain = _UNCORRECTED.issuperset(map(type, value))  # This saves a long list of numbers the loop.
+        is_plain = SCALAR_TYPES.issuperset(map(type, value))  # This saves a long list of numbers the loop.
         return dumped if is_plain else list(map(correct, value, dumped))
     if not isinstance(dumped, dict):
         return dumped
     if isinstance(value, dict) and len(value) == len(dumped):
+        if is_in_model and any(_dumped_fields(key) is not None for key in set(map(type, dumped))):
+            raise TypeError(
+                "a model cannot be read with models or dataclasses as keys; give that field a serializer"
+            )
         return dict(zip(dumped, map(correct, value.values(), dumped.values()), strict=True))
     fields = _dumped_fields(kind)
     if fields is None:

@@ -17,7 +17,7 @@ from importlib import import_module
 from itertools import chain, repeat
 from typing import Any, NamedTuple
 
-from .models import derived_fields
+from .models import SCALAR_TYPES, derived_fields, is_binary
 from .schemas import (
     RECORDS,
     Schema,
@@ -31,8 +31,9 @@ from .schemas import (
     schemas_in,
 )
 
-_JSON_SCALARS = frozenset({str, bool, int, float, type(None)})
 _NUMBERS = frozenset({int, float})
+_MAX_BYTES_AS_TEXT = 64 << 10
+"""Longer bytes, such as an image, would take far longer to write and read as JSON than the rest of the model."""
 _ANY: Schema = {"type": "any"}
 _MODE_DEPENDENT = frozenset({"union", "json-or-python", "lax-or-strict", "json", "dataclass"})
 _WRAPPERS = {"json-or-python": "json_schema", "lax-or-strict": "lax_schema", "call": "arguments_schema"}
@@ -60,9 +61,14 @@ class ModelReader:
         self._validator = Validator(adapter)
         self._schema = adapter.core_schema
         schemas = list(schemas_in(self._schema))
-        self._definitions = {schema["ref"]: schema for schema in schemas if "ref" in schema}
+        self._index = _Index(
+            definitions={schema["ref"]: schema for schema in schemas if "ref" in schema},
+            records={id(schema): _Record(schema) for schema in schemas if schema["type"] in RECORDS},
+        )
         self._has_bytes = any(schema["type"] == "bytes" for schema in schemas)
-        self._is_simple = all(map(_is_simple, schemas))
+        has_aliases = any("validation_alias" in schema for schema in schemas)
+        is_renamed = has_aliases and not self._validator.reads_all_names
+        self._is_simple = not is_renamed and not any(map(_depends_on_mode, schemas))
         custom = list(filter(runs_application_code, schemas))
         self._may_undo_serializers = any(map(_asks_for_mode, custom)) and any(map(may_mask, custom))
         self._union_validators = {
@@ -87,47 +93,45 @@ class ModelReader:
 
     def _attempts(self, value: Any, *, is_json: bool) -> list[Callable[[], Any]]:
         """Return the ways to validate a value, the best first. A validator may accept only one kind of input."""
+        validate_python = self._validator.validate_python
         if self._is_simple and not (is_json and self._has_bytes):
-            return [partial(self._validator.validate_python, value)]
-        adapted = _Adapter(self._definitions, {}, is_json=is_json).adapt(self._schema, value)
+            return [partial(validate_python, value)]
+        adapted = _Adapter(self._index, {}, is_json=is_json).adapt(self._schema, value)
         as_json = partial(self._validate_json, adapted)
         if adapted.is_json_exact:
-            return [as_json, partial(self._validate_python, adapted.value)]
+            return [as_json, partial(self._validate_objects, validate_python, adapted.value)]
+
         value = (
             self._with_finished_unions(value, is_json=is_json) if self._union_validators else adapted.value
         )
-        attempts = [partial(self._validate_python, value)]
+        validators = [validate_python, self._validator.validate_in_json_mode]
         if self._may_undo_serializers:
-            attempts.insert(0, partial(self._validator.validate_in_json_mode, value))
-        return attempts if adapted.misfits else [*attempts, as_json]
+            validators.reverse()
+        attempts = [partial(self._validate_objects, validate, value) for validate in validators]
+        # As text, bytes or a time could pass for a field of another type.
+        return [*attempts] if adapted.misfits else [*attempts, as_json]
 
     def _with_finished_unions(self, value: Any, *, is_json: bool) -> Any:
-        return (
-            _Adapter(self._definitions, self._union_validators, is_json=is_json)
-            .adapt(self._schema, value)
-            .value
-        )
+        return _Adapter(self._index, self._union_validators, is_json=is_json).adapt(self._schema, value).value
 
     def _validate_json(self, adapted: _Adapted) -> Any:
         bytes_mode = min(adapted.bytes_modes, default="utf8")
         return self._validator.validate_json(self._core.to_json(adapted.value, bytes_mode=bytes_mode))
 
-    def _validate_python(self, value: Any) -> Any:
+    def _validate_objects(self, validate: Callable[..., Any], value: Any) -> Any:
         """Validate as the model demands. If it is too strict for what the encoding has changed, retry in lax mode."""
         try:
-            return self._validator.validate_python(value)
+            return validate(value)
         except self._core.ValidationError as error:
             if not all(map(_is_due_to_encoding, error.errors())):
                 raise
-        return self._validator.validate_python(value, strict=False)
+        return validate(value, strict=False)
 
 
-def _is_simple(schema: Schema) -> bool:
-    """Return whether a schema reads a message as it is, and in the same way as it reads JSON."""
-    config = schema.get("config", {})
-    is_strict = schema.get("strict") or config.get("strict")
-    has_alias = "validation_alias" in schema
-    return not (schema["type"] in _MODE_DEPENDENT or has_alias or is_strict or _asks_for_mode(schema))
+def _depends_on_mode(schema: Schema) -> bool:
+    """Return whether a schema may read the same data differently as JSON and as Python objects."""
+    is_strict = schema.get("strict") or schema.get("config", {}).get("strict")
+    return bool(schema["type"] in _MODE_DEPENDENT or is_strict or _asks_for_mode(schema))
 
 
 def _asks_for_mode(schema: Schema) -> bool:
@@ -149,6 +153,50 @@ def _is_due_to_encoding(problem: dict[str, Any]) -> bool:
     if code.endswith("_type") and code not in _UNCHANGED_PROBLEMS:
         return isinstance(received, (str, list, dict))
     return False
+
+
+class _Record:
+    """The fields of a model, a dataclass or a `TypedDict`."""
+
+    def __init__(self, schema: Schema) -> None:
+        fields = fields_in(schema)
+        self.fields: dict[str, Schema] = {name: field["schema"] for name, field in fields.items()}
+        self.names = {alias_of(field) or name: name for name, field in fields.items()}
+        """The names by the keys that pydantic reads. Of fields that share an alias, only the last is here."""
+        self.required = [
+            name
+            for name, field in fields.items()
+            if field.get("required", True) and field["schema"]["type"] != "default"
+        ]
+        self._aliases = {name: alias for alias, name in self.names.items() if alias != name}
+        self._ambiguous = self.fields.keys() & self._aliases.values()
+        """The keys that are the name of one field and the alias of another."""
+
+    def has_names(self, items: dict[Any, Any]) -> bool:
+        """Return whether the keys that are the names of fields mean these fields, and not others with that alias."""
+        if self._ambiguous.isdisjoint(items):
+            return True
+        if any(key in self.names and key not in self.fields for key in items):
+            return False
+        has_plain_name = any(key in self.fields and key not in self.names for key in items)
+        # If the aliases only swap the names, a model that covey has sent is recognized by their order.
+        return has_plain_name or list(items) == list(self.fields)
+
+    def new_keys(self, items: dict[Any, Any], config: dict[str, Any]) -> dict[str, str]:
+        """Return the aliases that must replace names, without which the class would miss or confuse its fields."""
+        accepts_names = config.get("validate_by_name") or config.get("populate_by_name")
+        if not config.get("validate_by_alias", True) or (accepts_names and not self._ambiguous):
+            return {}
+        return {
+            name: alias for name, alias in self._aliases.items() if alias in self.fields or alias not in items
+        }
+
+
+class _Index(NamedTuple):
+    definitions: dict[str, Schema]
+    """The schemas to which others refer."""
+    records: dict[int, _Record]
+    """By the IDs of their schemas."""
 
 
 class _Adapted:
@@ -189,16 +237,14 @@ class _Adapter:
     """Walks one value along its core schema. It rejects nothing; that is left to pydantic.
 
     Args:
-        definitions: the schemas to which others refer.
+        index: the parts of the schema.
         union_validators: by the IDs of their schemas, the unions to validate as JSON on the way, for a value that
             cannot be validated as JSON as a whole.
         is_json: whether the message is JSON, in which covey writes bytes as base64.
     """
 
-    def __init__(
-        self, definitions: dict[str, Schema], union_validators: dict[int, Any], *, is_json: bool
-    ) -> None:
-        self._definitions = definitions
+    def __init__(self, index: _Index, union_validators: dict[int, Any], *, is_json: bool) -> None:
+        self._index = index
         self._union_validators = union_validators
         self._is_json = is_json
         self._choices: dict[tuple[int, int], tuple[Any, _Adapted]] = {}
@@ -211,11 +257,11 @@ class _Adapter:
         return found
 
     def _part(self, schema: Schema, value: Any, scope: _Scope) -> Any:
-        while (inner := self._inner(schema)) is not None:
+        while schema["type"] not in _SCALARS and (inner := self._inner(schema)) is not None:
             if value is None and schema["type"] == "nullable":
                 return None
             if "config" in schema:
-                scope = scope._replace(config=schema["config"])
+                scope = _Scope(scope.found, schema["config"], scope.is_parsed)
             if "function" in schema and (parses_input(schema) or decodes_text(schema)):
                 scope = scope._replace(is_parsed=True)
             if schema["type"] == "dataclass" and isinstance(value, dict):
@@ -238,7 +284,7 @@ class _Adapter:
         """Return the schema to which a schema passes its input, if any."""
         match schema["type"]:
             case "definition-ref":
-                return self._definitions.get(schema["schema_ref"], _ANY)
+                return self._index.definitions.get(schema["schema_ref"], _ANY)
             case "chain":
                 first: Schema = schema["steps"][0]
                 return first
@@ -259,15 +305,20 @@ class _Adapter:
             found.doubts += 1
         if kind == "literal":
             expected = (getattr(choice, "value", choice) for choice in schema["expected"])
-            found.misfits += type(value) not in _JSON_SCALARS or value not in expected
+            found.misfits += type(value) not in SCALAR_TYPES or value not in expected
         elif kind in _SCALARS:
             found.misfits += type(value) not in _SCALARS[kind]
         else:
             found.misfits += kind in RECORDS or "items_schema" in schema or "values_schema" in schema
-        if type(value) not in _JSON_SCALARS:
-            found.add_text(is_restorable=type(value) in _SCALARS.get(kind, ()) and not scope.is_parsed)
-            if kind == "bytes":
-                found.bytes_modes.add(scope.config.get("val_json_bytes", "utf8"))
+        if kind == "bytes" and type(value) is bytes:
+            mode = scope.config.get("val_json_bytes", "utf8")
+            found.bytes_modes.add(mode)
+            is_writable = len(value) <= _MAX_BYTES_AS_TEXT and (mode != "utf8" or not is_binary(value))
+            found.add_text(is_restorable=is_writable and not scope.is_parsed)
+        elif type(value) not in SCALAR_TYPES:
+            found.add_text(
+                is_restorable=kind == "datetime" and type(value) is datetime and not scope.is_parsed
+            )
         return value
 
     def _list(self, schema: Schema, items: list[Any], scope: _Scope) -> list[Any]:
@@ -297,29 +348,22 @@ class _Adapter:
         return adapted
 
     def _record(self, schema: Schema, items: dict[Any, Any], scope: _Scope) -> dict[Any, Any]:
-        scope = scope._replace(is_parsed=False)
-        fields = fields_in(schema)
-        aliases = {name: alias_of(field) or name for name, field in fields.items()}
-        names = {alias: name for name, alias in aliases.items()}
-        has_names = _has_names(items, fields, names)
-        renames = has_names and _needs_aliases(scope.config, fields, names)
-
+        record = self._index.records[id(schema)]
+        scope = _Scope(scope.found, scope.config, is_parsed=False)
+        has_names = record.has_names(items)
+        new_keys = record.new_keys(items, scope.config) if has_names else {}
         adapted = {}
-        missing = {name for name, field in fields.items() if _is_required(field)}
+        missing = set(record.required)
         for key, item in items.items():
-            name = key if has_names and key in fields else names.get(key, key)
+            name = key if has_names and key in record.fields else record.names.get(key, key)
             missing.discard(name)
+            if name in record.fields:
+                adapted[new_keys.get(key, key)] = self._part(record.fields[name], item, scope)
+                continue
+            scope.found.misfits += 1
             if type(key) is not str:
                 scope.found.add_text(is_restorable=False)
-            if name in fields:
-                # Two fields may share an alias.
-                is_renamed = renames and key == name and names[aliases[name]] == name
-                is_taken = aliases[name] in items and aliases[name] not in fields
-                new_key = aliases[name] if is_renamed and not is_taken else key
-                adapted[new_key] = self._part(fields[name]["schema"], item, scope)
-            else:
-                scope.found.misfits += scope.config.get("extra_fields_behavior") != "allow"
-                adapted[key] = self._part(schema.get("extras_schema", _ANY), item, scope)
+            adapted[key] = self._part(schema.get("extras_schema", _ANY), item, scope)
         scope.found.misfits += len(missing)
         return adapted
 
@@ -355,7 +399,7 @@ class _Adapter:
             value = json.loads(text)
         except ValueError:
             return text
-        adapted = _Adapter(self._definitions, {}, is_json=False).adapt(schema["schema"], value, scope).value
+        adapted = _Adapter(self._index, {}, is_json=False).adapt(schema["schema"], value, scope).value
         return text if adapted == value else json.dumps(adapted)
 
 
@@ -367,28 +411,6 @@ def _item_schemas(schema: Schema) -> Iterable[Schema] | None:
     if not isinstance(items, list):
         return None if items is None else repeat(items)
     return chain(items, repeat(items[-1])) if "variadic_item_index" in schema else items
-
-
-def _is_required(field: Schema) -> bool:
-    return field.get("required", True) and field["schema"]["type"] != "default"
-
-
-def _has_names(items: dict[Any, Any], fields: dict[str, Schema], names: dict[str, str]) -> bool:
-    """Return whether those keys that are the names of fields mean these fields, and not others with such an alias."""
-    if not any(names.get(key, key) != key for key in items if key in fields):
-        return True
-    if any(key in names and key not in fields for key in items):
-        return False
-    # If the aliases only swap the names, a model that covey has sent is recognized by its order.
-    return any(key in fields and key not in names for key in items) or list(items) == list(fields)
-
-
-def _needs_aliases(config: dict[str, Any], fields: dict[str, Schema], names: dict[str, str]) -> bool:
-    """Return whether a class would miss or confuse its fields if it got their names."""
-    if not config.get("validate_by_alias", True):
-        return False
-    accepts_names = config.get("validate_by_name") or config.get("populate_by_name")
-    return not accepts_names or any(alias != name and alias in fields for alias, name in names.items())
 
 
 def _from_base64(text: str, scope: _Scope) -> bytes | str:

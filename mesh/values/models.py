@@ -13,6 +13,8 @@ from typing import Any, Final, get_origin
 
 PLAIN_TYPES: Final = frozenset({bytes, str, bool, int, float, type(None)})
 """Encoding these runs no application code."""
+SCALAR_TYPES: Final = PLAIN_TYPES - {bytes}
+"""These are the same in JSON and in MessagePack."""
 COLLECTIONS: Final = (list, tuple, set, frozenset)
 """The built-in types that are sent as lists."""
 _CACHE_SIZE = 256
@@ -21,6 +23,17 @@ _CACHE_SIZE = 256
 def origin_of(kind: Any) -> Any:
     """Return a generic class without its arguments."""
     return get_origin(kind) or kind
+
+
+def is_binary(part: Any) -> bool:
+    """Return whether a value is bytes that are not UTF-8, for which pydantic has no JSON by default."""
+    if not isinstance(part, (bytes, bytearray)):
+        return False
+    try:
+        part.decode()
+    except UnicodeDecodeError:
+        return True
+    return False
 
 
 def is_pydantic(kind: Any) -> bool:

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import astuple, force_setattr
 
-from .models import COLLECTIONS, PLAIN_TYPES, is_pydantic
+from .models import COLLECTIONS, PLAIN_TYPES, SCALAR_TYPES, is_pydantic
 
 _SEQUENCES = (*COLLECTIONS, deque)
 _CONTAINERS = (dict, *COLLECTIONS)
@@ -106,14 +106,31 @@ def _fields_of(value: Any) -> dict[str, Any]:
 def replace_parts(value: Any, replace: Callable[[Any], object]) -> Any:
     """Return a value in which each part is what `replace` returns for it.
 
-    Replaced parts are not searched any further. Only the containers and objects around them are copied.
+    Replaced parts are not searched any further. Only the containers and objects around them are copied. Numbers, text
+    and None are never replaced.
     """
-    replacement = replace(value)
-    if replacement is not value or type(value) in PLAIN_TYPES:
-        return replacement
-    parts = parts_of(value)
-    replaced = [replace_parts(part, replace) for part in parts]
-    return value if all(map(is_, parts, replaced)) else _copy_with(value, replaced)
+    # The originals are kept, too, so that their IDs stay unique.
+    known: dict[int, tuple[Any, Any]] = {}
+
+    def visit(part: Any) -> Any:
+        if type(part) in SCALAR_TYPES:
+            return part
+        if id(part) not in known:
+            known[id(part)] = part, part  # It may contain itself.
+            known[id(part)] = part, rebuild(part)
+        return known[id(part)][1]
+
+    def rebuild(part: Any) -> Any:
+        replacement = replace(part)
+        if replacement is not part:
+            return replacement
+        parts = parts_of(part)
+        if SCALAR_TYPES.issuperset(map(type, parts)):
+            return part
+        replaced = list(map(visit, parts))
+        return part if all(map(is_, parts, replaced)) else _copy_with(part, replaced)
+
+    return visit(value)
 
 
 def _copy_with(original: Any, parts: list[Any]) -> Any:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dis
+import inspect
 import sys
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
@@ -26,7 +28,10 @@ class Validator:
 
     def __init__(self, adapter: Any) -> None:
         # With `by_name`, a key that is the alias of one field and the name of another would fill both.
-        accepts_names = not any(map(_has_ambiguous_keys, schemas_in(adapter.core_schema)))
+        schemas = list(schemas_in(adapter.core_schema))
+        accepts_names = not any(map(_has_ambiguous_keys, schemas))
+        self.reads_all_names = accepts_names and not any(map(_needs_aliases, schemas))
+        """Whether no name of a field has to be replaced with its alias first."""
         major, minor = sys.modules["pydantic"].VERSION.split(".")[:2]
         has_option = (int(major), int(minor)) >= (2, 11)
         options = {"by_name": True} if accepts_names and has_option else {}
@@ -42,11 +47,11 @@ class Validator:
         self._options = options
         self._schema = _rewrite(schema, _prevent_reuse)
 
-    def validate_in_json_mode(self, value: Any) -> Any:
+    def validate_in_json_mode(self, value: Any, *, strict: bool | None = None) -> Any:
         """Validate a value that has no JSON form, but tell the application's validators that it is JSON."""
         token = _python_input.set(value)
         try:
-            return self._json_mode_validator.validate_json("null", **self._options)
+            return self._json_mode_validator.validate_json("null", strict=strict, **self._options)
         finally:
             _python_input.reset(token)
 
@@ -87,6 +92,12 @@ def alias_of(field: Schema) -> str | None:
     )
 
 
+def _needs_aliases(schema: Schema) -> bool:
+    """Return whether a schema gives its input to code that expects aliases, or to a validation without `by_name`."""
+    restarts = schema["type"] in ("function-before", "function-wrap", "function-plain", "generator")
+    return restarts or bool(schema.get("custom_init"))
+
+
 def _has_ambiguous_keys(schema: Schema) -> bool:
     fields = fields_in(schema) if schema["type"] in RECORDS else {}
     return any(alias_of(field) in fields.keys() - {name} for name, field in fields.items())
@@ -107,7 +118,19 @@ def may_mask(serializer: Schema) -> bool:
     """Return whether a serializer runs only for JSON, or can ask which dump it runs for."""
     default = "json" if serializer["type"] in ("format", "to-string") else "always"
     is_only_for_json = serializer.get("when_used", default).startswith("json")
-    return is_only_for_json or (serializer.get("info_arg", False) and runs_application_code(serializer))
+    has_info = serializer.get("info_arg", False) and runs_application_code(serializer)
+    return is_only_for_json or (has_info and _may_use_info(serializer["function"]))
+
+
+def _may_use_info(function: Any) -> bool:
+    """Return whether a serializer may use its last required parameter. Many only declare it."""
+    if not inspect.isfunction(function) or function.__code__.co_flags & inspect.CO_VARARGS:
+        return True
+    code = function.__code__
+    name = code.co_varnames[code.co_argcount - len(function.__defaults__ or ()) - 1]
+    # An instruction may name two variables.
+    operands = [instruction.argval for instruction in dis.get_instructions(code)]
+    return any(name in (operand if isinstance(operand, tuple) else (operand,)) for operand in operands)
 
 
 def parses_input(schema: Schema) -> bool:

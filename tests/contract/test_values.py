@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import uuid
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from datetime import UTC, date, datetime
+from decimal import Decimal
 from subprocess import DEVNULL, PIPE
 from types import SimpleNamespace
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
 from aiohttp import ClientSession, web
@@ -212,3 +216,97 @@ async def test_http_and_mqtt_clients_exchange_models_as_json(site, make):
     await site.node.publish("kept", value, keep=True)
     async with site.http.get("/topics/kept") as response:
         assert read_value(Encoding.BYTES, await response.read(), kind) == value
+
+
+def difficult_values():
+    """Return values with their types, and with what must arrive."""
+    import pydantic
+    from google.protobuf.type_pb2 import Type
+    from pydantic.alias_generators import to_camel
+
+    class Leg(pydantic.BaseModel, alias_generator=to_camel):
+        max_speed: int = 100
+
+    class Trip(pydantic.BaseModel):
+        id: int = pydantic.Field(alias="_id")
+        device_id: int = pydantic.Field(alias="id")
+        legs: Sequence[Leg]
+        price: float | Decimal
+        key: uuid.UUID | str
+        day: datetime | date
+        at: datetime
+        raw: bytes
+        password: Annotated[str, pydantic.PlainSerializer(lambda _: "***", when_used="json")]
+
+    trip = Trip(
+        _id=1,
+        id=2,
+        legs=[Leg(maxSpeed=5)],
+        price=Decimal("0.1"),
+        key=uuid.UUID(int=5),
+        day=date(2026, 1, 1),
+        at=datetime(2026, 3, 1, tzinfo=UTC),
+        raw=b"\x01\x02",
+        password="open sesame",
+    )
+    masked = trip.model_copy(update={"password": "***"})
+    binary = {"raw": b"\xff\x00"}
+    message = Type(name="a", oneofs=["b", "c"])
+    return [
+        (trip, Trip, masked),
+        (trip.model_copy(update=binary), Trip, masked.model_copy(update=binary)),
+        (message, Type, message),
+        ({"message": message}, dict[str, Type], {"message": message}),
+        (message.oneofs, list[str], ["b", "c"]),
+    ]
+
+
+async def over_a_topic(site, value, kind):
+    topic = f"value/{uuid.uuid4()}"
+    async with site.gateway.subscribe(topic, type=kind) as values:
+        await site.node.publish(topic, value, keep=True)
+        return (await anext(values)).value
+
+
+async def over_a_call(site, value, kind):
+    return await site.node.call("same", value, type=kind)
+
+
+async def over_a_program(site, value, kind):
+    return await site.node.call("cat", value, type=kind)
+
+
+async def over_http(site, value, kind):
+    await site.gateway.publish("out", value, keep=True)
+    async with site.http.get("/topics/out") as response:
+        headers, body = {"Content-Type": response.content_type}, await response.read()
+    assert b"sesame" not in body
+    async with site.gateway.subscribe("in", type=kind, own=True) as values:
+        async with site.http.put("/topics/in", data=body, headers=headers) as response:
+            assert response.ok
+        return (await anext(values)).value
+
+
+async def over_mqtt(site, value, kind):
+    await site.node.wait_subscribed("out")
+    await site.node.publish("out", value)
+    _, payload, _ = await site.mqtt.message()
+    assert b"sesame" not in payload
+    async with site.gateway.subscribe("in", type=kind, own=True) as values:
+        site.mqtt.publish("in", payload)
+        return (await anext(values)).value
+
+
+@pytest.mark.needs("pydantic", "google.protobuf")
+@pytest.mark.parametrize("send", [over_a_topic, over_a_call, over_a_program, over_http, over_mqtt])
+async def test_all_paths_exchange_models_equal_but_for_what_their_json_hides(site, send):
+    async with (
+        asyncio.timeout(60),
+        site.gateway.serve("same", lambda call: call.value),
+        site.gateway.serve("cat", program_handler(("cat",), as_json=True)),
+    ):
+        for service in ("same", "cat"):
+            await site.node.wait_for_service(service)
+        await site.mqtt.subscribe("out")
+        for value, kind, expected in difficult_values():
+            assert await send(site, value, kind) == expected

@@ -15,6 +15,7 @@ from typing import Any, Self
 from msgspec.structs import replace
 
 from covey.errors import StateError
+from covey.mesh.topics.encoding import encode_runs
 from covey.mesh.values.arrays import is_ndarray
 from covey.mesh.values.codec import check_type, encode_early
 from covey.mesh.values.deferred import DeferredType, Encoded, Unconverted
@@ -40,13 +41,9 @@ def encode_data(arguments: tuple[Any, ...], options: dict[str, Any]) -> tuple[An
 
 def encode_values(arguments: dict[str, Any]) -> None:
     """Read and encode the argument `values`."""
-    convert = _copy_buffer if arguments.get("encoding") else encode_early
-    arguments["values"] = list(map(convert, arguments["values"]))
-
-
-def _copy_buffer(value: object) -> object:
-    """Return a mutable buffer as bytes, because a generator may fill it again."""
-    return bytes(value) if isinstance(value, (bytearray, memoryview)) else value
+    arguments["values"] = encode_runs(
+        arguments["values"], arguments.get("encoding"), arguments.get("properties")
+    )
 
 
 def encode_jobs(arguments: dict[str, Any]) -> None:

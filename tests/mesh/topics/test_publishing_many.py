@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 
 import pytest
 
 import covey
+from tests.blocking.both import on_asyncio, on_blocking
 
 
 async def test_values_of_all_sizes_and_types_arrive_in_order(loopback):
@@ -37,3 +39,19 @@ async def test_nothing_is_published_if_one_value_is_too_large(loopback, monkeypa
         with pytest.raises(covey.MessageTooLarge):
             await node.publish_many("t", [b"first", last], properties=properties)
         assert node.statistics().published == 0
+
+
+async def publish_endless_sources(covey, options):
+    async with covey.Node(**options) as node:
+        for values in (itertools.count(), itertools.repeat(b""), itertools.repeat({"x": 1}), range(10**15)):
+            with pytest.raises(covey.MessageTooLarge, match="iterator"):
+                await node.publish_many("t", values)
+        assert node.statistics().published == 0
+        await node.publish_many("t", [bytes(6000)] * 2)
+        assert node.statistics().published == 2
+
+
+@pytest.mark.parametrize("run", [on_asyncio, on_blocking])
+def test_an_endless_source_is_refused_but_a_list_may_be_longer(loopback, monkeypatch, run):
+    monkeypatch.setattr("covey.mesh.topics.encoding.MAX_FRAME_SIZE", 10_000)
+    run(publish_endless_sources, {"interface": loopback, "settle": 0})

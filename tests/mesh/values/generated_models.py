@@ -27,7 +27,7 @@ Level = enum.IntEnum("Level", ["LOW", "HIGH"])
 
 
 def only_in_json(serialize):
-    return PlainSerializer(lambda value: serialize(value), when_used="json")
+    return PlainSerializer(lambda value: serialize(value), when_used="json-unless-none")
 
 
 def mask_by_mode(value, handler, info):
@@ -85,7 +85,10 @@ LEAVES = [
     (Annotated[Decimal, only_in_json(float)], Decimal("0.5")),
     (Annotated[bytes, only_in_json(bytes.hex), BeforeValidator(from_hex)], b"\xff\x01"),
     (Annotated[str, only_in_json(lambda text: text[::-1]), AfterValidator(reverse_in_json)], "ab"),
-    (Annotated[pydantic.SecretStr, only_in_json(pydantic.SecretStr.get_secret_value)], pydantic.SecretStr("shown")),
+    (
+        Annotated[pydantic.SecretStr, only_in_json(pydantic.SecretStr.get_secret_value)],
+        pydantic.SecretStr("shown"),
+    ),
 ]
 MASKED = [
     (Annotated[str, only_in_json(lambda _: "***")], PASSWORD),
@@ -116,7 +119,8 @@ class Generator:
             return rng.choice([(frozenset[key_kind], frozenset({key})), (dict[key_kind, int], {key: 1})])
 
         kind, value = self.record(depth - 1) if rng.random() < 0.6 else self.part(depth - 1)
-        row = NamedTuple(self.name(), [("first", int), ("second", kind)])
+        fields = [("first", int), ("second", kind)]
+        row = NamedTuple(self.name(), fields)
         choices = [
             lambda: (kind, value),
             lambda: (list[kind], [value, value]),
@@ -124,14 +128,16 @@ class Generator:
             lambda: (collections.deque[kind], collections.deque([value])),
             lambda: (tuple[int, kind], (1, value)),
             lambda: (tuple[kind, ...], (value,)),
-            lambda: (row, row(1, value)),
             lambda: (dict[int, kind], {1: value}),
             lambda: (Mapping[str, kind], {"max_speed": value}),
             lambda: (collections.OrderedDict[str, kind], collections.OrderedDict(a=value)),
             lambda: (list[kind | None], [None, value]),
-            lambda: (self.record(0)[0] | kind, value),
+            lambda: (self.record(0, may_swap=False)[0] | kind, value),
             lambda: (pydantic.RootModel[kind], pydantic.RootModel[kind](value)),
         ]
+        # Earlier versions ignore the serializers in a named tuple, also in JSON.
+        if VERSION >= (2, 14) or not self.masks:
+            choices.append(lambda: (row, row(1, value)))
         # A validator gets the base64 of covey's JSON as text, because it may have a format of its own.
         if "b'" not in repr(value):
             choices += [
@@ -148,7 +154,7 @@ class Generator:
     def name(self):
         return f"Generated{next(self.numbers)}"
 
-    def record(self, depth, style=None):
+    def record(self, depth, style=None, *, may_swap=True):
         """Return a class with fields, and an instance."""
         rng = self.rng
         style = style or rng.choice(["model"] * 5 + ["pydantic dataclass", "dataclass", "typed dict"])
@@ -162,14 +168,12 @@ class Generator:
             kind = dataclasses.make_dataclass(self.name(), list(kinds.items()))
             return kind, kind(**values)
 
-        aliases = rng.choice(
-            [
-                {},
-                {name: to_camel(name) for name in names},
-                dict(zip(names, ["_first", *names], strict=False)),
-                dict(zip(names, reversed(names), strict=True)),
-            ]
-        )
+        styles = [{}, {name: to_camel(name) for name in names}]
+        # In a union, such aliases could be the names of another class, and no message would tell the two apart.
+        if may_swap:
+            styles.append(dict(zip(names, ["_first", *names], strict=False)))
+            styles.append(dict(zip(names, reversed(names), strict=True)))
+        aliases = rng.choice(styles)
         options = [{}, {"strict": True}, {"extra": "forbid"}, {"extra": "allow"}]
         if set(aliases.values()).isdisjoint(names):
             options.append({"populate_by_name": True})
@@ -209,7 +213,7 @@ def generate(seed, *, masks=False):
     """Return a model, or None if this version of pydantic refuses what the seed gives."""
     try:
         return Generator(seed, masks=masks).record(2, "model")[1]
-    except (pydantic.ValidationError, pydantic.PydanticUserError):
+    except (pydantic.ValidationError, pydantic.PydanticUserError, TypeError):
         return None
 
 

@@ -218,3 +218,21 @@ def test_arrays_of_equal_size_keep_their_own_shapes_and_elements() -> None:
             numpy.testing.assert_array_equal(decoded, array, strict=True)
             assert decoded.flags.aligned
             assert not decoded.flags.writeable
+
+
+@pytest.mark.needs("ml_dtypes")
+@pytest.mark.parametrize("name", ["bfloat16", "float8_e5m2", "int4"])
+def test_an_array_of_a_type_that_numpy_lacks_is_refused(name):
+    import ml_dtypes
+
+    kind = getattr(ml_dtypes, name)
+    encode_value(numpy.zeros(2, f"V{numpy.dtype(kind).itemsize}"))
+    for array in (
+        numpy.ones(2, kind),
+        numpy.ones(70_000, kind),
+        numpy.zeros(2, [("a", [("b", kind, (2,))])]),
+    ):
+        for value in (array, {"nested": array}):
+            with pytest.raises(TypeError, match=name):
+                encode_value(value)
+    assert decode_value(*encode_value(kind(2))) == 2

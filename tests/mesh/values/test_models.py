@@ -99,6 +99,23 @@ def test_a_protobuf_message_travels_in_its_own_format_with_unknown_fields():
     assert decode_value(Encoding.ANY, data, kind).file_name == "a"
 
 
+def test_protobuf_ignores_unknown_fields_in_json_but_not_unknown_names_of_an_enum():
+    from google.protobuf.type_pb2 import Type
+
+    assert decode_value(Encoding.JSON, b'{"name": "a", "addedLater": 1}', Type) == Type(name="a")
+    with pytest.raises(InvalidValue, match="SYNTAX_PROTO9"):
+        decode_value(Encoding.JSON, b'{"syntax": "SYNTAX_PROTO9"}', Type)
+
+
+def test_the_repeated_fields_of_protobuf_are_lists():
+    from google.protobuf.type_pb2 import Field, Type
+
+    message = Type(oneofs=["a", "bc"], fields=[Field(name="d")])
+    assert decode_value(*encode_value(message.oneofs)) == ["a", "bc"]
+    assert decode_value(*encode_value({"names": message.oneofs})) == {"names": ["a", "bc"]}
+    assert round_trip(message.fields, list[Field]) == [Field(name="d")]
+
+
 @pytest.mark.parametrize("strict", [False, True])
 def test_fields_of_every_kind_survive(strict):
     import pydantic

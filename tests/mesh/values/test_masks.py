@@ -1,0 +1,209 @@
+"""A model sends nothing that its JSON hides, and keeps the types of everything else."""
+
+import collections
+import dataclasses
+import datetime
+import decimal
+import functools
+import io
+import itertools
+from collections.abc import Iterable
+from typing import Annotated, Any
+
+import msgspec
+import numpy
+import pytest
+
+from covey.errors import MessageTooLarge
+from covey.mesh.values.codec import decode_value, encode_value
+
+from .test_models import round_trip
+
+pytestmark = pytest.mark.needs("pydantic")
+NOW = datetime.datetime(2026, 1, 2, tzinfo=datetime.UTC)
+
+
+def sent(value):
+    return decode_value(*encode_value(value))
+
+
+def in_json(kind, serialize):
+    import pydantic
+
+    return Annotated[kind, pydantic.PlainSerializer(lambda value: serialize(value), when_used="json")]
+
+
+def model(**fields):
+    """Return an instance of a new model. Each argument is an annotation and a value."""
+    import pydantic
+
+    annotations = {name: (kind, ...) for name, (kind, _) in fields.items()}
+    config = {"arbitrary_types_allowed": True}
+    kind = pydantic.create_model("Model", __config__=config, **annotations)
+    return kind(**{name: value for name, (_, value) in fields.items()})
+
+
+def masked():
+    return in_json(str, lambda _: "***"), "open sesame"
+
+
+def test_the_other_fields_keep_their_types():
+    values = {
+        "raw": b"\xff\x00",
+        "text": b"ab",
+        "at": NOW,
+        "limit": float("inf"),
+        "counts": {1: b"\xfe", b"\xfd": None},
+        "nothing": None,
+    }
+    fields = {name: (Any, value) for name, value in values.items()}
+    point = msgspec.defstruct("Point", ["x"])(1)
+    value = sent(
+        model(password=masked(), pixels=(numpy.ndarray, numpy.ones(2, "u1")), point=(Any, point), **fields)
+    )
+    assert value.pop("pixels").dtype == "u1"
+    assert value == {"password": "***", "point": {"x": 1}, **values}
+
+
+def test_a_field_that_json_only_writes_differently_keeps_its_type():
+    value = model(
+        at=(in_json(datetime.datetime, datetime.datetime.timestamp), NOW),
+        raw=(in_json(bytes, bytes.hex), b"\xff"),
+        price=(in_json(decimal.Decimal, float), decimal.Decimal("0.10")),
+    )
+    assert sent(value) == {"at": NOW, "raw": b"\xff", "price": "0.10"}
+    assert round_trip(value, type(value)) == value
+    frame = model(pixels=(in_json(numpy.ndarray, numpy.ndarray.tolist), numpy.array([1, numpy.nan], "f4")))
+    assert round_trip(frame, type(frame)).pixels.dtype == "f4"
+
+
+def test_a_field_of_which_json_shows_a_part_is_sent_as_that_part():
+    value = model(
+        born=(in_json(datetime.date, lambda day: day.year), datetime.date(1990, 5, 6)),
+        key=(in_json(bytes, len), b"\xff\xfe"),
+        face=(in_json(numpy.ndarray, lambda pixels: pixels.shape), numpy.ones(3)),
+        raw=(bytes, b"\xfd"),
+    )
+    assert sent(value) == {"born": 1990, "key": 2, "face": [3], "raw": b"\xfd"}
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda login: [login],
+        lambda login: model(inner=(Any, {"a": (login,)})),
+        lambda login: model(inner=(Any, collections.deque([login]))),
+        lambda login: model(inner=(Any, collections.UserList([login]))),
+        lambda login: model(inner=(Any, dataclasses.make_dataclass("Plain", ["login"])(login))),
+        lambda login: model(inner=(Any, msgspec.defstruct("Struct", ["login"])(login))),
+        lambda login: model(inner=(Any, iter([login]))),
+        lambda login: model(inner=(Iterable[type(login)], [login])),
+        lambda login: model(inner=(Iterable[Iterable[Any]], [[login]])),
+    ],
+)
+def test_a_mask_applies_wherever_its_model_is(wrap):
+    text = repr(sent(wrap(model(password=masked(), raw=(bytes, b"\xff")))))
+    assert "{'password': '***', 'raw': b'\\xff'}" in text
+
+
+@pytest.mark.filterwarnings("ignore:`json_encoders` is deprecated")
+def test_a_model_may_hide_fields_with_its_own_methods():
+    import pydantic
+
+    from .generated_models import VERSION
+
+    class Login(pydantic.BaseModel, alias_generator=str.upper):
+        at: datetime.datetime
+        password: str
+
+    class Dropping(Login):
+        @pydantic.model_serializer(mode="wrap", when_used="json")
+        def drop(self, handler):
+            return {"at": handler(self)["at"]}
+
+    class Overriding(Login):
+        def model_dump_json(self, **options):
+            return super().model_dump_json(exclude={"password"}, **options)
+
+    class Encoding(Login):
+        model_config = pydantic.ConfigDict(json_encoders={str: lambda _: "***"})
+
+    class ByAlias(Login):
+        model_config = pydantic.ConfigDict(serialize_by_alias=True)
+
+        @pydantic.model_serializer(mode="wrap")
+        def drop(self, handler):
+            return {key: part for key, part in handler(self).items() if key != "PASSWORD"}
+
+    fields = {"AT": NOW, "PASSWORD": "open sesame"}
+    assert sent(Dropping(**fields)) == sent(Overriding(**fields)) == {"at": NOW}
+    assert sent(Encoding(**fields)) == {"at": NOW, "password": "***"}
+    if VERSION >= (2, 11):
+        assert "sesame" not in repr(sent(ByAlias(**fields)))
+
+
+def test_a_model_whose_json_cannot_be_written_is_refused_only_if_it_may_hide_something():
+    import pydantic
+
+    read = pydantic.PlainSerializer(lambda file: file.read())
+    assert sent(model(file=(Annotated[Any, read], io.BytesIO(b"\xff")))) == {"file": b"\xff"}
+    packed = Annotated[int, pydantic.PlainSerializer(lambda number, info: bytes([number]))], 255
+    assert sent(model(packed=packed)) == {"packed": b"\xff"}
+    with pytest.raises(TypeError, match="may hide"):
+        encode_value(model(packed=packed, password=masked()))
+
+
+def test_a_serializer_may_ask_for_the_mode_in_any_way():
+    import pydantic
+
+    def hide(info):
+        return "***" if info.mode_is_json() else "open sesame"
+
+    for serialize in (
+        lambda _, info: hide(info),
+        lambda _, info: next(hide(info) for _ in "a"),
+        functools.partial(lambda _, _text, info: hide(info), None),
+    ):
+        field = Annotated[str, pydantic.PlainSerializer(serialize, return_type=str)]
+        assert sent(model(password=(field, "open sesame"))) == {"password": "***"}
+
+
+def test_a_model_may_omit_its_empty_fields():
+    import pydantic
+
+    class Named(pydantic.BaseModel):
+        name: str
+
+    class Note(Named):
+        text: str | None = None
+
+        @pydantic.model_serializer(mode="wrap")
+        def omit_none(self, handler):
+            return {key: part for key, part in handler(self).items() if part is not None}
+
+    assert sent(Note(name="a")) == {"name": "a"}
+    assert sent(model(note=(Note, Note(name="a")))) == {"note": {"name": "a"}}
+
+
+def test_a_serializer_may_read_an_iterator():
+    import pydantic
+
+    total = Annotated[Any, pydantic.PlainSerializer(lambda numbers: sum(numbers))]
+    assert sent(model(total=(total, iter([1, 2])))) == {"total": 3}
+
+
+@pytest.mark.parametrize(
+    "field",
+    [
+        lambda: (Iterable[int], itertools.count()),
+        lambda: (Iterable[bytes], itertools.repeat(b"\xff")),
+        lambda: (Any, [itertools.repeat({"a": [1]})]),
+        lambda: (Iterable[Iterable[int]], (itertools.count() for _ in itertools.count())),
+        lambda: (Any, collections.UserList([itertools.count()])),
+        lambda: (Any, range(10**15)),
+    ],
+)
+def test_an_endless_field_is_refused_at_the_size_limit(monkeypatch, field):
+    monkeypatch.setattr("covey.mesh.values.iterators.MAX_FRAME_SIZE", 10_000)
+    with pytest.raises(MessageTooLarge):
+        encode_value(model(items=field()))
