@@ -199,7 +199,7 @@ class Mask:
     def _shows_all(self, part: Any, shown: Any, *, is_parsed: bool) -> bool:
         """Return whether `shown` is merely the JSON form of a part, so that the part can be sent with its type."""
         if part is None or type(part) is str:
-            return part == shown
+            return bool(part == shown)
         if type(part) is type(shown) and part == shown:
             return True
         if isinstance(part, float) and not isfinite(part):

@@ -104,7 +104,7 @@ class ModelReader:
         value = (
             self._with_finished_unions(value, is_json=is_json) if self._union_validators else adapted.value
         )
-        validators = [validate_python, self._validator.validate_in_json_mode]
+        validators: list[Callable[..., Any]] = [validate_python, self._validator.validate_in_json_mode]
         if self._may_undo_serializers:
             validators.reverse()
         attempts = [partial(self._validate_objects, validate, value) for validate in validators]
