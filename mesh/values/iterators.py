@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from copy import copy
-from functools import partial
 from io import IOBase
 from itertools import tee
 from sys import getsizeof
@@ -13,7 +12,7 @@ from typing import Any
 from covey.errors import MessageTooLarge
 
 from ..headers import MAX_FRAME_SIZE
-from .models import PLAIN_TYPES
+from .models import PLAIN_TYPES, SCALAR_TYPES
 from .parts import all_parts, parts_of, replace_parts
 
 _POINTER_SIZE = 8
@@ -85,7 +84,10 @@ def replayed(value: Any, replace: Callable[[Any], Any] = lambda part: part) -> A
 
 
 def _replace_in_items(items: Iterator[Any], replace: Callable[[Any], Any]) -> Iterator[Any]:
-    return map(partial(replace_parts, replace=replace), items)
+    def replace_in(item: Any) -> Any:
+        return item if type(item) in SCALAR_TYPES else replace_parts(item, replace)
+
+    return map(replace_in, items)
 
 
 def _memory_of(value: Any) -> int:

@@ -58,7 +58,7 @@ def serializers_of(kinds: frozenset[type]) -> Serializers:
     is_parsed: dict[str, bool] = {}
     for record in (schema for schema in schemas if schema["type"] in RECORDS):
         for name, field in fields_in(record).items():
-            is_parsed[name] = is_parsed.get(name, False) or any(map(_may_expect_json, schemas_in(field)))
+            is_parsed[name] = is_parsed.get(name, False) or _reads_own_format(field)
     uses_aliases = any(schema.get("config", {}).get("serialize_by_alias") for schema in schemas)
     return Serializers(
         is_masking or any(map(runs_application_code, serializers)), is_masking, is_parsed, uses_aliases
@@ -70,6 +70,12 @@ def _schema_of(kind: Any) -> Schema:
         return dict(kind.__pydantic_core_schema__)
     except (AttributeError, TypeError, RuntimeError):
         return {}  # The class is complete only as a part of another, whose schema then includes it.
+
+
+def _reads_own_format(field: Schema) -> bool:
+    schemas = list(schemas_in(field))
+    has_format = any(may_mask(schema["serialization"]) for schema in schemas if "serialization" in schema)
+    return has_format and any(map(_may_expect_json, schemas))
 
 
 def _may_expect_json(schema: Schema) -> bool:
