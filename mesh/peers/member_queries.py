@@ -32,7 +32,7 @@ _EXTRA_BITS = 128             # bits        by which the size varies, so that th
 _REPEAT_AFTER = 30.0          # seconds     before a reported node that has not become a peer is asked for again
 _MAX_HINTED = 16              # nodes       for one query
 _HINT_LIMIT = (8.0, 64.0)     # rate, burst of the pairs of hints that are sent, and of the hints that are accepted
-_LOST_TURNS = 17              # queries     of which one asks for lost nodes behind NAT; a prime, to reach each peer
+_LOST_PERIOD = 17             # queries     of which one asks for lost nodes behind NAT; a prime, to reach each peer
 # fmt: on
 
 
@@ -43,7 +43,8 @@ class MemberQueries:
         self._table = table
         self._announcer = announcer
         self._sink = sink
-        self._turns = count(table.own.int)  # Members that ask at the same time choose different peers.
+        # Members that ask at the same time choose different peers.
+        self._query_numbers = count(table.own.int)
         self._send_limit = TokenBucket(*_HINT_LIMIT)
         self._receive_limit = TokenBucket(*_HINT_LIMIT)
         announcer.handlers[KIND_MEMBER_QUERY] = self._handle_query
@@ -51,18 +52,18 @@ class MemberQueries:
 
     def ask(self, now: float) -> None:
         """Ask the next peer for the members that this node lacks."""
-        turn = next(self._turns)
+        number = next(self._query_numbers)
         # Every other query goes to a public peer. Each of the two series takes its peers in turn.
-        peers = self._candidates(is_selective=turn % 2 == 0)
+        peers = self._candidates(is_selective=number % 2 == 0)
         if not peers:
             return
-        known = self._known(now, includes_lost=turn % _LOST_TURNS != 0)
-        size = min(_BITS_PER_NODE * len(known), _MAX_BITS) + turn % _EXTRA_BITS
+        known = self._known(now, includes_lost=number % _LOST_PERIOD != 0)
+        size = min(_BITS_PER_NODE * len(known), _MAX_BITS) + number % _EXTRA_BITS
         bits = 0
         for uuid in known:
             bits |= _bit_of(uuid, size)
         content = size.to_bytes(2) + bits.to_bytes((size + 7) // 8)
-        peer = peers[turn // 2 % len(peers)]
+        peer = peers[number // 2 % len(peers)]
         self._announcer.send(peer.uuid, KIND_MEMBER_QUERY, content, now)
         self._announcer.transmit()
 

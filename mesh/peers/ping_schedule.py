@@ -119,10 +119,10 @@ class PingSchedule:
         # Any other peer is pinged only as a last resort, or because its connection is waiting for a reply.
         if is_off_link and health.is_on_ring:
             period = self._slow_round(record, interval)
-            due = since + period * self._turn_in_round(record)
+            due = since + period * self._phase_in_round(record)
         elif is_off_link and not record.is_connected:
             period = self._announcement_interval(record)
-            due = since + period * self._turn_in_round(record)
+            due = since + period * self._phase_in_round(record)
         else:
             period = self._announcement_interval(record)
             due = since + PING_AFTER * period + self.delay
@@ -139,7 +139,7 @@ class PingSchedule:
             return min(interval * members, _NAT_KEEPALIVE)
         return interval * members
 
-    def _turn_in_round(self, record: PeerRecord) -> float:
+    def _phase_in_round(self, record: PeerRecord) -> float:
         """Return the share of a round after which this node pings a peer. The peer picks a different one."""
         spread = (phase_of(record.uuid) - self._phase) % 1
         return _EARLIEST_IN_ROUND + (PING_AFTER - _EARLIEST_IN_ROUND) * spread

@@ -38,7 +38,7 @@ class Pinger:
         self._schedule = schedule
         self._records = records
         self._actions = actions
-        self._turn = 0
+        self._member_index = 0
 
     def ping(self, record: PeerRecord, now: float, due: float) -> float:
         """Ping a peer, and return when to check it again. Its reply is not expected before `due`."""
@@ -114,8 +114,8 @@ class Pinger:
             alive = (other for other in self._records.values() if other.state is PeerState.ALIVE)
             others = [other for other in alive if other.speaks_covey]
         for _ in range(min(_INDIRECT_PROBES, len(others))):
-            self._turn += 1
-            member = others[self._turn % len(others)]
+            self._member_index += 1
+            member = others[self._member_index % len(others)]
             self._actions.append(SendIndirectProbe(member.uuid, record.uuid))
 
 

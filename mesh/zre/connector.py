@@ -53,7 +53,7 @@ class Connector:
         self._outbound = outbound
         self._table = outbound.table
         self._timings = timings
-        self._turns = self._table.retries.next_endpoint
+        self._endpoint_retries = self._table.retries.next_endpoint
 
     # -- new connections
 
@@ -88,7 +88,7 @@ class Connector:
         _log.debug("%s: connection %s -> %s", record.uuid, record.connection.state.value, state.value)
         record.connection.state = state
         record.connection.since = now
-        self._turns.cancel(record.uuid)
+        self._endpoint_retries.cancel(record.uuid)
         self.wake_for(record)
 
     # -- events
@@ -111,7 +111,7 @@ class Connector:
     def add_endpoint(self, record: PeerRecord, endpoint: str) -> None:
         """Add an endpoint to try if the others fail. A new one resets the backoff."""
         if record.endpoints.add(endpoint):
-            self._turns.cancel(record.uuid)
+            self._endpoint_retries.cancel(record.uuid)
 
     def lost(self, uuid: UUID, now: float) -> None:
         """Handle a broken connection, which is being re-established."""
@@ -275,7 +275,7 @@ class Connector:
             return inf
         round_trip = self._table.round_trip(record.uuid)
         timeout = self._timings.retry + timeouts.NEXT_ENDPOINT.at(round_trip)
-        due = connection.since + timeout * (self._turns.delay(record.uuid) or 1)
+        due = connection.since + timeout * (self._endpoint_retries.delay(record.uuid) or 1)
         if record.path.dialed_back_at <= connection.since:
             return due
         # This attempt has reached the node, and its path to the hub may be much slower than ours.
@@ -297,7 +297,7 @@ class Connector:
     def _advance(self, record: PeerRecord, now: float) -> None:
         if now >= self._redirect_at(record):
             if record.endpoints.rotate(self._outbound.own.rank):
-                self._turns.back_off(record.uuid, now)
+                self._endpoint_retries.back_off(record.uuid, now)
             record.connection.since = now
             self._table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
         if now >= record.connection.answer_by:
