@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterator
-from contextvars import Context
+from collections.abc import Coroutine, Iterator
 from itertools import cycle
 from typing import Any, ClassVar
+
+from covey.internals import ResumingFuture
 
 _YIELD_INTERVAL = 256
 
@@ -83,42 +84,6 @@ class WaitQueue:
             if not waiter.done():
                 waiter.set_exception(error)
         self._waiters.clear()
-
-
-class ResumingFuture(asyncio.Future[None]):
-    """A future whose task can resume immediately instead of in the next event loop iteration."""
-
-    _resume: tuple[Callable[[Any], object], Context | None] = lambda _: None, None
-
-    def add_done_callback(
-        self, callback: Callable[[Any], object], /, *, context: Context | None = None
-    ) -> None:
-        """Add a callback, and remember it as the one that resumes the task."""
-        self._resume = callback, context
-        super().add_done_callback(callback, context=context)
-
-    def resume(self) -> None:
-        """Complete the wait. Outside a task, run the waiter up to its next suspension before returning."""
-        callback, context = self._resume
-        if context is None or asyncio.current_task(self.get_loop()) is not None:
-            self.set_result(None)
-            return
-        self.remove_done_callback(callback)
-        try:
-            self.set_result(None)
-            context.run(callback, self)
-        except MemoryError:
-            if self.done():
-                self.get_loop().call_soon(callback, self, context=context)
-            else:
-                super().add_done_callback(callback, context=context)
-            raise
-        except (KeyboardInterrupt, SystemExit) as error:
-            self.get_loop().call_soon(_raise, error)  # This stops the loop, not the caller.
-
-
-def _raise(error: BaseException) -> None:
-    raise error
 
 
 class ResumingQueue(WaitQueue):

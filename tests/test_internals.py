@@ -40,6 +40,15 @@ async def test_a_task_can_stop_being_the_current_one():
     assert (meanwhile, asyncio.current_task()) == (None, task)
 
 
+async def test_a_callback_can_resume_a_task_at_once():
+    future, steps = internals.ResumingFuture(), []
+    asyncio.get_running_loop().call_soon(lambda: (future.resume(), steps.append("returned")))
+    await future
+    steps.append("resumed")
+    await asyncio.sleep(0)
+    assert steps == ["resumed", "returned"]
+
+
 @pytest.mark.parametrize("kind", [selectors.SelectSelector, selectors.DefaultSelector])
 def test_a_loop_shows_its_selector(kind):
     with closing(asyncio.SelectorEventLoop(kind())) as loop:

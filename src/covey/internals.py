@@ -12,6 +12,7 @@ import logging
 import selectors
 import sys
 from collections.abc import Callable
+from contextvars import Context
 from types import FrameType
 from typing import Any, Final, TypeVar
 
@@ -43,6 +44,46 @@ def uses_select(loop: asyncio.AbstractEventLoop) -> bool:
 def subprocess_transport(process: asyncio.subprocess.Process) -> asyncio.SubprocessTransport:
     """Return the transport of a child process, without which its output pipes cannot be closed."""
     return process._transport  # type: ignore[attr-defined, no-any-return]
+
+
+class ResumingFuture(asyncio.Future[None]):
+    """A future whose task can resume immediately instead of in the next event loop iteration.
+
+    It calls the task's wake-up function itself, which asyncio does not document. Without that, a round trip between
+    REQ and REP takes a seventh more CPU time.
+    """
+
+    _resume: tuple[Callable[[Any], object], Context | None] = lambda _: None, None
+
+    def add_done_callback(
+        self, callback: Callable[[Any], object], /, *, context: Context | None = None
+    ) -> None:
+        """Add a callback, and remember it as the one that resumes the task."""
+        self._resume = callback, context
+        super().add_done_callback(callback, context=context)
+
+    def resume(self) -> None:
+        """Complete the wait. Outside a task, run the waiter up to its next suspension before returning."""
+        callback, context = self._resume
+        if context is None or asyncio.current_task(self.get_loop()) is not None:
+            self.set_result(None)
+            return
+        self.remove_done_callback(callback)
+        try:
+            self.set_result(None)
+            context.run(callback, self)
+        except MemoryError:
+            if self.done():
+                self.get_loop().call_soon(callback, self, context=context)
+            else:
+                super().add_done_callback(callback, context=context)
+            raise
+        except (KeyboardInterrupt, SystemExit) as error:
+            self.get_loop().call_soon(_raise, error)  # This stops the loop, not the caller.
+
+
+def _raise(error: BaseException) -> None:
+    raise error
 
 
 # -- signals and sockets

@@ -21,7 +21,6 @@ import os
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from contextvars import Context
-from functools import partial
 from time import monotonic
 from types import TracebackType
 from typing import Any, Final, TypeVar, TypeVarTuple
@@ -206,15 +205,6 @@ class Loop(NativeLoop):
         """Run the loop for the helper, unless a thread is waiting in it. The lock is held."""
         if not self.has_waiter:
             self.run_pending()
-
-    def run_one_iteration(self) -> None:
-        """Do what `await asyncio.sleep(0)` does in a burst: new callbacks are left to the next call or the helper."""
-        with self:
-            if not self.has_waiter and not self.is_closed():
-                self._lead(None, _NEVER, max_iterations=1)
-                self.can_wait = True
-                return
-        self.run(partial(asyncio.sleep, 0))
 
     def begin_poll(self) -> None:
         """Suspend the helper until `end_poll`, because this thread is about to poll the loop's descriptor itself.

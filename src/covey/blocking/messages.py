@@ -165,7 +165,6 @@ def _make_publish() -> Callable[..., int]:
                 )
                 if must_yield:
                     program.run_one_iteration()
-                    program.bursts.continues_until = monotonic() + MAX_GAP
             elif len(content) < SMALL:  # After a large message, the loop must run to read the receipts.
                 with program:
                     if table := node._table or node._permitted_table(topic):

@@ -13,6 +13,7 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import Any, Final, TypeVar, TypeVarTuple
 from weakref import WeakKeyDictionary
@@ -292,6 +293,18 @@ class Program(Loop):
                 except StopIteration as ended:
                     return ended.value
             return self.wait_for(lambda: _resume(coroutine, awaited), timeout)
+        finally:
+            self.bursts.continues_until = monotonic() + MAX_GAP
+
+    def run_one_iteration(self) -> None:
+        """Do what `await asyncio.sleep(0)` does in a burst: new callbacks are left to the next call or the helper."""
+        try:
+            with self:
+                if self.is_usable and not self.has_waiter:
+                    self._lead(None, inf, max_iterations=1)
+                    self.can_wait = True
+                    return
+            self.wait_for(partial(asyncio.sleep, 0))
         finally:
             self.bursts.continues_until = monotonic() + MAX_GAP
 

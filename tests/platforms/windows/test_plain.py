@@ -23,3 +23,13 @@ async def test_blocking_calls_work_on_windows(windows: Sequence[str]) -> None:
     finally:
         await program.close()
     assert done.output.splitlines() == ["1999000", "nothing more"]
+
+
+async def test_blocking_nodes_work_on_windows_and_keep_a_signal_handler_in_c(windows: Sequence[str]) -> None:
+    script = Path(__file__).with_name("plain_nodes.py")
+    program = await Program.start([*windows, str(script)], [], environment())
+    try:
+        done = await program.finish(120.0)
+    finally:
+        await program.close()
+    assert done.output.splitlines() == ["alone", "1999000", "[0, 2, 4]", "True"], done.errors
