@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from queue import SimpleQueue
 
 T = TypeVar("T")
+_Job = Callable[[], SharedLoop | None]
 _END: Any = object()
 _MAX_IDLE = 32
 """Maximum number of idle threads in a cache."""
@@ -52,8 +53,10 @@ class ThreadCache:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._shared = self._loop if isinstance(self._loop, SharedLoop) else None
-        self._idle: list[SimpleQueue[Callable[[], None] | None]] = []
+        self._idle: list[SimpleQueue[_Job | None]] = []
         """The queue of each idle thread; the last one gets the next call. Only the event loop uses this list."""
+        self._starting: set[SimpleQueue[_Job | None]] = set()
+        """The queues of the threads that have not begun their call yet."""
         self._finished: list[Callable[[], None]] = []
         self._lock = native("_thread", "allocate_lock")()
 
@@ -73,7 +76,9 @@ class ThreadCache:
                 idle.append(queue)
             on_done(result, error)
 
-        def work() -> None:
+        def work() -> SharedLoop | None:
+            """Call the function. Return the loop if this thread has to deliver the result itself."""
+            self._starting.discard(queue)
             try:
                 callback = partial(finish, function(), None)
             except BaseException as error:
@@ -81,11 +86,15 @@ class ThreadCache:
             with self._lock:
                 self._finished.append(callback)
                 is_first = len(self._finished) == 1
+            if self._shared is not None and not self._starting:
+                return self._shared
             if (
-                is_first and self._shared is None
-            ):  # Calls that end together share one wake-up of the event loop.
+                is_first
+            ):  # Calls that end together share one wake-up of the event loop, and their answers one write.
                 post(self._loop, self._deliver)
+            return None
 
+        self._starting.add(queue)
         queue.put(work)
 
     def release(self) -> None:
@@ -95,8 +104,8 @@ class ThreadCache:
         for queue in idle:
             queue.put(None)
 
-    def _new_thread(self, name: str) -> SimpleQueue[Callable[[], None] | None]:
-        queue: SimpleQueue[Callable[[], None] | None] = worker_queue()
+    def _new_thread(self, name: str) -> SimpleQueue[_Job | None]:
+        queue: SimpleQueue[_Job | None] = worker_queue()
         _start(partial(self._work, queue), name)
         return queue
 
@@ -107,12 +116,12 @@ class ThreadCache:
         for callback in finished:
             callback()
 
-    def _work(self, queue: SimpleQueue[Callable[[], None] | None]) -> None:
+    def _work(self, queue: SimpleQueue[_Job | None]) -> None:
         while (function := queue.get()) is not None:
-            function()
+            loop = function()
             del function  # An idle thread must not keep its last request alive.
-            if self._shared is not None:
-                self._shared.run_between_jobs(self._deliver, queue.qsize)
+            if loop is not None:
+                loop.run_between_jobs(self._deliver, queue.qsize)
 
 
 class ThreadedIterator(Generic[T]):
