@@ -17,6 +17,7 @@ import pytest
 import covey.blocking as covey
 from covey.blocking.program import program
 from tests.blocking import stubs
+from tests.marks import forks_with_threads
 from tests.waiting import blocking_until
 
 TYPIST = Path(__file__).parents[1] / "lan" / "programs" / "typist.py"
@@ -572,6 +573,7 @@ def test_a_cpu_bound_program_stays_in_its_mesh() -> None:
 
 
 @pytest.mark.integration
+@forks_with_threads
 def test_a_forked_process_starts_with_fresh_state() -> None:
     with covey.Pull() as pull:
         endpoint = pull.bind("tcp://127.0.0.1:*")

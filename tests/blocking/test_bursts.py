@@ -8,6 +8,7 @@ import pytest
 
 from covey.blocking.bursts import BurstPredictor
 from covey.blocking.program import Program, program
+from tests.marks import forks_with_threads
 
 
 def held_in(lengths):
@@ -40,6 +41,7 @@ def test_nothing_is_held_while_every_other_burst_is_short(seed):
 
 
 @pytest.mark.integration
+@forks_with_threads
 def test_a_forked_child_writes_what_it_holds_before_it_exits():
     def hold_a_write(shared):
         Program.hand_to_helper = lambda _: None  # The helper would usually come too late.

@@ -15,7 +15,7 @@ import pytest
 import covey
 from covey.blocking.loop import Loop
 from tests.blocking.test_blocking import run
-from tests.marks import not_on_windows
+from tests.marks import forks_with_threads, not_on_windows
 from tests.waiting import blocking_until
 
 
@@ -138,6 +138,7 @@ def _in_child(results: multiprocessing.Queue) -> None:  # type: ignore[type-arg]
 
 
 @pytest.mark.integration
+@forks_with_threads
 def test_a_forked_process_has_a_helper_of_its_own(loop: Loop) -> None:
     loop.run(_after(0, None))
     context = multiprocessing.get_context("fork")
