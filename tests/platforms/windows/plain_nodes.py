@@ -14,15 +14,19 @@ handler = ctypes.CFUNCTYPE(None, ctypes.c_int)(print)
 set_c_handler(signal.SIGINT, handler)
 
 options = {"secret": covey.Secret.generate(), "interface": "lo"}
-with covey.Node("a", **options) as a, covey.Node("b", **options) as b:
-    with b.subscribe("t") as numbers, b.serve("double", lambda call: 2 * call.value):
-        a.wait_subscribed("t", timeout=60)
-        a.publish("t", "alone")
-        print(numbers.next(timeout=60).value)
-        sending = threading.Thread(target=lambda: [a.publish("t", number) for number in range(2000)])
-        sending.start()
-        print(sum(numbers.next(timeout=60).value for _ in range(2000)))
-        sending.join()
-        a.wait_for_service("double", timeout=60)
-        print([a.call("double", number, timeout=60) for number in range(3)])
+with (
+    covey.Node("a", **options) as a,
+    covey.Node("b", **options) as b,
+    b.subscribe("t") as numbers,
+    b.serve("double", lambda call: 2 * call.value),
+):
+    a.wait_subscribed("t", timeout=60)
+    a.publish("t", "alone")
+    print(numbers.next(timeout=60).value)
+    sending = threading.Thread(target=lambda: [a.publish("t", number) for number in range(2000)])
+    sending.start()
+    print(sum(numbers.next(timeout=60).value for _ in range(2000)))
+    sending.join()
+    a.wait_for_service("double", timeout=60)
+    print([a.call("double", number, timeout=60) for number in range(3)])
 print(set_c_handler(signal.SIGINT, SIG_GET) == ctypes.cast(handler, ctypes.c_void_p).value)
