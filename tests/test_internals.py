@@ -99,6 +99,8 @@ def test_a_lock_knows_its_owner():
 
 def test_other_threads_can_log_during_a_call_without_the_logging_lock():
     with ThreadPoolExecutor(1) as other, logging._lock, logging._lock:
+        assert internals.holds_logging_lock()
+        assert not internals.call_without_logging_lock(internals.holds_logging_lock)
         logger = other.submit(logging.getLogger, __name__)
         with pytest.raises(TimeoutError):
             logger.result(0.02)

@@ -106,6 +106,11 @@ def ownership_test(lock: Any) -> Callable[[], bool]:
     return lock._is_owned  # type: ignore[no-any-return]
 
 
+def holds_logging_lock() -> bool:
+    """Return whether this thread holds the lock of the logging module, as inside `logging.config.dictConfig`."""
+    return logging._lock._is_owned()  # type: ignore[attr-defined, no-any-return]
+
+
 def call_without_logging_lock(function: Callable[..., T], *arguments: Any) -> T:
     """Call a function with the lock of the logging module released, if this thread holds it.
 

@@ -206,6 +206,25 @@ def test_a_log_handler_may_open_and_close_its_node_in_dict_config(first_line):
     assert run(first_line + DICT_CONFIG) == "first\nsecond\n"
 
 
+def test_dict_config_may_import_more_of_covey_after_a_handler_has_opened_its_node():
+    program = """
+import importlib, logging, logging.config, time
+import covey.blocking as covey
+from covey.mesh import preload
+
+def handler():
+    node = covey.Node(secret=covey.Secret.generate(), interface="lo").open()
+    for name in reversed(preload.CONNECTING):
+        node.peers()  # The helper thread may go on importing only during a call.
+        time.sleep(0.01)
+        importlib.import_module(name)
+    return logging.NullHandler()
+
+logging.config.dictConfig({"version": 1, "handlers": {"mesh": {"()": handler}}})
+"""
+    assert run(program + "print(1)") == "1\n"
+
+
 @pytest.mark.needs("eventlet")
 @pytest.mark.parametrize("earlier", ["", "import covey.blocking; covey.blocking.Push().close()"])
 def test_eventlet_is_refused_with_a_remedy(earlier):

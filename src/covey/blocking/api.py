@@ -18,6 +18,7 @@ from typing import Any, NoReturn, Self
 from covey.draining import DEFAULT_DRAIN
 from covey.durations import check_duration
 from covey.errors import ResourceError, StateError, WouldBlock
+from covey.internals import call_without_logging_lock, holds_logging_lock
 from covey.marks import Role, built_in, fast_path_of, is_asynchronous, is_built_in, role_of
 from covey.messaging.authenticators import Asking, Passwords
 from covey.messaging.sending import EAGER_COLLECTIONS, BalancedSender
@@ -167,10 +168,10 @@ class Blocking:
         check_not_eventlet()  # It may have patched the program since the loop was created.
         if threading.current_thread() is threading.main_thread():
             running.watch_signals()
-        if is_node(inner) and greenlets.can_switch():
+        if is_node(inner) and (greenlets.can_switch() or holds_logging_lock()):
             from covey.mesh import preload
 
-            preload.load_at_once()
+            call_without_logging_lock(preload.load_at_once)
 
         async def enter() -> None:
             await inner.__aenter__()
