@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Collection, Mapping
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from .topics.encoding import encode_message
@@ -12,6 +12,8 @@ from .topics.encoding import encode_message
 if TYPE_CHECKING:
     from .events import Offence
     from .node import Node
+    from .topics.confirmations import Holder
+    from .topics.message import TopicMessage
 
 
 def event_loop_of(node: Node) -> asyncio.AbstractEventLoop:
@@ -28,6 +30,37 @@ def refusal_reporter(node: Node) -> Callable[[Offence, str, str, str], None] | N
 async def ping_publishers(node: Node, topic: str, timeout: float) -> frozenset[UUID]:
     """Make a round trip on every connection that carries topics; see `Topics.ping_publishers`."""
     return await node._running.topics.ping_publishers(topic, timeout)
+
+
+async def current_values(
+    node: Node, pattern: str, timeout: float, *, exact: bool = False, includes_plain: bool = False
+) -> list[TopicMessage[Any]]:
+    """Like `Node.get`, but return only the deletions and the current value of each topic.
+
+    With `includes_plain`, a newer message that a keeper has stored without `keep` takes its place.
+    """
+    running = node._authorize_pattern("subscribe", pattern)
+    options = {"exact": exact, "includes_plain": includes_plain, "only_current": True}
+    return await running.topics.get(
+        pattern, None, timeout, round_trip=running.connections.table.longest_round_trip, **options
+    )
+
+
+def release(node: Node, topic: str) -> None:
+    """Stop keeping the value of a topic; see `Topics.release`."""
+    node._running.topics.release(topic)
+
+
+def holders_of(node: Node) -> list[Holder]:
+    """Return the list of those that confirm other nodes' deletions at a node, besides its keepers."""
+    return node._running.topics.confirmations.holders
+
+
+async def confirm_kept(node: Node, topic: str, peers: Collection[UUID], timeout: float) -> list[UUID]:
+    """Return those among some peers whose keeper or broker now holds what this node keeps on a topic."""
+    topics = node._running.topics
+    published = topics.publisher.table.topic(topic).kept[-1].at
+    return await topics.confirmations.ask(topic, published, peers, timeout)
 
 
 def set_will_nowait(node: Node, topic: str, data: bytes, properties: Mapping[str, str] | None) -> set[UUID]:

@@ -31,6 +31,7 @@ OVERVIEW = {
         "sub": "Print published messages.",
         "top": "Show topics and their traffic.",
         "get": "Print kept (retained) values.",
+        "clear": "Delete the current value of a topic.",
         "record": "Write published messages to a file.",
         "play": "Replay a recording.",
         "keep": "Store messages, and serve them while their publishers are offline.",

@@ -1,25 +1,96 @@
-"""The rule for the current value of a topic, which subscriptions and keepers share.
+"""The one rule for the current value of a topic (`docs/state.md`), and the marks on messages that it reads.
 
-A publisher's own values are in order, so its last one counts. Among publishers, the time of publication decides. Values
-from the future arrived before a clock was set back, and rank below all others.
+The current value is the newest, by `sent`, of the topic's kept values, published last words and deletions. Last words
+do not count if their author has a successor, and a deletion spares what other running programs keep. A date in the
+future shows that a clock was set back, and ranks lowest.
+
+The marks are reserved properties, so that they pass unchanged through replays, keepers and earlier releases.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Container, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+from uuid import UUID
 
-from .message import StoredMessage, TopicMessage
+from msgspec.structs import replace
 
+from covey.errors import OptionError
+
+from .message import TopicMessage, all_properties
+from .properties import encode_properties, join, read_properties, split
+
+DELETED: Final = "$covey/deleted"
+"""Marks an empty kept message as a deletion."""
+RESTORED: Final = "$covey/restored"
+"""Marks a value that was kept without being published. It is `_UNDATED`, or else the nanoseconds by which the value's
+date is ahead of its timestamp, which cannot lie in the future."""
+LAST_WORDS: Final = "$covey/last-words"
+"""Marks last words. It holds the times of `_Author`, each as the nanoseconds before `sent`."""
+PRESUMED_DEAD: Final = "$covey/presumed-dead"
+"""On last words that another node keeps, the uuid of their author in hexadecimal."""
+MQTT_WILL: Final = "$covey/will"
+MQTT_RETAIN: Final = "$covey/retain"
+"""An MQTT broker sets these on its clients' wills, and on the retained messages that it does not publish as kept."""
+SAME_TIME: Final = 0.1
+"""Seconds by which two receivers may disagree about the time of one message."""
+
+_SAME_TIME_NS = int(SAME_TIME * 1e9)
+_UNDATED = "now"
+_MAX_DIGITS = 18
+"""Any publisher can set a mark, so longer numbers are truncated to fit into 63 bits."""
 _MAX_CLOCK_ERROR = 10**9
 """A value that is dated more nanoseconds than this ahead is from the future."""
 _BELOW_ALL = 1 << 62
 """Subtracting this gives a rank below all real times that still fits into SQLite's 64-bit integers."""
 
+_Message = TopicMessage[Any]
+
+
+class _Author(NamedTuple):
+    """What last words say about their author, in nanoseconds by this machine's clock."""
+
+    silent_since: int
+    value_sent: int | None
+    """When it published the kept value that they replace; None if it had none."""
+
+
+# -- the rule
+
+
+def current_of(values: Sequence[_Message], running: Container[UUID] = ()) -> _Message | None:
+    """Return the current one among a topic's values, last words and deletions; None if there are none.
+
+    Args:
+        values: in the order of their arrival, which decides between equal dates and among those in the future.
+        running: the publishers that are known to be still running.
+    """
+    if len(values) == 1:
+        return values[0]
+    ranks = [(rank(sent_of(value), arrival), arrival) for arrival, value in enumerate(values)]
+    deletion = None
+    for _, arrival in sorted(ranks, reverse=True):
+        value = values[arrival]
+        if is_deletion(value):
+            deletion = deletion or value
+            continue
+        if deletion is not None and is_deleted(value, deletion):
+            continue
+        later = (other for other in values[arrival + 1 :] if other.publisher.uuid == value.publisher.uuid)
+        is_replaced = any(follows(other, value) for other in later)
+        if not is_replaced and not has_successor(value, values, running):
+            return value
+    return deletion
+
+
+def is_newer(message: _Message, other: _Message) -> bool:
+    """Return whether a message ranks at least as high as one that has arrived before it."""
+    return rank(sent_of(message)) >= rank(sent_of(other))
+
 
 def rank(sent: int, arrival: int = 0) -> int:
-    """Return a number that is highest for the current one of several publishers' values.
+    """Return a number that is highest for the newest value.
 
     Args:
         sent: the value's time by this machine's clock, in nanoseconds.
@@ -30,30 +101,206 @@ def rank(sent: int, arrival: int = 0) -> int:
     return sent
 
 
-def rank_in_sql(sent: str, arrival: str) -> str:
-    """Return `rank` as an expression of two columns. Calling Python instead would wait for the GIL in every row."""
-    return f"CASE WHEN {sent} > {time.time_ns() + _MAX_CLOCK_ERROR} THEN {arrival} - {_BELOW_ALL} ELSE {sent} END"
+def follows(message: _Message, earlier: _Message) -> bool:
+    """Return whether a message replaces one of the same publisher that has arrived before it."""
+    if message.keep and earlier.keep:
+        return message.published >= earlier.published  # Unlike `sent`, this is immune to steps of the clock.
+    if not message.stored:
+        return True  # The publisher itself has died, or is back.
+    return is_newer(message, earlier)
 
 
-def current_rows(rows: Iterable[StoredMessage]) -> list[StoredMessage]:
-    """Return the current value of each topic among messages that are in order of arrival."""
-    last_of_each_publisher = {(row.topic, row.uuid): (arrival, row) for arrival, row in enumerate(rows)}
-
-    def rank_of(entry: tuple[int, StoredMessage]) -> int:
-        arrival, row = entry
-        return rank(row.sent, arrival)
-
-    by_rank = sorted(last_of_each_publisher.values(), key=rank_of)
-    by_topic = {row.topic: row for _, row in by_rank}  # The highest rank comes last, and replaces the others.
-    return [*by_topic.values()]
-
-
-def is_outdated(message: TopicMessage[Any], current: TopicMessage[Any]) -> bool:
-    """Return whether a kept or stored value that has just arrived leaves the current one of its topic in place."""
-    if message.publisher.uuid == current.publisher.uuid:
-        return message.published < current.published
-    # A keeper dates last words by when it noticed the death, but their timestamp shows when they were set.
-    may_be_last_words = not current.keep and current.published < message.published
-    if may_be_last_words:
+def has_successor(will: _Message, values: Sequence[_Message], running: Container[UUID]) -> bool:
+    """Return whether a message is last words, and another node has taken over their topic."""
+    author = _author_of(will)
+    if author is None:
         return False
-    return message.published + message.shift < rank(current.published + current.shift)
+    presumed_dead = all_properties(will).get(PRESUMED_DEAD)
+    for value in values:
+        publisher = value.publisher.uuid
+        if publisher == will.publisher.uuid or not value.keep or is_last_words(value):
+            continue
+        is_running = not value.stored and publisher in running
+        if is_running and publisher.hex == presumed_dead:
+            return True
+        sent = rank(sent_of(value))
+        if sent > author.silent_since and not is_backdated(value):
+            return True
+        # Two runs of a program may overlap. The later one has then replaced the author's value while both were alive.
+        has_replaced_value = author.value_sent is not None and sent > author.value_sent
+        if has_replaced_value and is_running and not is_restored(value):
+            return True
+    return False
+
+
+def select_current(where: str, *, includes_plain: bool = False) -> str:
+    """Return `current_of` as a query for each topic's `topic`, `uuid`, `id`, `newest` and `plain` in a keeper's file.
+
+    Calling Python instead would wait for the GIL in every row.
+
+    Args:
+        where: a condition on the series.
+        includes_plain: whether messages without `keep` compete too.
+    """
+    future = time.time_ns() + _MAX_CLOCK_ERROR
+    successor = f"""SELECT 1 FROM series AS other CROSS JOIN messages AS value ON value.id = other.state
+        WHERE other.topic = series.topic AND other.silent_since IS NULL AND NOT other.is_backdated
+        AND value.sent > series.silent_since AND value.sent <= {future}"""
+    candidate = f"CASE WHEN silent_since IS NULL THEN state WHEN NOT EXISTS ({successor}) THEN state END"
+    if includes_plain:
+        candidate = f"coalesce(plain, {candidate})"
+    its_rank = f"CASE WHEN sent > {future} THEN messages.id - {_BELOW_ALL} ELSE sent END"
+    # SQLite takes the other columns from the row that has the maximum.
+    return f"""SELECT topic, uuid, messages.id AS id, newest, plain, max({its_rank}) FROM series
+        CROSS JOIN publishers ON publishers.id = publisher CROSS JOIN messages ON messages.id = {candidate}
+        WHERE {where} GROUP BY topic"""
+
+
+def is_deletable(value: _Message) -> bool:
+    """Return whether a later deletion by another node ends a value. What a running program keeps stays."""
+    return value.stored or is_last_words(value) or MQTT_RETAIN in all_properties(value)
+
+
+def is_hidden(value: _Message, current: _Message) -> bool:
+    """Return whether readers do not get a value, given the current one of its topic.
+
+    They get the value of each sender, but not the outdated copies that keepers and brokers hold for others.
+    """
+    if value is current:
+        return False
+    if value.stored:
+        return True
+    is_held_by_broker = is_restored(value) and MQTT_RETAIN in all_properties(value)
+    return is_held_by_broker and is_last_words(current)
+
+
+def is_deleted(value: _Message, deletion: _Message) -> bool:
+    """Return whether a deletion ends a value."""
+    is_affected = is_deletable(value) or value.publisher.uuid == deletion.publisher.uuid
+    return is_affected and is_newer(deletion, value)
+
+
+def is_same(first: _Message, second: _Message) -> bool:
+    """Return whether two messages of a topic are copies of one, which may have come by different routes."""
+    if first.publisher.uuid == second.publisher.uuid:
+        return first.published == second.published and first.keep == second.keep
+    has_same_data = bool(first.data) and first.data == second.data
+    if not has_same_data or not (is_restored(first) or is_restored(second)):
+        return False
+    are_last_words = is_last_words(first) and is_last_words(second)  # Each receiver dates them on its own.
+    return are_last_words or abs(sent_of(first) - sent_of(second)) < _SAME_TIME_NS
+
+
+# -- what a message is
+
+
+def sent_of(message: _Message) -> int:
+    """Return `message.sent` in nanoseconds."""
+    return message.published + message.shift
+
+
+def is_state(message: _Message) -> bool:
+    """Return whether a message is a kept value, last words or a deletion."""
+    # Early releases do not set `keep`, but only kept values come in their catch-ups.
+    return message.keep or (message.kept and not message.stored) or is_last_words(message)
+
+
+def is_deletion(message: _Message) -> bool:
+    """Return whether a message deletes the older values of its topic."""
+    return not message.data and DELETED in all_properties(message)
+
+
+def is_deletion_content(encoding: int, content: bytes) -> bool:
+    """Like `is_deletion`, for a message's encoding byte and content."""
+    _, data, _, properties = split(encoding, content)
+    return bool(properties) and not data and DELETED in read_properties(properties)
+
+
+def is_last_words(message: _Message) -> bool:
+    """Return whether a message is marked as last words."""
+    return LAST_WORDS in all_properties(message)
+
+
+def is_restored(message: _Message) -> bool:
+    """Return whether a value was kept without being published."""
+    return RESTORED in all_properties(message)
+
+
+def is_backdated(message: _Message) -> bool:
+    """Return whether a value was restored with its earlier date. Its age says nothing about who is alive."""
+    return all_properties(message).get(RESTORED, _UNDATED) != _UNDATED
+
+
+def silent_since(message: _Message) -> int | None:
+    """Return when the author of last words was last heard, in nanoseconds; None for other messages."""
+    author = _author_of(message)
+    return None if author is None else author.silent_since
+
+
+def _author_of(message: _Message) -> _Author | None:
+    mark = all_properties(message).get(LAST_WORDS)
+    if mark is None:
+        return None
+    sent = sent_of(message)
+    silence, _, value_age = mark.partition(" ")
+    return _Author(sent - _number(silence), sent - _number(value_age) if value_age else None)
+
+
+def _number(text: str) -> int:
+    return int(text[:_MAX_DIGITS]) if text.isdecimal() else 0
+
+
+# -- setting the marks
+
+
+def as_last_words(will: _Message, replaced: _Message | None) -> _Message:
+    """Mark a peer's last words as they are delivered.
+
+    Args:
+        will: dated at their delivery.
+        replaced: the kept value of their author, if it has one.
+    """
+    properties = all_properties(will)
+    is_mqtt_will = MQTT_WILL in properties
+    if is_mqtt_will and MQTT_RETAIN not in properties:
+        return will  # Its client has asked for an ordinary message.
+    sent = sent_of(will)
+    silence = 0 if will._died is None else max(1, sent - int(will._died * 1e9))
+    mark = str(silence)
+    if replaced is not None:
+        value_age = max(0, sent - sent_of(replaced))
+        if silence:  # The value is a sign of life too, and its copies are dated slightly differently.
+            mark = str(max(1, min(silence, value_age - _SAME_TIME_NS)))
+        if not is_mqtt_will:  # Another broker is no successor, because its value may be that of any client.
+            mark += f" {value_age}"
+    try:
+        return replace(will, _properties=encode_properties({**properties, LAST_WORDS: mark}))
+    except OptionError:  # Their author has used up the room for reserved properties.
+        return will
+
+
+def presumed_marks(author: UUID, silence: float) -> dict[str, str]:
+    """Return the marks of last words that another node keeps, whose author had been silent for some seconds."""
+    return {LAST_WORDS: str(max(1, int(silence * 1e9))), PRESUMED_DEAD: author.hex}
+
+
+def with_marks(encoding: int, content: bytes, marks: Mapping[str, str]) -> tuple[int, bytes]:
+    """Add marks to a message's encoding byte and content."""
+    encoding, data, keep, encoded = split(encoding, content)
+    properties = read_properties(encoded) if encoded else {}
+    return join(encoding, data, encode_properties({**properties, **marks}), keep=keep)
+
+
+def restored_mark(sent: int | None, now: int) -> dict[str, str]:
+    """Return the mark of a value that is kept at time `now` without being published, with the date `sent` if any."""
+    if sent is None:
+        return {RESTORED: _UNDATED}
+    is_future = sent > now + _MAX_CLOCK_ERROR
+    lead = min(sent - now, 10**_MAX_DIGITS - 1) if is_future else 0
+    return {RESTORED: str(lead)}
+
+
+def as_kept(message: _Message) -> _Message:
+    """Mark a value from its publisher as kept from before. One that was restored gets its own date."""
+    lead = _number(all_properties(message).get(RESTORED, ""))
+    return replace(message, kept=True, shift=message.shift + lead)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from covey.system.loops import check_loop
 from covey.unexpected import note
 
+from .current import is_state
 from .message import Messages, TopicMessage
 from .subscription import MESSAGES_LIMIT, Subscription
 
@@ -79,9 +80,8 @@ class LatestSubscription(Subscription[T]):
         last_arrivals = {}
         for message in messages:
             last_arrivals[message.topic] = message
-            is_state = message.keep or message.stored
             # A catch-up, a keeper or a stalled connection can bring an old value after another publisher's new one.
-            if is_state and self.ledger.is_outdated(message):
+            if _is_recorded(message) and self.ledger.is_outdated(message):
                 self.skipped += 1
                 if message.missed:
                     self._lost_before_new.add(message.missed, message.topic, message.sender.uuid)
@@ -157,12 +157,19 @@ class LatestSubscription(Subscription[T]):
         super()._clear()
 
 
+def _is_recorded(message: TopicMessage[Any]) -> bool:
+    """Return whether the ledger compares a message with the others of its topic."""
+    return message.keep or message.stored or (bool(message._properties) and is_state(message))
+
+
 def _is_stale(message: TopicMessage[Any], waiting: TopicMessage[Any]) -> bool:
     """Return whether a message is older than the one of its topic that is already waiting."""
-    # Last words are dated when the death is noticed, which may be after a successor has published.
-    follows_death = waiting._died is not None and message.sent > waiting._died
-    may_be_late = message.kept or follows_death
-    replaces_last_words = message.keep and not message.stored and not waiting.keep
-    if may_be_late and replaces_last_words:
+    if message.sent >= waiting.sent:
         return False
-    return message.sent < waiting.sent
+    if not _is_recorded(message):
+        return True
+    if _is_recorded(waiting):
+        return False  # The ledger has found the message current.
+    # The ledger does not record the will of an MQTT client that is not retained. That yields to the value of its broker
+    # when it returns, and to that of a successor.
+    return waiting._died is None or not (message.kept or message.sent > waiting._died)

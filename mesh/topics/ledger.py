@@ -3,9 +3,9 @@
 Live messages need no check, because one connection delivers them in order. Everything else arrives by a second route
 and passes through the subscription's `Ledger`: a publisher's catch-up, a keeper's stored values, and last words.
 
-The ledger also knows the current value of each topic (`current.py`). A catch-up, a keeper or a stalled connection can
-bring one publisher's old value after another's new one. A subscription with `latest` skips the old value. Any other
-delivers it, because a program may want the value of each sender, and then repeats the current one.
+The ledger also holds the latest values of each topic, among which `current.py` chooses. A catch-up, a keeper or a
+stalled connection can bring one publisher's old value after another's new one. A subscription with `latest` skips the
+old value. Any other delivers it, because a program may want the value of each sender, and then repeats the current one.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -20,66 +21,71 @@ import msgspec
 
 from covey.bounded import BoundedTable
 
-from .current import is_outdated
+from .current import (
+    as_last_words,
+    current_of,
+    follows,
+    has_successor,
+    is_deleted,
+    is_deletion,
+    is_hidden,
+    is_last_words,
+    is_newer,
+    is_restored,
+    is_same,
+    is_state,
+    rank,
+    sent_of,
+)
 from .message import TopicMessage
 
 _log = logging.getLogger(__name__)
-SAME_TIME = 0.1
-"""Seconds by which two receivers may disagree about the time of one message."""
 _MAX_TOPICS = 100_000
-"""Maximum number of topics in a ledger. It stores hashes, so an entry takes about 300 bytes whatever the topic's
-length."""
+"""Maximum number of topics in a ledger. Beyond it, those that were updated longest ago are forgotten."""
 _MAX_BYTES = 64 << 20
-"""Maximum total size of the current values and their topics. Beyond either limit, those that were updated longest ago
-are forgotten."""
+"""Maximum total size of the values and their topics. Beyond it, only the dates of the oldest ones are held."""
 _LEFT_AFTER_EVICTION = 0.9
 """Evicting a tenth at once avoids scanning the table for each new topic."""
-_MAX_PREDECESSORS = 4
+_MAX_RIVALS = 6
+"""The values of a topic that are held besides its current one: enough for the values and last words of three nodes."""
+_WITHOUT_DATA = -1
+"""The encoding of a value whose topic and data the ledger has discarded."""
 _REPEAT_DELAY = 0.1
 """Seconds before a value is repeated. One repetition then covers several catch-ups, and a busy topic needs none."""
+
+
+_Message = TopicMessage[Any]
 
 
 class _State(msgspec.Struct, gc=False):
     """What a subscription has received on a topic.
 
     Attributes:
-        publisher: who holds the topic: the live node with the newest kept value, or else the author of the last one.
-        published, shift: the time of that node's value, as in `TopicMessage`.
-        is_kept: whether that came from a publisher that keeps it, as opposed to a keeper or last words.
-        predecessors: publishers whose values on this topic it has replaced, such as earlier runs of the same program.
-        is_gap_known: for a value from a keeper, whether the publisher has reported how many later messages were lost.
-        current: the current value, whose publisher may have left; None if it was deleted or is not held.
+        current: the current value or last words, whose publisher may have left.
+        rivals: the latest value and last words of other publishers. They count again if last words prove false.
+        deletion: the newest one. It stands apart, because readers still get the older values of running publishers.
+        predecessors: publishers without a value whose last words must yield to the current value.
+        substitute: the publisher and timestamp of the last message, if that came from a keeper.
+        is_gap_known: whether that publisher has reported how many later messages were lost.
     """
 
-    publisher: UUID
-    published: int = 0
-    shift: int = 0
-    is_kept: bool = False
+    current: _Message | None = None
+    rivals: tuple[_Message, ...] = ()
+    deletion: _Message | None = None
     predecessors: tuple[UUID, ...] = ()
+    substitute: tuple[UUID, int] | None = None
     is_gap_known: bool = False
-    current: TopicMessage[Any] | None = None
 
     @property
-    def sent(self) -> float:
-        """The time of the holder's value by our clock, in seconds."""
-        return (self.published + self.shift) / 1e9
+    def values(self) -> list[_Message]:
+        """The rivals and the current value."""
+        return [] if self.current is None else [*self.rivals, self.current]
 
-    def hand_over(self, message: TopicMessage[Any], *, is_kept: bool) -> None:
-        """Make a message's publisher the holder."""
-        self.publisher = message.publisher.uuid
-        self.published = message.published
-        self.shift = message.shift
-        self.is_kept = is_kept
-        self.is_gap_known = False
-
-    def add_predecessor(self, publisher: UUID) -> None:
-        """Record that a publisher's value was replaced."""
-        if publisher not in self.predecessors:
-            self.predecessors = (*self.predecessors, publisher)[-_MAX_PREDECESSORS:]
-
-    def has_current_of(self, publisher: UUID) -> bool:
-        """Return whether the current value is a publisher's."""
-        return self.current is not None and self.current.publisher.uuid == publisher
+    def value_of(self, publisher: UUID) -> _Message | None:
+        """Return a publisher's kept value."""
+        return next(
+            (value for value in self.values if value.keep and value.publisher.uuid == publisher), None
+        )
 
 
 class Replay(NamedTuple):
@@ -91,7 +97,7 @@ class Replay(NamedTuple):
         was_overtaken: whether one of the messages, or a newer one, arrived by another route, with no losses after it.
     """
 
-    fresh: list[TopicMessage[Any]]
+    fresh: list[_Message]
     superseded: int
     was_overtaken: bool
 
@@ -100,33 +106,38 @@ class Ledger:
     """Records what one subscription has received, beyond what its positions in publishers' streams imply.
 
     Args:
-        repeat: delivers a current value again after an older one; None if older ones are not delivered.
+        repeat: delivers a current value again.
+        skips_outdated: whether the subscription leaves out the values for which `is_outdated` is true.
 
     Attributes:
-        holds_values: whether it holds the current values, without which it finds none outdated.
+        holds_values: whether it repeats current values. Otherwise it holds only their dates, and its reader compares
+            values itself: that one gets every deletion, and no stored message that is not state.
     """
 
-    def __init__(self, repeat: Callable[[TopicMessage[Any]], None] | None = None) -> None:
+    def __init__(
+        self, repeat: Callable[[_Message], None] | None = None, *, skips_outdated: bool = False
+    ) -> None:
         self.holds_values = True
+        self._skips_outdated = skips_outdated
         self._states: dict[int, _State] = {}
         """By the hash of each topic that has a kept or stored value, in the order of their updates."""
         self._bytes = 0
         self._has_overflowed = False
         self._repeat = repeat
-        self._overwritten: dict[str, TopicMessage[Any]] = {}
+        self._overwritten: dict[str, _Message] = {}
         """The current values of the topics on which an older value was delivered last."""
         self._timer: asyncio.TimerHandle | None = None
         self._out_of_order: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
         """By topic and publisher, the timestamp of the last message that arrived outside the publisher's order."""
-        self._wills: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
-        """By topic and publisher, the timestamp of a dead peer's last words, of which keepers have a copy too."""
+        self._presumed_dead: BoundedTable[UUID, None] = BoundedTable(_MAX_TOPICS)
+        """The authors of the last words that it holds."""
         self._present: set[UUID] = set()
         """Publishers of kept values that are still in the mesh."""
 
     # -- decisions
 
     def admit_replayed(
-        self, messages: list[TopicMessage[Any]], position: int, *, ignore_position: bool = False
+        self, messages: list[_Message], position: int, *, ignore_position: bool = False
     ) -> Replay:
         """Filter the messages of one topic from a publisher's catch-up.
 
@@ -151,175 +162,172 @@ class Ledger:
         if was_overtaken and (state := self._states.get(hash(messages[0].topic))) is not None:
             was_overtaken = not state.is_gap_known
 
-        if fresh and fresh[-1].keep:
-            self.note_kept(fresh[-1])
+        if fresh and fresh[-1].keep and not self.admit_kept(fresh[-1]):
+            fresh.pop()
         return Replay(fresh, superseded, was_overtaken)
 
-    def admit_stored(self, message: TopicMessage[Any], position: float = -1) -> bool:
-        """Return whether to deliver the newest value that a keeper has for a topic, and record it if so.
+    def admit_kept(self, message: _Message) -> bool:
+        """Return whether to deliver a value that its publisher keeps, and record it."""
+        self._present.add(message.sender.uuid)
+        state = self._touch(message.topic)
+        if message.kept and is_deletion(message):
+            is_admitted = self._delete(state, message) or not self.holds_values
+        else:
+            is_admitted = self._add(state, message)
+        self._apply_limits()
+        return is_admitted
+
+    def admit_stored(self, message: _Message, position: float = -1) -> bool:
+        """Return whether to deliver a message that a keeper serves as the newest of its topic, and record it.
 
         Args:
             message: from the keeper.
             position: the timestamp up to which its publisher has sent, or will send, its messages itself.
         """
+        if not self.holds_values and not is_state(message):
+            return False
         key = _key(message)
-        is_duplicate = message.published in (self._out_of_order.get(key), self._wills.get(key))
-        if is_duplicate:
+        if is_last_words(message):
+            # Their timestamp shows only when they were set. The keeper's date for them is the one that all readers get.
+            is_due = position != inf
+        else:
+            is_due = message.published > position and message.published != self._out_of_order.get(key)
+        if not is_due:
             return False
-        if message.published <= position:
-            return False  # Its publisher is responsible for it.
-        state = self._states.get(hash(message.topic))
-        if state is not None and not self._is_newer_than_held(message, state):
-            return False
-        state = self._note_substitute(message)
-        self._out_of_order[key] = message.published
-        # Last words follow their author's values, although their timestamp is earlier.
-        if not message.keep and state.has_current_of(message.publisher.uuid):
-            self._drop_current(state)
-        if self.holds_values:
-            self._offer_current(state, message)
-            self._apply_limits()
-        return True
+        state = self._touch(message.topic)
+        if is_deletion(message):
+            is_admitted = self._delete(state, message) or not self.holds_values
+        else:
+            is_admitted = not self._is_succeeded(state, message) and self._add(state, message)
+        if is_admitted and not is_last_words(message):
+            self._out_of_order[key] = message.published
+            state.substitute = message.publisher.uuid, message.published
+            state.is_gap_known = False
+        self._apply_limits()
+        return is_admitted
 
-    def _is_newer_than_held(self, stored: TopicMessage[Any], state: _State) -> bool:
-        if stored.published == state.published:
-            return False  # It is the same message.
-        # Two keepers date a message independently, so a small difference between them means nothing.
-        tolerance = 0.0 if state.is_kept else SAME_TIME
-        if stored.sent <= state.sent + tolerance:
-            return False
-        # A keeper dates last words by when it noticed the death, but their timestamp shows when they were set.
-        may_be_older_last_words = not stored.keep and stored.published < state.published
-        return not (may_be_older_last_words and self._is_taken_over(state, stored))
-
-    def is_outdated(self, message: TopicMessage[Any]) -> bool:
-        """Return whether a kept or stored value is older than the current one of its topic."""
+    def is_outdated(self, message: _Message) -> bool:
+        """Return whether a recorded value, or one from the same batch, is not the current one of its topic."""
         state = self._states.get(hash(message.topic))
         if state is None or state.current is None:
             return False
-        return is_outdated(message, state.current)
+        current = state.current
+        if is_deletion(message):
+            return not is_newer(message, current)
+        if current is message or is_same(current, message):
+            return False
+        return current_of([message, *state.values], self._present) is not message
 
-    def admit_history(self, message: TopicMessage[Any]) -> bool:
+    def admit_history(self, message: _Message) -> bool:
         """Return whether to deliver a message from a keeper's history, which another keeper may have sent already."""
         key = hash((_key(message), message.published))
         is_new = key not in self._out_of_order
         self._out_of_order[key] = message.published
         return is_new
 
-    def admit_will(self, message: TopicMessage[Any]) -> bool:
-        """Return whether to deliver the last words of a peer that died, and record them."""
-        key = _key(message)
-        self._wills[key] = message.published
-        if self.supersedes_will(message):
-            return False
-        # If the peer returns, it repeats the kept values that they hide, and replays the messages that they overtook.
-        if self._out_of_order.get(key, 0) > message.published:
-            self._out_of_order[key] = message.published
-        self._note_substitute(message)
-        self.note_will(message)
-        return True
+    def admit_will(self, message: _Message) -> _Message | None:
+        """Record the last words of a peer, and return them with their mark; None if it has a successor."""
+        state = self._touch(message.topic)
+        will = as_last_words(message, state.value_of(message.publisher.uuid))
+        is_admitted = not self._is_succeeded(state, will)
+        if is_admitted and is_last_words(will):
+            is_admitted = self._add(state, will)
+        elif is_admitted:
+            self._rewind(state, will)
+        self._apply_limits()
+        return will if is_admitted else None
 
-    def supersedes_will(self, message: TopicMessage[Any]) -> bool:
-        """Return whether another live node keeps a value that is newer than last words, or replaced their author's."""
-        state = self._states.get(hash(message.topic))
-        if state is None or not self._is_taken_over(state, message):
+    def _is_succeeded(self, state: _State, message: _Message) -> bool:
+        """Return whether a message is last words that would replace the value of a successor."""
+        current = state.current
+        if current is None or not is_last_words(message):
             return False
-        return message.publisher.uuid in state.predecessors or message.sent < state.sent
+        is_taken_over = current.keep and not current.stored and current.sender.uuid in self._present
+        author = message.publisher.uuid
+        if is_taken_over and author in state.predecessors and current.sender.uuid != author:
+            return True
+        return has_successor(message, state.values, self._present)
 
     def substitute_times(self, publisher: UUID, position: int) -> list[int]:
         """Return the timestamps of a publisher's current values that came from keepers and are after a position."""
-        times = []
-        for state in self._states.values():
-            if state.is_kept:
-                continue  # It came from the publisher itself.
-            if state.published > position and state.publisher == publisher:
-                times.append(state.published)
-        return times
-
-    def _is_taken_over(self, state: _State, message: TopicMessage[Any]) -> bool:
-        """Return whether the topic's value is kept by a live node other than the message's publisher."""
-        if not state.is_kept:
-            return False
-        return state.publisher != message.publisher.uuid and state.publisher in self._present
+        substitutes = [state.substitute for state in self._states.values() if state.substitute is not None]
+        return [published for uuid, published in substitutes if uuid == publisher and published > position]
 
     # -- records
 
-    def note_kept(self, message: TopicMessage[Any]) -> None:
-        """Record a message that its publisher keeps."""
+    def note_kept(self, message: _Message) -> None:
+        """Record a live message that its publisher keeps."""
         self.note_all_kept([message])
 
-    def note_all_kept(self, messages: Sequence[TopicMessage[Any]]) -> None:
-        """Record one or more messages that one publisher keeps."""
-        publisher = messages[0].sender.uuid
+    def note_all_kept(self, messages: Sequence[_Message]) -> None:
+        """Record one or more live messages that one publisher keeps."""
+        sender = messages[0].sender
+        self._present.add(sender.uuid)
         states = self._states
-        self._present.add(publisher)
         for message in messages:
             key = hash(message.topic)
-            state = states.pop(key, None)
-            if state is None:
-                state = _State(publisher, message.published, message.shift, is_kept=True)
-            elif state.publisher is publisher and state.is_kept:
-                state.published = message.published
-                state.shift = message.shift
-            elif self._is_taken_over(state, message) and message.sent < state.sent:
-                # This value has arrived late, so the topic stays with the node that has replaced it.
-                state.add_predecessor(publisher)
-            else:
-                state.add_predecessor(state.publisher)
-                state.hand_over(message, is_kept=True)
+            state = states.pop(key, None) or _State()
             states[key] = state
-            if self.holds_values:
-                self._offer_current(state, message)
+            current = state.current
+            # The usual case needs no comparison, because one connection delivers live messages in order.
+            is_update = (
+                current is not None and current.sender is sender and current.keep and not current.stored
+            )
+            if current is None or not is_update or not message.data:
+                self._add(state, message)
+            elif self.holds_values:
+                self._bytes += _size(message) - _size(current)
+                state.current = message
+                if self._overwritten:
+                    self._overwritten.pop(message.topic, None)
+            else:
+                state.current = _without_data(message)
         self._apply_limits()
-
-    def note_will(self, message: TopicMessage[Any]) -> None:
-        """Record last words, so that the value which they replace is not repeated."""
-        state = self._states.get(hash(message.topic))
-        if state is None or state.current is None:
-            return
-        # Last words replace the value of their own author or of a node that has gone, but not that of a live one.
-        author = state.current.publisher.uuid
-        if author == message.publisher.uuid or author not in self._present:
-            self._drop_current(state)
 
     def note_successors(self, topic: str, publisher: UUID, successors: Sequence[UUID]) -> None:
         """Record that a publisher was replaced if a successor holds the topic, even if its own value never arrived."""
         state = self._states.get(hash(topic))
-        if state is not None and state.publisher in successors:
-            state.add_predecessor(publisher)
+        if state is None or state.current is None or publisher in state.predecessors:
+            return
+        has_value = state.value_of(publisher) is not None
+        if not has_value and state.current.publisher.uuid in successors and not is_restored(state.current):
+            state.predecessors = (*state.predecessors, publisher)[-_MAX_RIVALS:]
 
     def note_gap_known(self, topic: str, publisher: UUID) -> None:
         """Record that a publisher has counted the losses that follow the message delivered by a keeper."""
         state = self._states.get(hash(topic))
-        if state is not None and state.publisher == publisher:
+        if state is not None and state.substitute is not None and state.substitute[0] == publisher:
             state.is_gap_known = True
 
-    def note_conflated(self, message: TopicMessage[Any]) -> None:
+    def note_conflated(self, message: _Message) -> None:
         """Record a message of a `latest` subscription, for which publishers may reorder topics."""
         self._out_of_order[_key(message)] = message.published
 
-    def _note_substitute(self, message: TopicMessage[Any]) -> _State:
-        """Record a value that a keeper has delivered, or last words."""
-        key = hash(message.topic)
-        state = self._states.pop(key, None)
-        if state is None:
-            state = _State(message.publisher.uuid, message.published, message.shift)
-        else:
-            state.add_predecessor(state.publisher)
-            state.hand_over(message, is_kept=False)
-        self._states[key] = state
-        self._apply_limits()
-        return state
-
-    def forget(self, topic: str, publisher: UUID) -> None:
-        """Record that a publisher no longer keeps a value for a topic."""
+    def forget(self, topic: str, publisher: UUID, until: float = inf) -> None:
+        """Record that a publisher has deleted its values on a topic up to a timestamp."""
         state = self._states.get(hash(topic))
         if state is None:
             return
-        if state.publisher == publisher:
-            state.is_kept = False
-        if state.has_current_of(publisher):
-            self._drop_current(state)
+        forgotten = [
+            one for one in state.values if one.publisher.uuid == publisher and one.published <= until
+        ]
+        if not forgotten:
+            return
+        name = forgotten[0].publisher.name
+
+        def is_gone(value: _Message) -> bool:
+            is_earlier_run = value.publisher.name == name and value.publisher.uuid not in self._present
+            return is_earlier_run or any(value is one for one in forgotten)
+
+        self._remove(state, is_gone)
+
+    def publisher_entered(self, publisher: UUID) -> None:
+        """Withdraw the last words of a publisher that was taken for dead."""
+        if publisher not in self._presumed_dead:
+            return
+        del self._presumed_dead[publisher]
+        for state in self._states.values():
+            self._remove(state, lambda value: value.publisher.uuid == publisher and is_last_words(value))
 
     def publisher_exited(self, publisher: UUID) -> None:
         """Record that a publisher's kept values are gone."""
@@ -328,50 +336,138 @@ class Ledger:
     def publisher_expelled(self, publisher: UUID) -> None:
         """Record that a publisher is no longer trusted, so that none of its values is repeated."""
         for state in self._states.values():
-            if state.current is not None and state.current.sender.uuid == publisher:
-                self._drop_current(state)
+            self._remove(state, lambda value: value.sender.uuid == publisher)
 
     def close(self) -> None:
         """Make the repetitions that are due, and release all values, because the subscription is ending."""
         self._repeat_overwritten()
         if self._bytes:
             for state in self._states.values():
-                self._drop_current(state)
+                self._discard_data(state)
 
     # -- current values
 
-    def _offer_current(self, state: _State, message: TopicMessage[Any]) -> None:
-        """Make a value that is being delivered the current one, or else repeat the current one after it."""
-        current = state.current
-        if current is None:
-            self._bytes += len(message.topic) + len(message.data)
-            state.current = message
-            return
-        # The usual case needs no comparison, because one connection delivers live messages in order.
-        is_live_update = current.sender is message.sender and not (message.kept or current.stored)
-        if not is_live_update and is_outdated(message, current):
-            self._schedule_repeat(current)
-            return
-        self._bytes += len(message.data) - len(current.data)
-        state.current = message
-        if self._overwritten:
-            self._overwritten.pop(message.topic, None)
+    def _touch(self, topic: str) -> _State:
+        """Return the state of a topic, which becomes the last one to be evicted."""
+        key = hash(topic)
+        state = self._states.pop(key, None) or _State()
+        self._states[key] = state
+        return state
 
-    def _drop_current(self, state: _State) -> None:
+    def _add(self, state: _State, message: _Message) -> bool:
+        """Record a value, and return whether to deliver it. If it is outdated, the current one will follow it."""
+        if not message.stored:
+            state.substitute = None
+            state.is_gap_known = False
+        previous = state.current
+        if is_deletion(message):
+            self._delete(state, message)
+            if state.current is not None and not is_newer(message, state.current):
+                self._schedule_repeat(state.current)
+            return True
+        deletion = state.deletion
+        if deletion is not None and is_deleted(message, deletion):
+            return False
+
+        held = message if self.holds_values else _without_data(message)
+        self._set_values(state, _merged(state.values, held))
+        current = state.current
+        assert current is not None
+        if is_last_words(message):
+            self._presumed_dead[message.publisher.uuid] = None
+            self._rewind(state, message)
+        if current is held:
+            is_known = (
+                previous is not None and (message.stored or previous.stored) and is_same(previous, message)
+            )
+            if not is_known:
+                self._overwritten.pop(message.topic, None)
+            return not is_known
+        is_admitted = not is_hidden(held, current)
+        overwrites_current = is_admitted and not self._skips_outdated
+        if overwrites_current or current is not previous:
+            self._schedule_repeat(current)
+        return is_admitted
+
+    def _rewind(self, state: _State, will: _Message) -> None:
+        """Let a peer that returns repeat the value that its last words hide, and replay what they have overtaken."""
+        key = _key(will)
+        value = state.value_of(will.publisher.uuid)
+        position = will.published if value is None else min(will.published, value.published - 1)
+        if self._out_of_order.get(key, 0) > position:
+            self._out_of_order[key] = position
+
+    def _delete(self, state: _State, deletion: _Message) -> bool:
+        """Record a deletion, and return whether it ends the current value."""
+        if state.deletion is None or is_newer(deletion, state.deletion):
+            state.deletion = _without_data(deletion)
+
+        def is_gone(value: _Message) -> bool:
+            # A reader that has just got the deletion must not get any older value again.
+            may_stay = (
+                deletion.kept and value.publisher.uuid in self._present and not is_deleted(value, deletion)
+            )
+            return is_newer(deletion, value) and not may_stay
+
+        previous = state.current
+        self._set_values(state, [value for value in state.values if not is_gone(value)])
+        if state.current is previous:
+            return False
+        self._overwritten.pop(deletion.topic, None)
         if state.current is not None:
-            self._bytes -= len(state.current.topic) + len(state.current.data)
+            self._schedule_repeat(state.current)
+        return True
+
+    def _remove(self, state: _State, is_gone: Callable[[_Message], bool]) -> None:
+        """Remove values. If those were last words that have proved false, the value that they hid is repeated."""
+        previous = state.current
+        remaining = [value for value in state.values if not is_gone(value)]
+        if previous is None or len(remaining) > len(state.rivals):
+            return
+        self._set_values(state, remaining)
+        current = state.current
+        if current is previous:
+            return
+        self._overwritten.pop(previous.topic, None)
+        if current is None or not is_last_words(previous):
+            return
+        if current.publisher.uuid != previous.publisher.uuid:  # Their author repeats its value itself.
+            self._schedule_repeat(current)
+
+    def _set_values(self, state: _State, values: list[_Message]) -> None:
+        self._bytes -= sum(map(_size, state.values))
+        current = current_of(values, self._present)
+        rivals = [value for value in values if value is not current]
+        if len(rivals) > _MAX_RIVALS:
+            oldest = min(rivals, key=lambda value: rank(sent_of(value)))
+            rivals = [value for value in rivals if value is not oldest]
+        state.current = current
+        state.rivals = tuple(rivals)
+        self._bytes += sum(map(_size, state.values))
+
+    def _discard_data(self, state: _State) -> None:
+        if state.current is not None:
+            self._bytes -= sum(map(_size, state.values))
             self._overwritten.pop(state.current.topic, None)
-            state.current = None
+            state.current = _without_data(state.current)
+            state.rivals = tuple(map(_without_data, state.rivals))
 
     def _apply_limits(self) -> None:
         if len(self._states) <= _MAX_TOPICS and self._bytes <= _MAX_BYTES:
+            return
+        # The rivals go first, because they are rarely needed again.
+        for state in self._states.values():
+            if state.rivals:
+                self._bytes -= sum(map(_size, state.rivals))
+                state.rivals = tuple(map(_without_data, state.rivals))
+        if len(self._states) <= _MAX_TOPICS and self._bytes <= _LEFT_AFTER_EVICTION * _MAX_BYTES:
             return
         for key in [*self._states][:-1]:  # The newest value stays, however large it is.
             has_too_many = len(self._states) > _LEFT_AFTER_EVICTION * _MAX_TOPICS
             is_too_large = self._bytes > _LEFT_AFTER_EVICTION * _MAX_BYTES
             if not has_too_many and not is_too_large:
                 break
-            self._drop_current(self._states[key])
+            self._discard_data(self._states[key])
             if has_too_many:
                 del self._states[key]
         if self.holds_values and not self._has_overflowed:
@@ -383,8 +479,8 @@ class Ledger:
                 _MAX_BYTES >> 20,
             )
 
-    def _schedule_repeat(self, current: TopicMessage[Any]) -> None:
-        if self._repeat is None:
+    def _schedule_repeat(self, current: _Message) -> None:
+        if self._repeat is None or current.encoding == _WITHOUT_DATA:
             return
         self._overwritten[current.topic] = current
         if self._timer is None:
@@ -400,5 +496,28 @@ class Ledger:
             self._repeat(msgspec.structs.replace(current, kept=True, missed=0))
 
 
-def _key(message: TopicMessage[Any]) -> int:
+def _merged(values: list[_Message], message: _Message) -> list[_Message]:
+    """Return a topic's values with a new one. Each publisher has at most one value, and last words that follow it."""
+    publisher = message.publisher.uuid
+    own = [value for value in values if value.publisher.uuid == publisher]
+    others = [value for value in values if value.publisher.uuid != publisher]
+    if message.stored and is_last_words(message):
+        # A keeper's date replaces the one that this node has given them.
+        own = [value for value in own if value.stored or not is_last_words(value)]
+    if not all(follows(message, value) for value in own):
+        return values
+    if is_last_words(message):
+        others += [value for value in own if value.keep and not is_last_words(value)]
+    return [*others, message]
+
+
+def _without_data(value: _Message) -> _Message:
+    return msgspec.structs.replace(value, topic="", data=b"", encoding=_WITHOUT_DATA, _value=None)
+
+
+def _size(value: _Message) -> int:
+    return len(value.topic) + len(value.data)
+
+
+def _key(message: _Message) -> int:
     return hash((message.topic, message.publisher.uuid))

@@ -20,6 +20,8 @@ from covey.errors import OptionError, ProtocolError
 from covey.security.mechanism import Security
 
 from ..peer import Peer
+from .confirmations import Confirmations
+from .current import SAME_TIME, rank, restored_mark, with_marks
 from .host import AccessPolicy, NodeCounters, TopicHost
 from .interest import read_answer, read_interest
 from .message import TopicMessage
@@ -79,6 +81,7 @@ class Topics:
     Attributes:
         publisher: the socket that subscribers connect to. The node's listener binds and closes it.
         will_waiter: waits until subscribers hold last words.
+        confirmations: asks keepers and brokers whether they hold a message, and answers for those of this node.
     """
 
     def __init__(
@@ -117,6 +120,7 @@ class Topics:
         self._audience = Audience(self.publisher, host)
         self.publisher.table.recent.is_awaited = self.lacks_subscribers
         self.will_waiter = WillWaiter(self.publisher, self._audience, host)
+        self.confirmations = Confirmations(tasks, host, self.publisher.stored.keepers)
         self._reader = TopicReader(tasks, host, access, tombstones)
         self._closing: dict[asyncio.Future[None], Subscription[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
@@ -151,10 +155,26 @@ class Topics:
         """Implement `Node.keep`; the message is given as encoding and content."""
         if sent is not None and not 0 < sent < inf:
             raise OptionError("sent", f"must be a Unix time in seconds; got {sent}")
-        kind, content = message
         table = self.start_publishing()
-        timestamp = time.time_ns() if sent is None else int(sent * 1e9)
+        now = time.time_ns()
+        timestamp = None if sent is None else int(sent * 1e9)
+        is_future = timestamp is not None and rank(timestamp) < 0
+        if is_future and table.topic(topic).kept:
+            return
+        kind, content = with_marks(*message, restored_mark(timestamp, now))
+        table_now = table.now()
+        step = table_now - now  # The table's clock does not follow steps of the system clock.
+        if timestamp is None:
+            timestamp = table_now
+        elif abs(step) > SAME_TIME * 1e9:
+            timestamp = max(1, timestamp + step)
         table.keep(topic, content, kind, timestamp)
+
+    def release(self, topic: str) -> None:
+        """Stop keeping the value of a topic. Unlike `forget`, this leaves its last words and stored messages."""
+        table = self.publisher.table
+        if topic in table.topics:
+            table.forget(table.topics[topic])
 
     async def wait_for_room(self, topic: str, size: int, count: int = 1) -> None:
         """Wait until every subscriber of a topic has room, before `count` messages with `size` bytes in total."""
@@ -285,6 +305,12 @@ class Topics:
         """Return whether a peer announces subscriptions but has not connected yet."""
         return bool(self._audience.missing())
 
+    def may_want(self, uuid: UUID, topic: str) -> bool:
+        """Return whether a peer may subscribe to a topic."""
+        table = self.publisher.table
+        is_connected = any(table.subscribers[pipe].uuid == uuid for pipe in table.topic(topic).pipes)
+        return is_connected or (self._host.may_subscribe(uuid) and self._host.may_want(uuid, topic))
+
     def unconnected(self, peers: Iterable[UUID], *, includes_away: bool = False) -> list[UUID]:
         """See `Audience.unconnected`."""
         return self._audience.unconnected(peers, includes_away=includes_away)
@@ -407,6 +433,7 @@ class Topics:
             self.publisher.stored,
             open_store,
             commit_interval=commit_interval,
+            name_of=self._reader.name_of,
         )
 
     # -- interests and invitations
@@ -433,6 +460,8 @@ class Topics:
 
     def handle_whisper(self, sender: UUID, frame: bytes) -> None:
         """Handle a frame of `interest.py` that came in a whisper, and answer the same way."""
+        if self.confirmations.handle(sender, frame):
+            return
         if answer := self._handle_frame(sender, frame):
             self._host.whisper(sender, answer, may_connect=False)
 
@@ -457,6 +486,8 @@ class Topics:
     def peer_entered(self, peer: Peer, endpoint: str) -> None:
         """Read the topics of a peer that entered or moved."""
         self._reader.peer_entered(peer, endpoint)
+        for keeper in self.publisher.stored.keepers:
+            keeper.publisher_entered(peer.uuid)
 
     def peer_exited(self, peer: Peer, *, has_died: bool) -> None:
         """Stop exchanging messages with a peer. Subscriptions get its last words if it did not say goodbye."""
@@ -509,4 +540,5 @@ class Topics:
         """End all subscriptions, and disconnect from their publishers."""
         if self._first_subscribers is not None:
             self._first_subscribers.cancel()
+        self.confirmations.close()
         await self._reader.close()

@@ -45,6 +45,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
         is_keeper: it stores messages, and may serve them while the publisher is away.
         is_barrier: its catch-up ends only after the earlier frames of all other subscriptions.
         wants_behind: it wants BEHIND frames, in order to merge its messages with those of other subscriptions.
+        reads_deletions: it knows that a deletion is no value (`current.py`).
         overtaken: the timestamps of messages that it got from keepers while it was away.
     """
 
@@ -66,6 +67,7 @@ class SubscribeRequest(msgspec.Struct, omit_defaults=True):
     is_keeper: bool = False
     is_barrier: bool = False
     wants_behind: bool = False
+    reads_deletions: bool = False
     overtaken: list[Count] = []
 
     def encode(self) -> bytes:

@@ -27,6 +27,7 @@ from covey.unexpected import note
 from ..values.codec import MSGPACK, check_type, decode_value, decoder
 from ..values.deferred import DeferredType
 from .callback import CallbackRunner, check_callback, dispatch
+from .current import is_deletion
 from .ledger import Ledger
 from .losses import Losses
 from .message import Messages, T, TopicMessage, overhead_of, size_of
@@ -163,11 +164,12 @@ class Subscription(Generic[T]):
         """Whether a task is waiting on an empty queue, so that the next messages can bypass it."""
         self._yield_at = 0.0
         """The time at which to yield to the event loop."""
-        self.ledger = Ledger(None if self.latest else self._repeat)
+        self.ledger = Ledger(self._repeat, skips_outdated=self.latest)
         self.wants_current = True
         """Whether the last kept value of a topic must be its current one. A reader that compares the values of
         publishers itself clears this before it opens the subscription."""
         self.wants_stored = True
+        """Whether it takes more than deletions from keepers."""
         self.spares_evasive = False
         """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
         self.is_snapshot = False
@@ -309,7 +311,7 @@ class Subscription(Generic[T]):
 
     def put_stored(self, message: TopicMessage[Any], position: float = -1) -> None:
         """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
-        if not self.wants_stored:
+        if not (self.wants_stored or is_deletion(message)):
             return
         if self.since:
             is_admitted = self.ledger.admit_history(message)

@@ -186,6 +186,9 @@ class Kind(enum.IntEnum):
     LATE = 74
     INTEREST = 80
     ANSWER = 81
+    CONFIRM = 82
+    CONFIRMED = 83
+    HELD_VALUES = 84
 
 
 HEAD = Struct("!BH")

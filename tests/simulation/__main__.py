@@ -25,6 +25,7 @@ from .explorer.drills import DRILLS
 from .explorer.faults import KINDS
 from .explorer.old_bugs import OLD_BUGS
 from .explorer.scenario import Scenario, drills_of
+from .explorer.state import StateScenario
 from .explorer.timeline import Timeline
 from .explorer.trials import TRANSITIONS
 from .world.patching import import_covey
@@ -71,15 +72,20 @@ def play(seed, options, folder):
     drills = options.drills or []
     if not drills and not _shapes_faults(options):
         drills = drills_of(seed)
-    scenario = Scenario(
-        world, timeline, Path(folder), options.nodes, options.faults, is_brief=options.brief, drills=drills
-    )
-    if drills:
-        part = scenario.play_drills
-    elif options.trial:
-        part = partial(scenario.play_trial, None if options.trial == "any" else options.trial)
-    else:
+    if options.state:
+        scenario = StateScenario(world, timeline, Path(folder))
         part = scenario.play
+    else:
+        scenario = Scenario(
+            world,
+            timeline,
+            Path(folder),
+            options.nodes,
+            options.faults,
+            is_brief=options.brief,
+            drills=drills,
+        )
+        part = _part_of(scenario, options)
     try:
         world.run(lambda _: part(), cleans_up=False)
     except (Exception, KeyboardInterrupt) as error:
@@ -87,6 +93,15 @@ def play(seed, options, folder):
     sys.stdout.flush()
     cost = scenario.departures_at and (scenario.departures_at, scenario.cpu_time_at_departures - started)
     return Outcome(seed, str(scenario), scenario.size, world.now, cost, timeline.digest, timeline.violations)
+
+
+def _part_of(scenario, options):
+    """Return the method that plays what the options ask for."""
+    if scenario.drills:
+        return scenario.play_drills
+    if options.trial:
+        return partial(scenario.play_trial, None if options.trial == "any" else options.trial)
+    return scenario.play
 
 
 def _shapes_faults(options):
@@ -194,6 +209,7 @@ def parse_arguments():
         metavar="BUG",
         help=f"inject these bugs: {', '.join(OLD_BUGS)}",
     )
+    add("--state", help="test only that all readers agree on current values, with keepers and MQTT brokers")
     add("--brief", help="test only that small meshes heal after a few faults, which is much faster")
     parser.add_argument(
         "--trial",
@@ -214,6 +230,8 @@ def parse_arguments():
         parser.error("--trial cannot be combined with --brief or --faults")
     if options.drills and _shapes_faults(options):
         parser.error("--drills cannot be combined with --nodes, --faults, --brief or --trial")
+    if options.state and (options.drills or _shapes_faults(options)):
+        parser.error("--state cannot be combined with --drills, --nodes, --faults, --brief or --trial")
     options.timeline |= len(options.seeds) == 1 or options.packets
     return options
 

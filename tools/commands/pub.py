@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -28,9 +28,12 @@ from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+    from covey.mesh.peer import Peer
 
 _PROGRESS_INTERVAL = 0.5
 """Seconds between updates of the progress line."""
+_CONFIRMATION_TIME = 10.0
+"""Seconds for which keepers and brokers may take to write a value to their files, in addition to --wait."""
 
 
 class Receipt(msgspec.Struct):
@@ -50,6 +53,8 @@ class Receipt(msgspec.Struct):
     """The names of the nodes that subscribe to some topic, but have not connected."""
     silent: int = 0
     """Members that may subscribe as well, but have not even answered."""
+    keepers: list[str] | None = None
+    """With --retain, the names of the nodes that have stored the last message."""
 
     def note(self, receivers: int) -> None:
         """Count one message."""
@@ -69,7 +74,7 @@ class Receipt(msgspec.Struct):
         if not self.messages:
             return True
         may_lack_messages = self.dropped or self.lost_receivers or self.unreached_count
-        return self.fewest > 0 and not may_lack_messages
+        return self.fewest > 0 and not may_lack_messages and self.keepers != []
 
     def line(self) -> str:
         """Return the receipt as a line of text."""
@@ -77,6 +82,8 @@ class Receipt(msgspec.Struct):
         receivers = str(self.fewest) if self.fewest == self.most else f"{self.fewest} to {self.most}"
         noun = "node" if self.most == 1 else "nodes"
         parts = [f"{what}, received by {receivers} {noun}"]
+        if self.keepers:
+            parts.append(f"stored by {', '.join(map(printable, self.keepers))}")
         if self.dropped:
             parts.append(f"{self.dropped} copies dropped because a receiver was too slow, cut off or gone")
         if self.lost_receivers:
@@ -90,22 +97,29 @@ class Receipt(msgspec.Struct):
 @click.argument("topic")
 @click.argument("data", default="")
 @click.option("--keep", is_flag=True, help="Keep running until Ctrl-C, and send the value to late joiners.")
+@click.option("--retain", is_flag=True, help="Leave the value with a keeper for late joiners, and exit.")
 @mesh_options
 @wait_option("How long to wait for nodes to subscribe.")
 @json_option
-def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: bool, as_json: bool) -> int:
+def command(
+    topic: str, data: str, options: MeshOptions, wait: float, *, keep: bool, retain: bool, as_json: bool
+) -> int:
     """Publish DATA on TOPIC and print how many nodes received it.
 
     DATA is JSON, such as 21.5 or '{"x": 1}', or any other text; `-` publishes each line of standard input as
     one message. Without DATA the message is empty. The command first waits up to --wait seconds for a subscriber of
     TOPIC, and longer for nodes that it knows of but that are still connecting, as on a slow link. Lines are sent only
     as fast as the slowest subscriber reads them. The exit status is 1 if a message reached no node, or if a subscriber
-    did not connect or did not confirm every message.
+    did not connect or did not confirm every message. With --retain, it is also 1 if no keeper has stored the value.
     """
+    if keep and retain:
+        raise click.UsageError("--keep stays running and --retain exits; give only one of them")
     node = open_node(options, explains_itself=True)
 
     async def run() -> int:
-        receipt, why = await publish(node, topic, messages_from(data, sys.stdin), wait, keep=keep)
+        receipt, why = await publish(
+            node, topic, messages_from(data, sys.stdin), wait, keep=keep, retain=retain
+        )
         report(receipt, why, as_json=as_json)
         return 0 if receipt.is_success else 1
 
@@ -113,7 +127,13 @@ def command(topic: str, data: str, options: MeshOptions, wait: float, *, keep: b
 
 
 async def publish(
-    node: Node, topic: str, messages: AsyncIterator[bytes], wait: float, *, keep: bool = False
+    node: Node,
+    topic: str,
+    messages: AsyncIterator[bytes],
+    wait: float,
+    *,
+    keep: bool = False,
+    retain: bool = False,
 ) -> tuple[Receipt, str]:
     """Enter the mesh, publish and leave; return the receipt, and why nodes may lack the messages."""
     async with node:
@@ -129,12 +149,17 @@ async def publish(
                 running.connections, running.discovery, is_reliable=True
             )
         silent = running.discovery.unheard().members
-        receipt = await publish_all(node, topic, messages, keep=keep, wait=True)
+        receipt = await publish_all(node, topic, messages, keep=keep or retain, wait=True)
+        if retain and receipt.messages:
+            subscribers = [peer for peer in node.peers() if running.topics.may_want(peer.uuid, topic)]
+            receipt.keepers = await confirmed_by(node, topic, subscribers, wait)
         if keep:
             write_notice("later subscribers get the last value, too; press Ctrl-C to stop")
             await asyncio.Event().wait()
         is_unheard = receipt.messages > 0 and receipt.most == 0
         why = no_receivers_text(node, topic) if is_unheard else incomplete_text(node, includes_overdue=True)
+        if receipt.keepers == [] and node.peers():
+            why = f"no keeper has stored {printable(topic)}; start one with `covey keep`"
         publisher = running.topics.publisher
     # Leaving waits for the subscribers, so only now are all losses known.
     receipt.dropped = node.statistics().publish_dropped
@@ -157,6 +182,7 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
                 "lost_receivers": receipt.lost_receivers,
                 "unreached": receipt.unreached_count,
             }
+            | ({} if receipt.keepers is None else {"stored_by": receipt.keepers})
         )
     else:
         write_line(receipt.line())
@@ -171,6 +197,14 @@ async def wait_for_subscribers(node: Node, wait: float) -> None:
             await node.wait_for_listeners()  # This announces the publisher, so subscribers connect meanwhile.
             await wait_until_found(node, wait)
             await node.wait_for_listeners()
+
+
+async def confirmed_by(node: Node, topic: str, peers: Sequence[Peer], wait: float) -> list[str]:
+    """Return the names of the peers whose keeper or broker has stored what this node keeps on a topic."""
+    from covey.mesh.internal import confirm_kept
+
+    names = {peer.uuid: peer.name for peer in peers}
+    return sorted(names[uuid] for uuid in await confirm_kept(node, topic, names, wait + _CONFIRMATION_TIME))
 
 
 async def wait_for_late_subscriber(node: Node, topic: str, wait: float) -> None:

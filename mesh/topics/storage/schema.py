@@ -13,11 +13,15 @@ from itertools import count
 from covey.errors import ResourceError
 from covey.system.descriptors import closing_on_error
 
+from ...values.codec import Encoding
+from ..current import DELETED, LAST_WORDS, MQTT_RETAIN, with_marks
+from ..properties import KEEP, read_properties, split
+
 _log = logging.getLogger(__name__)
 _APPLICATION = 0x636F7679
 """Marks the files as covey's (SQLite's application_id)."""
-_VERSION = 2
-_SCHEMA = (
+_VERSION = 3
+_VERSION_2_TABLES = (
     "CREATE TABLE publishers (id INTEGER PRIMARY KEY, uuid BLOB NOT NULL, name TEXT NOT NULL, certificate BLOB)",
     "CREATE INDEX by_uuid ON publishers (uuid)",
     """CREATE TABLE series (
@@ -30,7 +34,13 @@ _SCHEMA = (
     "CREATE INDEX by_time ON messages (sent)",
     "CREATE TABLE clock (run INTEGER NOT NULL, time INTEGER NOT NULL, uptime INTEGER NOT NULL)",
 )
-"""The schema. These and all other statements work with SQLite 3.7.15, the oldest that Python 3.11 accepts."""
+"""These and all other statements work with SQLite 3.7.15, the oldest that Python 3.11 accepts."""
+_VERSION_3_COLUMNS = (
+    "ALTER TABLE series ADD COLUMN plain INTEGER",
+    "ALTER TABLE series ADD COLUMN state INTEGER",
+    "ALTER TABLE series ADD COLUMN silent_since INTEGER",
+    "ALTER TABLE series ADD COLUMN is_backdated INTEGER NOT NULL DEFAULT 0",
+)
 VERSION_1_TABLE = "former"
 """The table that holds the messages of a version 1 file until all of them are migrated."""
 _FROM_VERSION_1 = (
@@ -140,10 +150,57 @@ def _prepare(database: sqlite3.Connection, path: str) -> None:
         raise ResourceError(path, "is a database of another program")
     if version > _VERSION:
         raise ResourceError(path, f"was written by a newer covey (version {version} of the format)")
-    if is_empty or version < _VERSION:
+    if is_empty or version < 2:
         migration = () if is_empty else _FROM_VERSION_1
-        for statement in migration + _SCHEMA:
+        for statement in migration + _VERSION_2_TABLES:
             execute(statement)
         execute(f"PRAGMA application_id = {_APPLICATION}")
+    if is_empty or version < _VERSION:
+        for statement in _VERSION_3_COLUMNS:
+            execute(statement)
+        _find_state(database)
         execute(f"PRAGMA user_version = {_VERSION}")
     execute("COMMIT")
+
+
+def _find_state(database: sqlite3.Connection) -> None:
+    """Fill the columns that version 3 adds, and mark the messages that look like last words or deletions."""
+    execute = database.execute
+    execute("UPDATE series SET plain = newest")
+    kept = execute(f"SELECT max(id), series FROM messages WHERE encoding & {KEEP} GROUP BY series").fetchall()
+    database.executemany("UPDATE series SET state = ? WHERE id = ?", kept)
+    execute("UPDATE series SET plain = NULL WHERE state = newest")
+
+    select = "SELECT series, max(messages.id) FROM messages CROSS JOIN series ON series.id = series"
+    before_newest = dict(execute(f"{select} WHERE messages.id < newest GROUP BY series"))
+    for series, plain, state in execute("SELECT id, plain, state FROM series WHERE plain NOTNULL").fetchall():
+        select = "SELECT sent, encoding, data FROM messages WHERE id = ?"
+        sent, encoding, content = execute(select, (plain,)).fetchone()
+        follows_value = state is not None and before_newest.get(series) == state
+        marks = _guess_marks(encoding, content, follows_value=follows_value)
+        if not marks:
+            continue
+        if DELETED in marks:
+            encoding |= KEEP
+        execute(
+            "UPDATE messages SET encoding = ?, data = ? WHERE id = ?",
+            (*with_marks(encoding, content, marks), plain),
+        )
+        silent_since = sent if LAST_WORDS in marks else None
+        execute(
+            "UPDATE series SET state = plain, plain = NULL, silent_since = ? WHERE id = ?",
+            (silent_since, series),
+        )
+
+
+def _guess_marks(encoding: int, content: bytes, *, follows_value: bool) -> dict[str, str]:
+    """Return the marks for a publisher's last message, which version 2 stored like any other without `keep`."""
+    encoding, data, _, encoded = split(encoding, content)
+    if encoding != Encoding.ANY:
+        # Otherwise a program that has died would be online again.
+        return {LAST_WORDS: "0"} if follows_value else {}
+    # The message is from an MQTT client.
+    if not data:
+        return {DELETED: "1"}
+    is_retained_will = bool(encoded) and MQTT_RETAIN in read_properties(encoded)
+    return {LAST_WORDS: "0"} if is_retained_will else {}

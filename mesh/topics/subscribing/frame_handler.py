@@ -338,6 +338,7 @@ class FrameHandler:
         Kind.COMPLETE: _handle_complete,
         Kind.COUNTERS: _handle_report,
         Kind.NODE: _handle_report,
+        Kind.HELD_VALUES: _handle_report,
     }
     """Handlers of the frames that name a subscription."""
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from msgspec.structs import replace
-
+from ..current import SAME_TIME, as_kept
 from ..host import TopicHost
-from ..ledger import SAME_TIME
 from ..message import TopicMessage, message_of
 from ..pattern import PatternIndex
 from ..publishing.table import TopicTable
@@ -39,7 +37,7 @@ class LocalDelivery:
             self._table.local_sink = self._deliver
             self._table.tap(self._table.index.matching(subscription.matcher))
         for kept in self._table.kept(subscription.matcher):
-            _put(subscription, replace(self._message(*kept), kept=True))
+            _put(subscription, as_kept(self._message(*kept)))
 
     def remove(self, subscription: Subscription[Any]) -> None:
         """Stop delivering to a subscription."""
@@ -67,6 +65,5 @@ class LocalDelivery:
 
 def _put(subscription: Subscription[Any], message: TopicMessage[Any]) -> None:
     subscription.note_topic(message.topic.encode())
-    if message.keep:
-        subscription.ledger.note_kept(message)
-    subscription.put(message)
+    if not message.keep or subscription.ledger.admit_kept(message):
+        subscription.put(message)

@@ -23,7 +23,15 @@ from .cluster.handover import Handover
 from .exchange.exchange import Exchange
 from .protocol.filters import CALL, RESERVED, STATUS
 from .protocol.messages import Batch
-from .protocol.packets import GRANTED, NO_SUBSCRIBERS, NOT_AUTHORIZED, PacketRefused
+from .protocol.packets import (
+    BAD_PAYLOAD,
+    GRANTED,
+    NO_SUBSCRIBERS,
+    NOT_AUTHORIZED,
+    QUOTA,
+    TOO_LARGE,
+    PacketRefused,
+)
 from .protocol.properties import call_properties
 from .protocol.requests import WINDOW
 from .sessions.access import Access, Guest
@@ -202,6 +210,8 @@ class Broker:
             return GRANTED if may_have_subscribers else NO_SUBSCRIBERS
         except PacketRefused as error:
             self.accounts.drop(len(batch.payloads), "they were refused", f"{session.client[:80]!r}: {error}")
+            if batch.topic.startswith(CALL) and error.reason in (TOO_LARGE, QUOTA, BAD_PAYLOAD):
+                self.exchange.services.refuse_calls(session, batch, str(error))
             return error.reason
 
     def replay(self, subscription: Subscription) -> None:
@@ -222,8 +232,10 @@ class Broker:
         return await self.exchange.mesh.publish_and_count(batch, encoding)
 
     def forget(self, guest: Guest, topic: str) -> None:
-        """Delete the retained message of a topic."""
-        self._publish_locally(guest, Batch(topic, [b""], 1, retain=True))
+        """Delete the current value of a topic, as an empty retained message does."""
+        batch = Batch(topic, [b""], 1, retain=True)
+        self._publish_locally(guest, batch)
+        self.exchange.mesh.publish(batch)
 
     def _publish_locally(self, guest: Guest, batch: Batch) -> None:
         self.gate.check_publication(guest, batch)

@@ -9,10 +9,11 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
+from uuid import UUID
 
 from covey import timers
 from covey.errors import ResourceError
-from covey.mesh.internal import refusal_reporter
+from covey.mesh.internal import holders_of, refusal_reporter
 from covey.system.servers import start_server
 from covey.transports.memory import keep_freed_memory
 from covey.unexpected import keep_running, stop_task
@@ -51,6 +52,7 @@ class MqttServer:
         # Refusals of clients belong in the same counters and events as those at the node's own ports.
         self.broker = Broker(node, access, limits, refusal_reporter(node))
         self._file = RetainedFile(store, self.broker.exchange.retention.messages) if store else None
+        self._holders = holders_of(node)
         self._stack = AsyncExitStack()
 
     async def __aenter__(self) -> Self:
@@ -81,6 +83,12 @@ class MqttServer:
             start(exchange.feed.run, "kept values for MQTT clients")
             start(broker.watch, "MQTT clients")
             start(broker.status.run, "status for MQTT clients")
+            # The file may hold what was deleted while this broker was away, or lack the wills of its last clients.
+            await exchange.feed.look_up_topics(
+                [message.batch.topic for message in exchange.retention.messages.all()]
+            )
+            self._holders.append(self)
+            stack.callback(self._holders.remove, self)
             if broker.cluster.may_join:
                 start(broker.handover.run, "other MQTT brokers")
             else:
@@ -98,6 +106,13 @@ class MqttServer:
     ) -> None:
         """Drain the calls of clients, and end all connections."""
         await self._stack.aclose()
+
+    async def confirm(self, topic: str, publisher: UUID, published: int) -> bool:
+        """Apply a node's deletion, and return True once it is stored. A broker holds no other values for programs."""
+        is_deleted = await self.broker.exchange.feed.fetch_deletion(topic, publisher)
+        if is_deleted and self._file is not None:
+            await self._file.wait_written(topic)
+        return is_deleted
 
     async def drain(self) -> None:
         """Take no more calls from clients or for them, and let the running ones finish. Cancel: they are cancelled."""

@@ -1,43 +1,146 @@
-"""Subscriptions, keepers and their files agree on the current value of a topic."""
+"""The rule for the current value of a topic, and its counterpart in a keeper's file."""
 
 from __future__ import annotations
 
+import sqlite3
 import time
+from contextlib import closing
 from random import Random
+from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
 
-from covey.mesh.topics.current import current_rows, is_outdated
-from covey.mesh.topics.message import StoredMessage
+from covey.mesh.peer import Peer
+from covey.mesh.topics import current
+from covey.mesh.topics.current import as_last_words, current_of
+from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.properties import encode_properties
+from covey.mesh.topics.storage.ingest import Ingest
 from covey.mesh.topics.storage.store import MessageStore
 from covey.mesh.topics.stored_frames import as_message
 
-HOUR = 3600 * 10**9
+SECOND = 10**9
+A, B, C = (Peer(UUID(int=number), f"node {number}", "") for number in range(1, 4))
+FUTURE = time.time() + 86400
 
 
-def row(topic, publisher, published, age):
-    return StoredMessage(topic, UUID(int=publisher), "node", published, time.time_ns() - age, 0, b"")
+def value(sender, sent, marks=None, **fields):
+    fields = {"topic": "t", "data": b"x", "keep": True} | fields
+    return TopicMessage(
+        sender=sender, published=int(sent * SECOND), _properties=encode_properties(marks), **fields
+    )
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_a_keeper_announces_the_values_that_its_file_serves(seed, tmp_path):
-    random = Random(seed)
-    rows = [
-        row(f"t/{random.randrange(30)}", random.randrange(3), published, random.choice([-2, -1, 1, 2]) * HOUR)
-        for published in range(1, 100)
+def restored(sender, sent, **fields):
+    return value(sender, sent, {current.RESTORED: "0"}, **fields)
+
+
+def deletion(sender, sent, **fields):
+    return value(sender, sent, {current.DELETED: "1"}, data=b"", **fields)
+
+
+def last_words(sender, sent, died, replaced=None, **fields):
+    will = value(sender, 1, keep=False, shift=int((sent - 1) * SECOND), _died=died, **fields)
+    return as_last_words(will, replaced and value(sender, replaced))
+
+
+CASES = {
+    "the newest": (value(A, 5), value(B, 3)),
+    "over the future": (value(A, 3), value(B, FUTURE)),
+    "last words over an older value": (last_words(A, 9, died=7, replaced=4), value(B, 3)),
+    "last words over a restored value": (last_words(A, 9, died=4, replaced=2), restored(B, 5)),
+    "last words over a departed node": (last_words(A, 9, died=7, replaced=2), value(B, 3, stored=True)),
+    "a value since the death": (value(B, 5, stored=True), last_words(A, 9, died=4)),
+    "an overlapping run": (value(B, 3), last_words(A, 9, died=7, replaced=2)),
+    "a deletion over a stored value": (deletion(A, 5), value(B, 3, stored=True)),
+    "a deletion over last words": (deletion(A, 10), last_words(B, 9, died=8)),
+    "a running program over a deletion": (value(B, 3), deletion(A, 5)),
+    "a value over an older deletion": (value(B, 7, stored=True), deletion(A, 5)),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_current_value_does_not_depend_on_the_order_of_arrival(case):
+    winner, loser = CASES[case]
+    for values in ([winner, loser], [loser, winner]):
+        assert current_of(values, running={B.uuid}) is winner
+
+
+@pytest.mark.parametrize("mark", ["", " ", "x y", "-1 -1", "9" * 200, "² ²"])
+def test_a_malformed_mark_raises_no_error(mark):
+    marked = value(A, 5, {current.LAST_WORDS: mark, current.RESTORED: mark})
+    assert current_of([current.as_kept(marked), value(B, 7)], running={B.uuid}).data == b"x"
+
+
+def store_all(store, messages):
+    ingest = Ingest(SimpleNamespace(began=0))
+    store.add(ingest._rows(messages))
+
+
+def served(store):
+    return [as_message(row) for page in store.newest(b"", lambda topic, uuid: True) for row in page]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_a_keepers_file_follows_the_same_rule(seed, tmp_path):
+    random, messages = Random(seed), []
+    times = random.sample(range(10, 1000), 300)
+    for number, sent in enumerate(times):
+        sender = Peer(UUID(int=number), "node", "")
+        options = {"topic": f"t/{random.randrange(80)}", "stored": True}
+        will = last_words(sender, sent, died=max(2.5, sent - 300.5), **options)
+        kept = [make(sender, sent, **options) for make in (value, restored, deletion)]
+        messages.append(random.choice([will, *kept, value(sender, FUTURE + sent, **options)]))
+    with closing(MessageStore(tmp_path / "file", 10**8, None)) as store:
+        store_all(store, messages)
+        found = {message.topic: message.publisher.uuid for message in served(store)}
+    for topic, publisher in found.items():
+        assert current_of([one for one in messages if one.topic == topic]).publisher.uuid == publisher
+    assert len(found) == len({message.topic for message in messages})
+
+
+def test_the_current_value_outlasts_a_flood_of_events_on_its_topic(tmp_path):
+    with closing(MessageStore(tmp_path / "file", 100_000, None)) as store:
+        store_all(store, [value(A, 1, data=b"state"), value(A, 2, keep=False)])
+        for sent in range(3, 60):
+            store_all(store, [value(B, sent, data=bytes(10_000), keep=False)])
+        assert [(message.sent, message.keep) for message in served(store)] == [(59, False), (1, True)]
+
+
+def test_no_deleted_value_returns_when_its_deletion_is_evicted(tmp_path):
+    with closing(MessageStore(tmp_path / "file", 10**8, None)) as store:
+        store_all(store, [deletion(A, 5), restored(B, 3)])
+        store._evict("id <= ?", 1)
+        assert served(store) == []
+
+
+def test_a_file_of_version_2_is_migrated_with_its_last_words_and_deletions(tmp_path):
+    path = tmp_path / "file"
+    messages = [
+        *(value(A, 1, topic=topic, data=b"online") for topic in ("alive", "dead", "cleared", "button")),
+        value(A, 2, topic="dead", data=b"offline", keep=False),
+        value(B, 3, topic="cleared", data=b"", keep=False, encoding=4),
+        value(A, 4, topic="button", data=b"pressed", keep=False, encoding=4),
+        value(B, 5, topic="command", data=b"open", keep=False),
     ]
-    store = MessageStore(tmp_path / "file", 10**8, None)
-    try:
-        store.add(rows)
-        served = [one for page in store.newest(b"", lambda topic, uuid: True) for one in page]
-    finally:
-        store.close()
-    assert {one.published for one in served} == {one.published for one in current_rows(rows)}
-
-
-@pytest.mark.parametrize(("age", "stays"), [(HOUR, True), (-HOUR, False)])
-def test_only_a_value_from_the_future_gives_way_to_an_older_one(age, stays):
-    first, older = row("t", 1, 2, age), row("t", 2, 1, 2 * HOUR)
-    assert current_rows([first, older]) == [first if stays else older]
-    assert is_outdated(as_message(older), as_message(first)) == stays
+    with closing(MessageStore(path, 10**8, None)) as store:
+        store_all(store, messages)
+    with closing(sqlite3.connect(path, isolation_level=None)) as file:
+        file.executescript("""
+            CREATE TABLE old (id INTEGER PRIMARY KEY, topic TEXT NOT NULL, publisher INTEGER NOT NULL,
+                first INTEGER NOT NULL, newest INTEGER NOT NULL, UNIQUE (topic, publisher));
+            INSERT INTO old SELECT id, topic, publisher, first, newest FROM series;
+            DROP TABLE series; ALTER TABLE old RENAME TO series; PRAGMA user_version = 2""")
+    for _ in range(2):
+        with closing(MessageStore(path, 10**8, None)) as store:
+            state = {message.topic: message for message in served(store) if current.is_state(message)}
+            history = [as_message(row).data for row in store.history(0, None)]
+        assert {topic: message.data for topic, message in state.items()} == {
+            "alive": b"online",
+            "button": b"online",
+            "cleared": b"",
+            "dead": b"offline",
+        }
+        assert current.is_deletion(state["cleared"])
+        assert history == [message.data for message in messages]

@@ -9,8 +9,10 @@ from random import Random
 from uuid import UUID
 
 import pytest
+from msgspec.structs import replace
 
 from covey.mesh.peer import Peer
+from covey.mesh.topics.current import as_last_words
 from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.ledger import Ledger
 from covey.mesh.topics.message import StoredMessage, TopicMessage
@@ -65,7 +67,7 @@ def test_a_full_ledger_warns_once_and_forgets_the_values_updated_longest_ago(
         for topic in ("busy", f"t/{number}"):
             ledger.note_kept(TopicMessage(topic, bytes(100), ROBOT, SECOND + number, keep=True))
     older = [TopicMessage(topic, b"", THIRD, 1, keep=True) for topic in ("busy", "t/49", "t/0")]
-    assert [*map(ledger.is_outdated, older)] == [True, True, False]
+    assert [*map(ledger.is_outdated, older)] == [True, True, limit == "_MAX_BYTES"]
     assert [record.levelname for record in caplog.records] == ["WARNING"]
     caplog.clear()
 
@@ -77,7 +79,7 @@ def test_last_words_lapse_while_a_successor_keeps_the_topic():
         ledger.note_kept(message(RESTARTED, 5, keep=True))
         if not successor_stays:
             ledger.publisher_exited(RESTARTED.uuid)
-        assert ledger.admit_will(message(ROBOT, 1, sent=9)) != successor_stays
+        assert (ledger.admit_will(message(ROBOT, 1, sent=9)) is None) == successor_stays
 
 
 def test_last_words_replace_a_value_that_another_node_kept_all_along():
@@ -87,14 +89,26 @@ def test_last_words_replace_a_value_that_another_node_kept_all_along():
 
 
 @pytest.mark.parametrize(
-    ("published", "sent", "is_admitted"),
-    [(2, 2, False), (1, 9, False), (7, 7, True)],
-    ids=["older value", "last words of a former run", "newer value"],
+    ("stored", "is_admitted"),
+    [
+        (message(ROBOT, 2), False),
+        (message(ROBOT, 7), True),
+        (as_last_words(message(ROBOT, 1, sent=9, _died=8.0), message(ROBOT, 2)), False),
+        (as_last_words(message(ROBOT, 1, sent=9, _died=4.0), None), False),
+        (as_last_words(message(ROBOT, 1, sent=9, _died=8.0), message(ROBOT, 6)), True),
+    ],
+    ids=[
+        "older",
+        "newer",
+        "last words of an overlapping run",
+        "those of a former run",
+        "those of a later run",
+    ],
 )
-def test_a_stored_value_replaces_a_kept_one_only_if_it_is_newer(published, sent, is_admitted):
+def test_a_stored_value_replaces_a_kept_one_only_if_it_is_newer(stored, is_admitted):
     ledger = Ledger()
     ledger.note_kept(message(RESTARTED, 5, keep=True))
-    assert ledger.admit_stored(message(ROBOT, published, sent, stored=True)) == is_admitted
+    assert ledger.admit_stored(replace(stored, stored=True)) == is_admitted
 
 
 def test_a_kept_value_comes_again_after_last_words():
@@ -122,7 +136,8 @@ def test_values_never_go_back_whichever_route_they_take(seed):
 
 async def test_a_latest_subscription_prefers_a_returning_value_to_last_words():
     async with LatestSubscription("", lambda _: None, lambda _: None) as states:
-        states.put_many([message(ROBOT, 1, sent=9), message(ROBOT, 2, keep=True, kept=True)])
+        states.put(states.ledger.admit_will(message(ROBOT, 1, sent=9)))
+        states.put_replayed([message(ROBOT, 2, keep=True, kept=True)], 0, ignore_position=True, waits=False)
         assert (await anext(states)).keep
 
 

@@ -80,7 +80,7 @@ async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_pa
     asyncio.get_running_loop().call_later(0.05, may_end.set)
     await file.close()
     file = RetainedFile(path, RetainedMessages())
-    assert {batch.topic: batch.payloads[0] for batch, _ in await file.open()} == {"a": b"new", "b": b"old"}
+    assert {batch.topic: batch.payloads[0] for batch, *_ in await file.open()} == {"a": b"new", "b": b"old"}
     await file.close()
 
 
@@ -114,5 +114,5 @@ async def test_a_cancelled_file_is_free_for_another_broker(tmp_path, monkeypatch
     with pytest.raises(asyncio.CancelledError):
         await task
     successor = RetainedFile(path, RetainedMessages())
-    assert [batch.topic for batch, _ in await successor.open()] == ([] if step == "opening" else ["a"])
+    assert [batch.topic for batch, *_ in await successor.open()] == ([] if step == "opening" else ["a"])
     await successor.close()

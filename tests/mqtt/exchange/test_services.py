@@ -150,3 +150,12 @@ async def test_the_expiry_of_a_call_is_its_timeout(serve, connect, program):
         await node.wait_for_service("remaining", timeout=TIMEOUT)
         client.publish("$call/remaining/1", b"", properties={EXPIRY: 20})
         assert 0 < float((await client.message())[1]) <= 20
+
+
+async def test_a_call_that_is_too_large_gets_an_error(serve, connect):
+    port, _ = await serve()
+    caller = await connect(port, version=5)
+    await caller.subscribe("$error/+")
+    caller.publish("$call/valve/1", b"", properties={USER: ("name", "x" * 5000)})
+    topic, reason, _ = await caller.message()
+    assert (topic, b"at most 4096 bytes" in reason) == ("$error/1", True)

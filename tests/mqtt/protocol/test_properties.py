@@ -60,7 +60,12 @@ def test_properties_that_mqtt_forbids_are_omitted():
     texts = {"payload-format": "7", "response-topic": "a/#", "correlation-data": "?", "x\0": "", "unit": "m"}
     texts["message-expiry"] = "soon"
     assert from_mesh(texts, 0.0) == (encode_property(USER, ("unit", "m")), 0.0)
-    assert from_mesh({"mqtt": "AAAA"}, 0.0) == (b"", 0.0)
+
+
+@pytest.mark.parametrize("value", ["AAAA", "yes", ""])
+def test_a_programs_property_named_mqtt_is_one_like_any_other(value):
+    encoded, _ = from_mesh({"mqtt": value, "unit": "K"}, 0.0)
+    assert properties_module.decode_properties(encoded) == {USER: [("mqtt", value), ("unit", "K")]}
 
 
 def test_a_will_may_have_an_invalid_response_topic():
@@ -105,3 +110,16 @@ def test_the_largest_properties_leave_room_for_what_brokers_add():
         mesh_properties.encode_properties(properties_module.for_brokers(largest))
     )
     assert (texts["$covey/qos"], len(texts["a"])) == ("2", 4090)
+
+
+@pytest.mark.integration
+async def test_no_client_gets_bytes_that_are_declared_as_text(serve, connect, loopback):
+    port, _ = await serve()
+    reader, writer = await connect(port, version=5), await connect(port, version=5)
+    await reader.subscribe("t")
+    assert await writer.ack("t", b"\xff", properties={FORMAT: 1}) == 0x99
+    async with covey.Node("program", interface=loopback) as program:
+        await program.wait_subscribed("t")
+        for data, declared in (b"\xfe", None), (b"text", 1):
+            await program.publish("t", data, properties={"payload-format": "1"})
+            assert (await reader.message(), reader.properties.get(FORMAT)) == (("t", data, False), declared)

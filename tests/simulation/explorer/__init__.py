@@ -9,6 +9,7 @@
 | `faults.py` | what goes wrong, and at which moment |
 | `trials.py` | a transition that is set up and interrupted on its own, at the end |
 | `drills.py` | single situations with an exact outcome, which every fourth seed plays instead of random faults |
+| `state.py` | with `--state`, how programs, keepers and brokers change a few topics while they come and go |
 
 `scenario.py` runs them, and `invariants.py` states what must hold; `streams.py` checks each message, and
 `requests.py` each call and job. `old_bugs.py` brings fixed bugs back, to test the explorer itself.

@@ -204,7 +204,7 @@ def max_age_is_ignored():
 
 @_bug("current", "--drills current-value")
 def last_value_to_arrive_is_current():
-    _disable("covey.mesh.topics.ledger:is_outdated", False)
+    _disable("covey.mesh.topics.ledger:Ledger._schedule_repeat")
 
 
 @_bug("strangers", "--drills strangers")

@@ -83,7 +83,7 @@ async def test_a_value_from_before_an_outage_does_not_stay_current(world, outage
 @both_kinds
 @pytest.mark.parametrize("end", ["kill", "exit"])
 @simulated
-async def test_a_value_is_not_repeated_after_its_publishers_last_words(world, end, latest):
+async def test_last_words_stay_current_when_an_older_value_arrives(world, end, latest):
     reader, standby, active = await start(world, "reader", "standby", "active")
     _, received = await listen(reader, "config", latest=latest)
     await active.run(active.node.last_words("config", "gone", always=True))
@@ -93,7 +93,7 @@ async def test_a_value_is_not_repeated_after_its_publishers_last_words(world, en
     await keep(active, "active")
     active.kill() if end == "kill" else await active.exit()
     await asyncio.sleep(40)
-    assert values(received) == ["active", "gone", "standby"]
+    assert values(received) == (["active", "gone"] if latest else ["active", "gone", "standby", "gone"])
 
 
 @simulated

@@ -18,6 +18,7 @@ SEEDS = [
     *(pytest.param(f"{first}-{first + 19}", marks=pytest.mark.repetition) for first in range(21, 100, 20)),
     "1-20 --trial",
     "1-20 --brief",
+    "1-20 --state",
     "1-2 --nodes 2 --faults congest",
     "1-2 --nodes 2 --faults flap congest stop silence",
 ]

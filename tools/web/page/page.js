@@ -48,7 +48,7 @@ const names = (nodes, others = 0) => {
 const readers = (topic) => (topic.multicast
   ? `${topic.readers.length + topic.others} (${topic.multicast} multicast)`
   : names(mesh.readers(topic), topic.others));
-const publisher = (topic) => mesh.publisher(topic)?.name ?? "unknown";
+const publisher = (topic) => (topic.holder ? sanitizeLine(topic.holder) : mesh.publisher(topic)?.name ?? "unknown");
 
 /** Return the node that an event or a refusal is about. */
 function nodeOf(row) {

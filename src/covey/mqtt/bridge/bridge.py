@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.errors import CoveyError, OptionError
+from covey.mesh.topics.current import is_deletion
 from covey.timers import wait_event
 from covey.unexpected import contained, run_until_one_ends
 
@@ -229,7 +230,7 @@ class Bridge:
 
     def _is_outward(self, state: BridgeState, message: TopicMessage[Any]) -> bool:
         """Whether a message is for the broker: it did not come from there, and its publisher is present."""
-        if message.stored:  # Its publisher is away.
+        if message.stored and not is_deletion(message):  # Its publisher is away.
             return False
         if message.topic.startswith("$"):  # MQTT leaves these topics to the broker.
             return False
@@ -244,6 +245,9 @@ class Bridge:
 
     def _keep(self, state: BridgeState, message: TopicMessage[Any]) -> bool:
         """Remember a kept value; return whether the broker should retain it now."""
+        if is_deletion(message):
+            state.kept.delete(message, state.successors.brokers)
+            state.mark_stale([message.topic])
         if not message.data:  # An empty retained message would delete whatever the broker has on the topic.
             self._handle_forgotten(state, message.topic, message.sender.uuid, message.published)
             return False
@@ -252,8 +256,9 @@ class Bridge:
             self._losses.add(f"not retained, as kept values exceed {MAX_BYTES >> 20} MiB", message.topic)
             state.mark_stale([message.topic])
             return False
-        # There may be no value, if the publisher has forgotten this one in the meantime.
-        return state.kept.newest(message.topic) is not None
+        # Its publisher may have forgotten it in the meantime, or an outage may have delayed it behind a newer value.
+        current = state.kept.newest(message.topic)
+        return current is not None and current.sender.uuid == message.sender.uuid
 
     def _handle_forgotten(self, state: BridgeState, topic: str, node: UUID, until: int) -> None:
         had_value = state.kept.newest(topic) is not None

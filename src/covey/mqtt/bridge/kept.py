@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.bounded import BoundedTable
+from covey.mesh.topics.current import current_of, is_newer
 
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
@@ -32,7 +33,14 @@ class KeptValues:
 
     def newest(self, topic: str) -> TopicMessage[Any] | None:
         """Return the value that the broker should retain."""
-        return max(self._by_topic.get(topic, {}).values(), key=lambda message: message.sent, default=None)
+        by_node = self._by_topic.get(topic, {})
+        return current_of([*by_node.values()], running=by_node)
+
+    def delete(self, deletion: TopicMessage[Any], brokers: Container[UUID]) -> None:
+        """Drop the older values that the mesh's own brokers keep on the topic of a deletion, as those brokers do."""
+        for node, value in [*self._by_topic.get(deletion.topic, {}).items()]:
+            if node in brokers and is_newer(deletion, value):
+                self.forget(deletion.topic, node, value.published)
 
     def add(self, message: TopicMessage[Any]) -> bool:
         """Store a value, unless it is outdated; return False if there is no room for it."""

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError, PermissionDenied
+from covey.mesh.internal import release
+from covey.mesh.topics.current import DELETED
 from covey.mesh.values.json_values import to_payload
 from covey.unexpected import run_until_one_ends
 
@@ -429,13 +431,18 @@ class Session:
     async def _import(self, message: MQTTMessage) -> None:
         state = self._state
         topic = message.topic
-        is_kept = bool(message.retain and message.payload)
-        if message.retain and not is_kept:
-            await state.forget_imported([topic])
-            self._confirmed.discard(topic)
         properties = _mesh_properties(message)
-        await state.node.publish(topic, message.payload, keep=is_kept, encoding="any", properties=properties)
-        if is_kept:
+        is_deletion = message.retain and not message.payload
+        if is_deletion:
+            properties = {**(properties or {}), DELETED: "1"}
+        await state.node.publish(
+            topic, message.payload, keep=message.retain, encoding="any", properties=properties
+        )
+        if is_deletion:
+            release(state.node, topic)  # Nothing would limit the number of deletions that this node keeps.
+            state.imported.discard(topic)
+            self._confirmed.discard(topic)
+        elif message.retain:
             state.imported.add(topic)
             self._confirmed.add(topic)
 

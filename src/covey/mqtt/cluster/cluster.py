@@ -333,7 +333,9 @@ class Cluster:
         age = time.time() - statement.at - other.shift
         is_just_published = is_news and not statement.is_repeated
         published = time.perf_counter() - age if is_just_published else -math.inf
-        is_accepted = self._retention.merge(statement, other.peer.uuid, published)
+        is_accepted = self._retention.merge(
+            statement, other.peer.uuid, published, statement.dating(other.shift)
+        )
         if is_accepted:
             return
         # A broker that adopts a message may have missed a later change, or that this one has adopted it too.

@@ -15,7 +15,7 @@ import asyncio
 import heapq
 import math
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import combinations, groupby
@@ -25,7 +25,8 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.errors import PermissionDenied
-from covey.mesh.internal import ping_publishers
+from covey.mesh.internal import current_values, ping_publishers
+from covey.mesh.topics.current import current_of, is_deletion, is_last_words
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.values.json_values import to_payload
 from covey.security.trust.patterns import EVERYTHING
@@ -79,6 +80,11 @@ _LOOKUP_TIMEOUT = 2.0
 """Seconds to wait for the kept values of other members."""
 _LOOKUP_PAUSE = 0.02
 """Seconds between lookups, so that clients that subscribe at about the same time share one."""
+_RECHECK_DELAY = 1.0
+"""Seconds within which the publishers and keepers that return after an outage have reconnected."""
+_MAX_RECHECKED = 10_000
+_DELETION_ATTEMPTS = 10
+"""How often a deletion is looked for, `_SYNC_TIMEOUT` apart. Its publisher may not be known as one yet."""
 _SYNC_TIMEOUT = 0.8
 """Seconds for which a moving session or a new subscription waits for a publisher that may be dead."""
 NO_TOPIC = f"{INTERNAL}mqtt/none"
@@ -154,8 +160,9 @@ class BrokerFeed:
         """Set when a client starts to wait for the next lookup."""
         self._next_lookup = asyncio.Event()
         """Set when the lookup that has not begun yet is complete."""
-        self._lost: set[UUID] = set()
-        """Publishers that have died since the covers were last drained."""
+        self._rechecking: asyncio.Task[None] | None = None
+        self._to_recheck: set[str] = set()
+        """Topics whose subscribers may have been left with an outdated value."""
 
     # -- filters
 
@@ -239,7 +246,6 @@ class BrokerFeed:
                 subscription.wants_current = False  # `Retention` compares the values of publishers.
                 cover.subscription = aiter(subscription)
         if cover.subscription is not None:
-            cover.subscription.publisher_lost = self._publisher_lost
             cover.subscription.behind_changed = partial(self._behind_changed, cover)
             cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT feed")
             self._track(cover.task)
@@ -307,6 +313,8 @@ class BrokerFeed:
         """End all subscriptions."""
         for cover in list(self._open):
             self._close(cover)
+        if self._rechecking is not None:
+            self._rechecking.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     # -- new messages
@@ -337,7 +345,7 @@ class BrokerFeed:
                 if lost > cover.lost:
                     self._accounts.drop(lost - cover.lost, "they were lost in transit from another member")
                     cover.lost = lost
-                kept += [message for message in messages if message.kept]
+                kept += self._current_among(messages, subscription)
                 # A new node also gets messages from shortly before it subscribed, which MQTT clients must not see.
                 began = subscription.began if subscription.lookback else -math.inf
                 messages = [message for message in messages if not message.kept and message.sent >= began]
@@ -352,8 +360,17 @@ class BrokerFeed:
             if streams:
                 self._route(streams[0] if len(streams) == 1 else _merge(streams))
             self._order.deliver_due()
-        self._lost.clear()
         self._write()
+
+    def _current_among(self, messages: list[_Message], subscription: Subscription[Any]) -> list[_Message]:
+        """Return the kept and stored values that are current, and see to topics on which an outdated one comes last."""
+        is_outdated = subscription.ledger.is_outdated
+        last_values = {message.topic: message for message in messages if message.keep}
+        for topic, value in last_values.items():
+            may_mislead = not value.kept or self._retention.has_routed_last_words(topic)
+            if may_mislead and is_outdated(value):
+                self._recheck(topic)
+        return [message for message in messages if message.kept and not is_outdated(message)]
 
     def _forget_closed(self) -> None:
         if not self._closed:
@@ -384,12 +401,6 @@ class BrokerFeed:
             self._drain()  # The cover's own messages must be routed before those that wait for them.
             self._order.catch_up(publisher, cover)
             self._write()
-
-    def _publisher_lost(self, publisher: UUID) -> None:
-        """Note that the queued messages of a publisher end with its last words."""
-        if not self._lost:
-            asyncio.get_running_loop().call_soon(self._drain)
-        self._lost.add(publisher)
 
     async def synchronize(self, timeout: float | None = None) -> frozenset[UUID]:
         """Wait until all publishers know the current covers, and route what they had published before.
@@ -444,6 +455,8 @@ class BrokerFeed:
 
     def _route_run(self, run: list[_Message]) -> None:
         head = run[0]
+        if head.keep and is_deletion(head) and _is_for_clients(head.topic):
+            self._retention.learn(head)
         if not (self._router.has_subscribers(head.topic) and _is_for_clients(head.topic)):
             return
         batch = batch_from_mesh(head, [to_payload(message.encoding, message.data) for message in run])
@@ -457,9 +470,8 @@ class BrokerFeed:
             self._router.route(batch)
         if batch.retain:
             self._retention.note_published(batch, publisher, head.sent)
-        elif self._lost and publisher in self._lost and not batch.will_of:
-            # The publisher has just died, so its queued messages end with its last words.
-            self._retention.note_last_words(batch, publisher)
+        elif is_last_words(run[-1]):
+            self._retention.note_last_words(batch, run[-1])
 
     def _may_overtake(self, message: _Message) -> bool:
         return bool(self._order.behind) and message.sender.uuid in self._order.behind
@@ -524,26 +536,73 @@ class BrokerFeed:
         with contained("kept values for MQTT clients"), suppress(PermissionDenied):
             pattern = self._permitted_pattern("/".join(levels))
             if pattern is not None:
-                found = await self._node.get(pattern, timeout=_LOOKUP_TIMEOUT)
-                # The values that this node keeps for clients are among the retained messages already.
-                self._offer(message for message in found if message.sender.uuid != self._node.uuid)
+                self._offer(await current_values(self._node, pattern, _LOOKUP_TIMEOUT))
                 self._write()
 
+    async def look_up_topics(self, topics: Collection[str]) -> None:
+        """Fetch the current values of topics, with those of their neighbours if there are many."""
+        wanted = set(map(_shortened, topics))
+        if len(wanted) > MAX_COVERS:
+            wanted = {(levels[0], "#") for levels in wanted}
+        if len(wanted) > MAX_COVERS:
+            wanted = {("#",)}
+        await asyncio.gather(*map(self._fetch, wanted))
+
+    def _recheck(self, topic: str) -> None:
+        if len(self._to_recheck) < _MAX_RECHECKED and _is_for_clients(topic):
+            self._to_recheck.add(topic)
+        if self._rechecking is None or self._rechecking.done():
+            self._rechecking = asyncio.create_task(self._recheck_all(), name="outdated MQTT values")
+            self._track(self._rechecking)
+
+    async def _recheck_all(self) -> None:
+        while self._to_recheck:
+            await asyncio.sleep(_RECHECK_DELAY)
+            topics = self._to_recheck
+            self._to_recheck = set()
+            await self.look_up_topics(topics)
+
+    async def fetch_deletion(self, topic: str, publisher: UUID) -> bool:
+        """Apply the deletion that a node keeps on a topic; return False if it keeps none, or may not publish it."""
+        if not _is_for_clients(topic):
+            return False
+        for _ in range(_DELETION_ATTEMPTS):
+            try:
+                found = await current_values(self._node, topic, _LOOKUP_TIMEOUT, exact=True)
+            except PermissionDenied:
+                return False
+            self._offer(found)
+            self._write()
+            for value in found:
+                if value.topic == topic and value.publisher.uuid == publisher:
+                    return is_deletion(value)
+            await asyncio.sleep(_SYNC_TIMEOUT)
+        return False
+
     def _offer(self, messages: Iterable[_Message]) -> None:
-        """Offer the newest kept value of each topic to subscribers, unless the retained messages cover it."""
-        newest: dict[str, _Message] = {}
+        """Offer the current value of each topic to subscribers, unless the retained messages cover it."""
+        by_topic: dict[str, list[_Message]] = {}
         for message in messages:
-            if message.topic not in newest or message.sent > newest[message.topic].sent:
-                newest[message.topic] = message
-        for topic, value in newest.items():
-            if self._retention.supersedes(value):
+            # What this node keeps for clients is among the retained messages already.
+            is_own = message.sender.uuid == self._node.uuid and not message.stored
+            if is_own or not _is_for_clients(message.topic):
                 continue
-            if not (self._router.has_subscribers(topic) and _is_for_clients(topic)):
+            with contained("a deletion or a will from the mesh"):
+                self._retention.learn(message)
+            by_topic.setdefault(message.topic, []).append(message)
+        for topic, values in by_topic.items():
+            value = current_of(values, running={value.sender.uuid for value in values if not value.stored})
+            if value is None or is_deletion(value) or not self._router.has_subscribers(topic):
                 continue
             with contained("a kept value for MQTT clients"):
+                if self._retention.supersedes(value):
+                    continue
                 batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
                 if not batch.has_expired():
-                    self._retention.offer_kept(batch, value)
+                    self._retention.offer_kept(batch, value, self._is_peer)
+
+    def _is_peer(self, uuid: UUID) -> bool:
+        return any(peer.uuid == uuid for peer in self._node.peers())
 
 
 def _shortened(name: str) -> Levels:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
 from covey.errors import CoveyError
-from covey.mesh.internal import set_will_nowait, wait_for_will
+from covey.mesh.internal import release, set_will_nowait, wait_for_will
+from covey.mesh.topics.current import DELETED, MQTT_RETAIN
 from covey.mesh.values.codec import EncodingName
 
 from ..protocol.messages import Batch
@@ -82,21 +83,35 @@ class MeshLink:
             return await self._node.publish_many(
                 topic, payloads, wait=wait, encoding=encoding, properties=properties
             )
-        # An empty retained message clears its topic, so there is nothing to keep.
-        keep = batch.retain and bool(payloads[0])
+        if batch.retain and not payloads[0]:
+            properties = {**(properties or {}), DELETED: "1"}
         return await self._node.publish(
-            topic, payloads[0], keep=keep, wait=wait, encoding=encoding, properties=properties
+            topic, payloads[0], keep=batch.retain, wait=wait, encoding=encoding, properties=properties
         )
 
-    def keep(self, batch: Batch, at: float) -> None:
+    def keep(self, batch: Batch, sent: float, marks: Mapping[str, str]) -> None:
         """Keep a retained message that was published earlier, without sending it to current subscribers."""
+        properties = {**(to_mesh(batch) or {}), **marks, MQTT_RETAIN: "1"}
+        self.release(batch.topic)  # Otherwise a newer value would stay.
         work = self._node.keep(
-            batch.topic, batch.payloads[0], sent=at, encoding="any", properties=to_mesh(batch)
+            batch.topic, batch.payloads[0], sent=sent, encoding="any", properties=properties
         )
         self.outbox.submit(work, messages=1)
 
+    def keep_deletion(self, topic: str, sent: float) -> None:
+        """Keep an earlier deletion, for keepers and brokers that were away."""
+        self.keep(Batch(topic, [b""]), sent, {DELETED: "1"})
+
+    def release(self, topic: str) -> None:
+        """Stop keeping the value or deletion of a topic. What keepers have stored stays."""
+
+        async def work() -> None:
+            release(self._node, topic)
+
+        self.outbox.submit(work(), memory=len(topic))
+
     def forget(self, topic: str) -> None:
-        """Delete the kept value and the last words of a topic."""
+        """Delete the kept value and the last words of a topic, also from keepers."""
         self.outbox.submit(self._node.forget(topic), memory=len(topic))
 
     def set_last_words(self, topic: str, will: Batch | None) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 from uuid import UUID
 
@@ -16,9 +16,9 @@ MAX_RETAINED = 100_000
 """Maximum number of topics with a retained message."""
 MAX_RETAINED_BYTES = 256 << 20
 """Memory limit for all retained messages, with their topics, levels and properties."""
-_MAX_CLEARED_BYTES = 32 << 20
+_MAX_CLEARED_BYTES = 128 << 20
+"""Memory limit for tombstones. It allows for as many as there can be retained messages."""
 _MESSAGE_OVERHEAD = 1000
-_CLEARED_OVERHEAD = 200
 _TOPIC_COPIES = 6
 """How many copies of the topic the broker and its node hold."""
 _CONTENT_COPIES = 2
@@ -27,6 +27,19 @@ HALF_TICK = 5e-7
 """Half the minimum interval between two changes to a topic, in seconds."""
 TOMBSTONE_LIFETIME = 86400.0
 """Seconds for which a cleared topic is remembered, so that a returning broker does not resurrect its message."""
+
+
+class Dating(NamedTuple):
+    """What ranks a retained message among the values of the mesh (`current.py`). Times are by this machine's clock.
+
+    Among brokers, `RetainedMessage.at` decides instead, because they must agree to the last bit without a common clock.
+    """
+
+    sent: float
+    silent_since: float = 0.0
+    """For a presumed will, when its broker was last heard."""
+    is_restored: bool = False
+    """Whether its keeper has it from a file or from another broker."""
 
 
 class RetainedMessage(NamedTuple):
@@ -39,6 +52,7 @@ class RetainedMessage(NamedTuple):
     """The broker that keeps it in the mesh."""
     ends: float
     """Monotonic time after which it is deleted; infinite for never."""
+    dating: Dating
     presumed_dead: UUID | None = None
     """For the will of a client whose broker is unreachable, that broker. The client may still be connected there."""
     displaced: RetainedMessage | None = None
@@ -50,18 +64,33 @@ class RetainedMessage(NamedTuple):
         return _memory(self.batch) + (self.displaced.memory if self.displaced else 0)
 
 
+class RestoredMessage(NamedTuple):
+    """What a file holds of a `RetainedMessage` or a tombstone."""
+
+    batch: Batch
+    at: float
+    dating: Dating
+    presumed_dead: UUID | None
+
+
 class RetainedMessages:
     """One message for each topic, within limits.
 
     Args:
         lifetime: seconds after which the messages of this broker's clients are deleted; infinite for never.
+        on_evicted: called with a topic whose entry in `deleted` has been evicted.
 
     Attributes:
         cleared: topics that were cleared, with the time from `now`, oldest first.
+        deleted: those of them whose older values are deleted throughout the mesh, with the Unix time of that.
         changed: topics that changed since they were last stored; None without a store.
     """
 
-    def __init__(self, lifetime: float = math.inf) -> None:
+    def __init__(
+        self, lifetime: float = math.inf, on_evicted: Callable[[str], None] = lambda _topic: None
+    ) -> None:
+        self._on_evicted = on_evicted
+        self.deleted: dict[str, float] = {}
         self.cleared: OrderedDict[str, float] = OrderedDict()
         self.changed: set[str] | None = None
         self._lifetime = lifetime
@@ -95,16 +124,20 @@ class RetainedMessages:
         """
         return max(time.time(), self.known_at(topic) + 2 * HALF_TICK)
 
-    def clear(self, topic: str, at: float) -> None:
-        """Delete the message of a topic, and leave a tombstone."""
+    def clear(self, topic: str, at: float, deleted_at: float = 0.0) -> None:
+        """Delete the message of a topic, and leave a tombstone. Without `deleted_at`, that binds only brokers."""
         self._forget_cleared(topic)
         self.cleared[topic] = at
-        self._cleared_memory += _CLEARED_OVERHEAD + text_size(topic)
+        if deleted_at:
+            self.deleted[topic] = deleted_at
+        self._cleared_memory += _topic_memory(topic)
         while True:
             oldest, cleared_at = next(iter(self.cleared.items()))
             has_expired = cleared_at < at - TOMBSTONE_LIFETIME
             if self._cleared_memory <= _MAX_CLEARED_BYTES and not has_expired:
                 break
+            if oldest in self.deleted:
+                self._on_evicted(oldest)
             self._forget_cleared(oldest)
         self._note_change(topic)
         self.remove(topic)
@@ -112,7 +145,8 @@ class RetainedMessages:
     def _forget_cleared(self, topic: str) -> None:
         if topic in self.cleared:
             del self.cleared[topic]
-            self._cleared_memory -= _CLEARED_OVERHEAD + text_size(topic)
+            self.deleted.pop(topic, None)
+            self._cleared_memory -= _topic_memory(topic)
 
     def has_room(self, batch: Batch) -> bool:
         """Whether a message can be retained. One that is no larger than the message it replaces always can."""
@@ -131,6 +165,7 @@ class RetainedMessages:
         at: float,
         keeper: UUID,
         *,
+        dating: Dating | None = None,
         is_own: bool = False,
         presumed_dead: UUID | None = None,
     ) -> RetainedMessage:
@@ -140,6 +175,7 @@ class RetainedMessages:
             batch: messages of one topic.
             at: from `now` of the broker whose client published it.
             keeper: the broker that keeps it in the mesh.
+            dating: by default, it was published at the time `at`.
             is_own: whether the keeper is this broker.
             presumed_dead: see `RetainedMessage`.
         """
@@ -159,7 +195,7 @@ class RetainedMessages:
         if presumed_dead and former:
             # If one presumed will replaces another, the message to restore is still the one from before both.
             displaced = former.displaced if former.presumed_dead else former
-        message = RetainedMessage(stored, at, keeper, ends, presumed_dead, displaced)
+        message = RetainedMessage(stored, at, keeper, ends, dating or Dating(at), presumed_dead, displaced)
         self._by_topic[topic] = message
         if former is None:
             self._memory += message.memory + self._tree.growth(topic)
@@ -208,4 +244,8 @@ class RetainedMessages:
 
 def _memory(batch: Batch) -> int:
     content = _CONTENT_COPIES * (len(batch.payloads[-1]) + len(batch.properties))
-    return _MESSAGE_OVERHEAD + _TOPIC_COPIES * text_size(batch.topic) + content
+    return _topic_memory(batch.topic) + content
+
+
+def _topic_memory(topic: str) -> int:
+    return _MESSAGE_OVERHEAD + _TOPIC_COPIES * text_size(topic)

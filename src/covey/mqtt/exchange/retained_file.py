@@ -8,13 +8,14 @@ import os
 import sqlite3
 import time
 from contextlib import ExitStack, closing
+from uuid import UUID
 
 from covey.errors import ResourceError
 from covey.system.descriptors import closing_on_error
 from covey.system.file_thread import FileThread
 
 from ..protocol.messages import Batch
-from .retained import TOMBSTONE_LIFETIME, RetainedMessages
+from .retained import TOMBSTONE_LIFETIME, Dating, RestoredMessage, RetainedMessages
 
 _log = logging.getLogger(__name__)
 _APPLICATION = 0x636F766D
@@ -25,7 +26,10 @@ _SCHEMA = """CREATE TABLE retained (
     topic TEXT PRIMARY KEY, payload BLOB NOT NULL, qos INTEGER NOT NULL, properties BLOB NOT NULL, at REAL NOT NULL,
     ends REAL)"""
 """`at` and `ends` are in Unix time. Topics without a payload were cleared at that time."""
-_Row = tuple[str, bytes, int, bytes, float, float | None]
+_VERSION_2_COLUMNS = ("sent REAL", "silent_since REAL NOT NULL DEFAULT 0", "presumed_dead BLOB")
+"""See `Dating` and `RetainedMessage`. The rows of version 1 have no `sent`, for which `at` stands in."""
+_COLUMNS = "topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead"
+_Row = tuple[str, bytes, int, bytes, float, float | None, float | None, float, bytes | None]
 
 
 class RetainedFile:
@@ -44,8 +48,8 @@ class RetainedFile:
         self._is_failing = False
         self._writing: asyncio.Task[None] | None = None
 
-    async def open(self) -> list[tuple[Batch, float]]:
-        """Return the messages in the file, each with the time of its change. An empty payload clears a topic.
+    async def open(self) -> list[RestoredMessage]:
+        """Return the messages in the file. An empty payload clears a topic.
 
         Raises:
             ResourceError: the file cannot be used.
@@ -58,11 +62,14 @@ class RetainedFile:
             raise
         self._retained.changed = set()
         found = []
-        for topic, payload, qos, properties, at, ends in rows:
+        for topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead in rows:
             # The file has Unix times, because monotonic ones mean nothing after a reboot.
             expires = 0.0 if ends is None else ends - time.time() + time.monotonic()
             batch = Batch(topic, [payload], qos, retain=True, properties=properties, expires=expires)
-            found.append((batch, at))
+            dating = Dating(at if sent is None else sent, silent_since, is_restored=True)
+            found.append(
+                RestoredMessage(batch, at, dating, UUID(bytes=presumed_dead) if presumed_dead else None)
+            )
         return found
 
     def _open(self, cleanup: ExitStack) -> list[_Row]:
@@ -98,7 +105,12 @@ class RetainedFile:
             execute(f"PRAGMA application_id = {_APPLICATION}")
         elif application != _APPLICATION:
             raise ResourceError(self._path, "is not a file of `covey mqtt --store`")
-        cursor = execute("SELECT topic, payload, qos, properties, at, ends FROM retained")
+        (version,) = execute("PRAGMA user_version").fetchone()
+        if version < 2:
+            for column in _VERSION_2_COLUMNS:
+                execute(f"ALTER TABLE retained ADD COLUMN {column}")
+            execute("PRAGMA user_version = 2")
+        cursor = execute(f"SELECT {_COLUMNS} FROM retained")
         rows: list[_Row] = cursor.fetchall()
         execute("COMMIT")
         return rows
@@ -111,6 +123,15 @@ class RetainedFile:
                 # The thread cannot be cancelled, so `close` must be able to wait for it.
                 self._writing = asyncio.create_task(self._write(), name="write of retained MQTT messages")
                 await asyncio.shield(self._writing)
+
+    async def wait_written(self, topic: str) -> None:
+        """Wait until `run` has written the latest change of a topic."""
+        while True:
+            if self._writing is not None:
+                await asyncio.wait([self._writing])
+            if topic not in (self._retained.changed or ()):
+                return
+            await asyncio.sleep(_PAUSE)
 
     async def close(self) -> None:
         """Write the last changes. `run` must have ended.
@@ -145,17 +166,20 @@ class RetainedFile:
         if message is None:
             # Without a tombstone, the time 0 makes `_store` delete the row.
             cleared_at = self._retained.cleared.get(topic, 0.0)
-            return topic, b"", 0, b"", cleared_at, None
+            return topic, b"", 0, b"", cleared_at, None, self._retained.deleted.get(topic, 0.0), 0.0, None
         batch = message.batch
         expires = message.batch.expires
         ends = expires + time.time() - time.monotonic() if expires else None
-        return topic, batch.payloads[0], batch.qos, batch.properties, message.at, ends
+        sent, silent_since, _ = message.dating
+        presumed_dead = None if message.presumed_dead is None else message.presumed_dead.bytes
+        content = batch.payloads[0], batch.qos, batch.properties
+        return topic, *content, message.at, ends, sent, silent_since, presumed_dead
 
     def _store(self, rows: list[_Row]) -> None:
         with closing(self._database.cursor()) as cursor:
             cursor.execute("BEGIN")
             try:
-                cursor.executemany("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", rows)
+                cursor.executemany("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
                 oldest = time.time() - TOMBSTONE_LIFETIME
                 cursor.execute("DELETE FROM retained WHERE payload = x'' AND at < ?", (oldest,))
                 cursor.execute("COMMIT")

@@ -1,10 +1,12 @@
 """The one owner of a broker's retained messages and wills.
 
 A topic's value reaches a broker from its own clients, as a statement of another broker, and as a kept value or last
-words from the mesh, in any order. `Retention` decides which is current, and which subscribers still need it.
+words from the mesh, in any order. `current.py` of the mesh decides which is current, and `Retention` which subscribers
+still need it.
 
 Each retained message has a *keeper*, the broker that tells the others about it and keeps it in the mesh. A broker that
-holds a message whose keeper is gone adopts it. If several do, the one with the smallest uuid stays its keeper.
+holds a message whose keeper is gone adopts it. If several do, the one with the smallest uuid stays its keeper. Every
+broker keeps the deletions.
 """
 
 from __future__ import annotations
@@ -17,17 +19,22 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from covey.bounded import BoundedTable
-from covey.mesh.topics.message import TopicMessage
+from covey.mesh.peer import Peer
+from covey.mesh.topics import current
+from covey.mesh.topics.message import TopicMessage, all_properties
+from covey.mesh.topics.properties import encode_properties
 
 from ..protocol.messages import Batch
 from ..protocol.packets import QUOTA, PacketRefused
-from ..protocol.properties import is_well_formed
+from ..protocol.properties import batch_from_mesh, is_well_formed
 from ..sessions.accounting import MAX_SESSIONS, Accounts
 from ..sessions.router import Router
 from ..sessions.session import Route, Subscription, session_tag
 from .mesh import MeshLink
-from .retained import HALF_TICK, RetainedMessage, RetainedMessages
+from .retained import HALF_TICK, Dating, RestoredMessage, RetainedMessage, RetainedMessages
 from .statements import LastWill, Retained
 
 _log = logging.getLogger(__name__)
@@ -41,6 +48,7 @@ _LAST_WORDS_DELAY = 0.2
 """Seconds within which subscribers get the last words of a broker that was lost."""
 _CORRECTION_DELAY = 1.0
 """Seconds within which another broker's statement about a retained message follows the message."""
+_ANY_BROKER = Peer(UUID(int=0), "", "")
 _NO_ROOM = "there is no room for the retained messages of another broker"
 
 
@@ -95,7 +103,7 @@ class Retention:
         lifetime: float,
         write: Callable[[], None],
     ) -> None:
-        self.messages = RetainedMessages(lifetime)
+        self.messages = RetainedMessages(lifetime, on_evicted=mesh.release)
         self._uuid = uuid
         self._brokers = brokers
         self._router = router
@@ -108,8 +116,8 @@ class Retention:
         """For each session tag, the broker that the client last connected to, and the Unix time."""
         self._seen: BoundedTable[int, _Seen] = BoundedTable(_MAX_SEEN)
         """Keyed by the hash of the topic, so that long names take no memory."""
-        self._last_words: BoundedTable[int, UUID] = BoundedTable(_MAX_LAST_WORDS)
-        """The publishers whose last words are the latest value of a topic, by the hash of that topic."""
+        self._last_words: BoundedTable[int, TopicMessage[Any]] = BoundedTable(_MAX_LAST_WORDS)
+        """By the hash of a topic, the last words that its subscribers have got last, without their content."""
         self._overtaken: set[str] = set()
         """Topics whose subscribers may have received retained messages out of order."""
         self._adoption_due = math.inf
@@ -124,28 +132,46 @@ class Retention:
         """
         topic = batch.topic
         at = self.messages.now(topic)
+        sent = time.time()
         if not batch.payloads[-1]:
-            self.messages.clear(topic, at)
-            self._forget(topic)
+            self.messages.clear(topic, at, sent)
         elif self.messages.has_room(batch):
-            self.messages.put(batch, at, self._uuid, is_own=True)
+            self.messages.put(batch, at, self._uuid, dating=Dating(sent), is_own=True)
         else:
             raise PacketRefused(QUOTA, "there is no room for more retained messages")
         self._mark_seen(batch, at)
-        self._brokers.broadcast(Retained.of(batch, at))
+        self._last_words.pop(hash(topic), None)
+        self._brokers.broadcast(Retained.of(batch, at, sent))
 
-    def restore(self, stored: Iterable[tuple[Batch, float]]) -> None:
-        """Retain the messages loaded from a file, each with its timestamp. The limits apply only to later ones."""
-        for batch, at in stored:
+    def restore(self, stored: Iterable[RestoredMessage]) -> None:
+        """Retain the messages loaded from a file. The limits apply only to later ones."""
+        # The oldest tombstone must come first, because they are evicted in that order.
+        for batch, at, dating, presumed_dead in sorted(stored, key=lambda message: message.at):
             if not is_well_formed(batch):
                 _log.warning(
                     "the stored message on %r is not valid in MQTT, and is left out", batch.topic[:80]
                 )
             elif not batch.payloads[0]:
-                self.messages.clear(batch.topic, at)
+                self._clear(batch.topic, at, dating.sent)
             else:
-                self.messages.put(batch, at, self._uuid, is_own=True)
-                self._mesh.keep(batch, at)
+                self._keep(batch, at, dating, presumed_dead)
+
+    def _keep(self, batch: Batch, at: float, dating: Dating, presumed_dead: UUID | None) -> RetainedMessage:
+        """Become the keeper of a message that was published earlier."""
+        dating = dating._replace(is_restored=True)
+        message = self.messages.put(
+            batch, at, self._uuid, dating=dating, is_own=True, presumed_dead=presumed_dead
+        )
+        self._mesh.keep(batch, dating.sent, _marks_of(message))
+        return message
+
+    def _clear(self, topic: str, at: float, deleted_at: float) -> None:
+        """Apply a deletion that was published earlier; see `RetainedMessages.clear`."""
+        self.messages.clear(topic, at, deleted_at)
+        if topic in self.messages.deleted:
+            self._mesh.keep_deletion(topic, deleted_at)
+        else:
+            self._mesh.release(topic)
 
     def expire(self) -> None:
         """Delete expired retained messages."""
@@ -171,7 +197,7 @@ class Retention:
             if message.keeper == self._uuid:
                 yield Retained.repeating(message)
         for topic, at in self.messages.cleared.items():
-            yield Retained.tombstone(topic, at)
+            yield Retained.tombstone(topic, at, self.messages.deleted.get(topic, 0.0))
 
     def _forget(self, topic: str) -> None:
         self._mesh.forget(topic)
@@ -245,10 +271,10 @@ class Retention:
         if known.at >= change.at:  # The will loses anyway.
             return None
         # With the will's time on record, the repeated message gets a later one even if this clock is behind.
-        self.messages.put(known.batch, change.at, self._uuid, is_own=True)
+        self.messages.put(known.batch, change.at, self._uuid, dating=known.dating, is_own=True)
         return known.batch.copy()
 
-    def merge(self, change: Retained, broker: UUID, published: float) -> bool:
+    def merge(self, change: Retained, broker: UUID, published: float, dating: Dating) -> bool:
         """Apply another broker's change to a retained message; return False if something that outranks it is known.
 
         Args:
@@ -256,6 +282,7 @@ class Retention:
             broker: its sender, which keeps the message in the mesh.
             published: subscriptions older than this, by `time.perf_counter`, get the message through the feed. It is
                 minus infinity if none do.
+            dating: the dates of the change.
         """
         topic = change.topic
         known = self.messages.get(topic)
@@ -266,6 +293,11 @@ class Retention:
         # A presumed will is slightly older than the state that it replaces; see `_presume_will`.
         head_start = HALF_TICK if is_presumed and not was_presumed else 0.0
         if change.at < known_at - head_start:
+            return False
+        # Only the broker that was taken for dead can refute its will with the message that the will has replaced. Any
+        # other has that from a file.
+        is_replaced_message = bool(change.payload) and known_at < change.at < known_at + 2 * HALF_TICK
+        if is_replaced_message and known is not None and known.presumed_dead not in (None, broker):
             return False
         is_same_change = change.at == known_at
         if is_same_change:
@@ -278,11 +310,18 @@ class Retention:
         batch = change.batch()
         # The sender is the keeper from now on, so this broker's value must leave the mesh.
         if known is not None and known.keeper == self._uuid:
-            self._forget(topic)
+            is_replaced_by_news = bool(change.payload) and not change.is_repeated
+            # Keepers must not fall back on this value when the new one expires, or on a will that has proved false.
+            if is_replaced_by_news or (was_presumed and not is_presumed):
+                self._forget(topic)
+            else:
+                self._mesh.release(topic)
+        elif topic in self.messages.deleted:
+            self._mesh.release(topic)
         if not change.payload:
-            self.messages.clear(topic, change.at)
+            self._clear(topic, change.at, dating.sent)
         elif self.messages.has_room(batch):
-            self.messages.put(batch, change.at, broker, presumed_dead=change.presumed_dead)
+            self.messages.put(batch, change.at, broker, dating=dating, presumed_dead=change.presumed_dead)
         else:
             # The previous message is outdated, so it must not stay in place of the one that does not fit.
             self.messages.remove(topic)
@@ -305,7 +344,7 @@ class Retention:
         if known is not None:
             return Retained.repeating(known) if known.keeper == self._uuid else None
         at = self.messages.known_at(topic)
-        return Retained.tombstone(topic, at) if at else None
+        return Retained.tombstone(topic, at, self.messages.deleted.get(topic, 0.0)) if at else None
 
     # -- brokers that leave and return
 
@@ -323,18 +362,18 @@ class Retention:
                 asyncio.get_running_loop().call_later(_LAST_WORDS_DELAY, self._route_again, will.topic)
         self.expect_orphans()
 
-    def _presume_will(self, will: Batch, broker: UUID, last_seen: float) -> None:
+    def _presume_will(self, will: Batch, broker: UUID, last_seen: float, sent: float | None = None) -> None:
         """Retain the will of a client whose broker is gone. Subscribers get it from the mesh, as last words.
 
-        It counts as slightly older than the message that it replaces, so that it never outranks what the broker
-        retains if it was only cut off.
+        Among brokers it counts as slightly older than the message that it replaces, so that it never outranks what the
+        broker retains if it was only cut off. In the mesh it is dated like last words: now, or at the time `sent`.
         """
         topic = will.topic
         known = self.messages.get(topic)
         if known is not None:
             is_presumed_already = known.presumed_dead == broker
             # What was retained elsewhere after the broker fell silent is newer than its clients' wills.
-            is_newer_elsewhere = known.keeper != broker and known.at > last_seen
+            is_newer_elsewhere = known.keeper != broker and known.dating.sent > last_seen
             if is_presumed_already or is_newer_elsewhere:
                 return
         payload = will.payloads[0]  # An empty one clears the topic, which needs no room.
@@ -344,8 +383,11 @@ class Retention:
 
         replaced_at = self.messages.known_at(topic) or last_seen
         at = replaced_at - HALF_TICK
-        if known is not None and known.keeper == self._uuid:
-            self._forget(topic)
+        self._mesh.release(topic)
+        sent = sent or time.time()
+        if known is not None:
+            last_seen = max(last_seen, known.dating.sent + current.SAME_TIME)
+        dating = Dating(sent, min(sent, last_seen))
 
         seen = self._seen.get(hash(topic))
         was_routed = seen is not None and seen.payload_hash == hash(payload)
@@ -356,7 +398,7 @@ class Retention:
             loop.call_later(_CORRECTION_DELAY, self._route_missed_will, will, self._seen[hash(topic)])
 
         if payload:
-            self.messages.put(will, at, broker, presumed_dead=broker)
+            self.messages.put(will, at, broker, dating=dating, presumed_dead=broker)
         else:
             self.messages.clear(topic, at)
 
@@ -396,10 +438,7 @@ class Retention:
         return broker == self._uuid or broker in self._brokers
 
     def _adopt(self, message: RetainedMessage) -> None:
-        adopted = self.messages.put(
-            message.batch, message.at, self._uuid, is_own=True, presumed_dead=message.presumed_dead
-        )
-        self._mesh.keep(message.batch, message.at)
+        adopted = self._keep(message.batch, message.at, message.dating, message.presumed_dead)
         self._brokers.broadcast(Retained.repeating(adopted))
 
     def withdraw_wills(self, broker: UUID) -> None:
@@ -450,37 +489,94 @@ class Retention:
                 self._correct(batch, at)
         self._write()
 
-    def note_last_words(self, batch: Batch, publisher: UUID) -> None:
+    def note_last_words(self, batch: Batch, will: TopicMessage[Any]) -> None:
         """Record that the last words of a program were routed."""
-        # With the time 0, any retained or kept value of the topic counts as newer.
-        self._mark_seen(batch, 0.0)
-        self._last_words[hash(batch.topic)] = publisher
+        self._mark_seen(batch, will.sent)
+        self._remember_last_words(will)
 
-    def supersedes(self, kept: TopicMessage[Any]) -> bool:
-        """Whether the retained messages make a kept value from the mesh unnecessary."""
-        sender = kept.sender.uuid
-        is_from_broker = sender in self._brokers
-        ours = self.messages.get(kept.topic)
-        if ours is None:
-            # Clearing a topic affects only what brokers keep; the value of a program remains valid.
-            return is_from_broker and self.messages.known_at(kept.topic) >= kept.sent
-        if ours.at >= kept.sent:
-            return True
-        if ours.keeper == sender:  # The keeper's changes also arrive as statements.
-            return True
-        # An older broker dates a presumed will by itself, and keeps it without telling the others.
-        return is_from_broker and ours.batch.payloads[0] == kept.data
+    def _remember_last_words(self, will: TopicMessage[Any]) -> None:
+        mark = encode_properties({current.LAST_WORDS: all_properties(will)[current.LAST_WORDS][:64]})
+        self._last_words[hash(will.topic)] = replace(will, topic="", data=b"", _properties=mark)
 
-    def offer_kept(self, batch: Batch, kept: TopicMessage[Any]) -> None:
-        """Deliver a kept value, which `batch` holds in MQTT's form, to the subscriptions that need it."""
-        follows_last_words = self._last_words.get(hash(kept.topic)) == kept.sender.uuid
-        if follows_last_words and not kept.stored:
-            # Its publisher is back, so all who got its last words need the value again.
-            del self._last_words[hash(kept.topic)]
-            self._router.route(batch)
-            self._mark_seen(batch, kept.sent)
+    def has_routed_last_words(self, topic: str) -> bool:
+        """Whether subscribers have got last words on a topic, and no value since."""
+        return hash(topic) in self._last_words
+
+    def learn(self, value: TopicMessage[Any]) -> None:
+        """Apply a deletion or a will from the mesh that other brokers do not tell, so that it outlasts its holder."""
+        if value.sender.uuid in self._brokers and not value.stored:
+            return
+        if current.is_deletion(value):
+            self._learn_deletion(value)
+        elif value.stored and current.is_last_words(value):
+            self._learn_will(value)
+
+    def _learn_deletion(self, deletion: TopicMessage[Any]) -> None:
+        topic = deletion.topic
+        is_known = deletion.sent < self.messages.deleted.get(topic, -math.inf) + current.SAME_TIME
+        if is_known or self.supersedes(deletion):
+            return
+        sent = min(deletion.sent, time.time())
+        at = max(sent, self.messages.known_at(topic) + 2 * HALF_TICK)
+        self._clear(topic, at, sent)
+        self._brokers.broadcast(Retained.tombstone(topic, at, sent))
+        seen = self._seen.get(hash(topic))
+        has_deleted_value = seen is not None and seen.sent < sent and seen.payload_hash != hash(b"")
+        if (
+            deletion.stored and has_deleted_value
+        ):  # Otherwise subscribers get the deletion as it is published.
+            self._correct(Batch(topic, [b""], 1, retain=True), sent)
+
+    def _learn_will(self, will: TopicMessage[Any]) -> None:
+        """Replace a message from the file with the will that was published when this broker died."""
+        known = self.messages.get(will.topic)
+        is_restored_here = known is not None and known.keeper == self._uuid and known.dating.is_restored
+        if not is_restored_here or self.supersedes(will):
+            return
+        batch = batch_from_mesh(will, [will.data])
+        if not (batch.retain and batch.will_of):
+            return
+        self._offer(batch, will.sent)
+        self._presume_will(batch, will.publisher.uuid, last_seen=will.sent, sent=will.sent)
+        if (presumed := self.messages.get(will.topic)) is not None and presumed.presumed_dead:
+            self._adopt(presumed)
+
+    def supersedes(self, value: TopicMessage[Any]) -> bool:
+        """Whether the retained messages make a value from the mesh unnecessary."""
+        topic = value.topic
+        sender = value.sender.uuid
+        is_from_broker = sender in self._brokers and not value.stored
+        ours = self.messages.get(topic)
+        if ours is not None:
+            if is_from_broker and ours.keeper == sender:  # The keeper's changes also arrive as statements.
+                return True
+            is_copy = (is_from_broker or value.stored) and ours.batch.payloads[0] == value.data
+            if is_copy:
+                return True
+            held = _as_value(ours.dating, _marks_of(ours))
+        elif is_from_broker and self.messages.known_at(topic) >= value.sent:
+            return True
+        elif topic in self.messages.deleted:
+            held = _as_value(Dating(self.messages.deleted[topic]), {current.DELETED: "1"})
         else:
-            self._offer(batch, kept.sent)
+            return False
+        running = () if value.stored else (sender,)
+        return current.current_of([value, held], running) is held
+
+    def offer_kept(self, batch: Batch, value: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> None:
+        """Deliver the current value of a topic, which `batch` holds in MQTT's form, to those who need it."""
+        key = hash(value.topic)
+        will = self._last_words.get(key)
+        if not value.data:  # MQTT cannot retain it, but it still hides older messages.
+            self._mark_seen(batch, value.sent)
+        elif current.is_last_words(value):
+            self._offer(batch, value.sent)
+            self._remember_last_words(value)
+        elif will is not None and _refutes(value, will, is_peer):
+            del self._last_words[key]
+            self._correct(batch, value.sent)
+        else:
+            self._offer(batch, value.sent)
 
     # -- what subscribers have received
 
@@ -491,7 +587,8 @@ class Retention:
             seen = self._seen.get(hash(message.batch.topic))
             if seen is not None:
                 was_subscribed = seen.until > subscription.since
-                if was_subscribed and seen.sent >= message.at:
+                ours = current.rank(int(min(message.at, message.dating.sent) * 1e9))
+                if was_subscribed and int(seen.sent * 1e9) >= ours:
                     continue
             subscription.session.deliver(message.batch, route, is_replay=True)
             message.batch.clear_cache()
@@ -524,3 +621,29 @@ class Retention:
     def _mark_seen(self, batch: Batch, sent: float) -> None:
         """Record that all current subscribers have received a retained value."""
         self._seen[hash(batch.topic)] = _Seen(hash(batch.payloads[-1]), sent, time.perf_counter())
+
+
+def _marks_of(message: RetainedMessage) -> dict[str, str]:
+    """Return the marks that make a presumed will last words in the mesh."""
+    sent, silent_since, _ = message.dating
+    if message.presumed_dead is None or not silent_since:
+        return {}
+    return current.presumed_marks(message.presumed_dead, sent - silent_since)
+
+
+def _as_value(dating: Dating, marks: dict[str, str]) -> TopicMessage[Any]:
+    """Return a retained message or a deletion as a kept value without content, to compare it with others."""
+    if dating.is_restored:
+        marks = {**marks, current.RESTORED: "0"}
+    marks = {**marks, current.MQTT_RETAIN: "1"}
+    return TopicMessage(
+        "", b"", _ANY_BROKER, int(dating.sent * 1e9), keep=True, _properties=encode_properties(marks)
+    )
+
+
+def _refutes(value: TopicMessage[Any], will: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> bool:
+    """Whether those who got last words need a value although it is older, because they have proved false."""
+    if value.sent > will.sent:
+        return False
+    running = () if value.stored else (value.sender.uuid,)
+    return is_peer(will.publisher.uuid) or current.current_of([will, value], running) is value

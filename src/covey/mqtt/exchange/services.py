@@ -148,6 +148,11 @@ class Services:
             self._calls[task] = session, request.memory
             task.add_done_callback(self._call_ended)
 
+    def refuse_calls(self, session: ClientSession, batch: Batch, reason: str) -> None:
+        """Answer refused calls with an error, because their caller would otherwise wait for it."""
+        for _ in batch.payloads[:MAX_CALLS]:
+            self._reply(session, batch, CallFailed(reason))
+
     def _handle_answer(self, session: ClientSession, batch: Batch) -> None:
         _, _, label = batch.topic.partition("/")
         # Only this session's calls are searched, so that no client can answer for another.

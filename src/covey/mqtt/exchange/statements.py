@@ -15,9 +15,10 @@ from covey.values import Value
 
 from ..protocol.messages import Batch, deadline
 from ..protocol.packets import NEVER
-from .retained import RetainedMessage
+from .retained import Dating, RetainedMessage
 
-UnixTime = Annotated[float, Meta(ge=0, le=8e9)]
+_MAX_TIME = 8e9
+UnixTime = Annotated[float, Meta(ge=0, le=_MAX_TIME)]
 Lifetime = Annotated[float, Meta(ge=0, le=NEVER)]
 
 
@@ -37,23 +38,39 @@ class Retained(Value, tag="retained"):
     """Whether it restates an earlier change. Otherwise, its message is also being published in the mesh."""
     presumed_dead: UUID | None = None
     """See `RetainedMessage`."""
+    sent: UnixTime | None = None
+    silent_since: UnixTime = 0.0
+    is_restored: bool = False
+    """The fields of `Dating`, by the sender's clock. A tombstone that binds only brokers has the time 0."""
 
     @classmethod
-    def of(cls, batch: Batch, at: float) -> Retained:
+    def of(cls, batch: Batch, at: float, sent: float | None = None) -> Retained:
         """Return the statement for the last message of a batch."""
         lifetime = min(batch.expires_in, NEVER)
-        return cls(batch.topic, batch.payloads[-1], batch.qos, batch.properties, at, lifetime, batch.will_of)
+        payload = batch.payloads[-1]
+        return cls(batch.topic, payload, batch.qos, batch.properties, at, lifetime, batch.will_of, sent=sent)
 
     @classmethod
     def repeating(cls, message: RetainedMessage) -> Retained:
         """Return the statement for a message that was retained earlier."""
         statement = cls.of(message.batch, message.at)
-        return replace(statement, is_repeated=True, presumed_dead=message.presumed_dead)
+        return replace(
+            statement, is_repeated=True, presumed_dead=message.presumed_dead, **message.dating._asdict()
+        )
 
     @classmethod
-    def tombstone(cls, topic: str, at: float) -> Retained:
-        """Return the statement for a topic that was cleared earlier."""
-        return cls(topic, payload=b"", qos=0, properties=b"", at=at, is_repeated=True)
+    def tombstone(cls, topic: str, at: float, deleted_at: float = 0.0) -> Retained:
+        """Return the statement for a topic that was cleared earlier; see `RetainedMessages.clear`."""
+        return cls(topic, payload=b"", qos=0, properties=b"", at=at, is_repeated=True, sent=deleted_at)
+
+    def dating(self, shift: float) -> Dating:
+        """Return the dates by this machine's clock, which is `shift` seconds ahead of the sender's."""
+
+        def converted(time: float) -> float:
+            return min(max(1.0, time + shift), _MAX_TIME) if time else 0.0
+
+        sent = self.at if self.sent is None else self.sent
+        return Dating(converted(sent), converted(self.silent_since), self.is_restored)
 
     def batch(self) -> Batch:
         """Return the message."""

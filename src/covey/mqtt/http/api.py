@@ -18,10 +18,11 @@ from urllib.parse import quote, urlsplit
 import msgspec
 from aiohttp import web
 
-from covey import timers
+from covey import timeouts, timers
 from covey.durations import check_duration
 from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, OptionError, PermissionDenied
-from covey.mesh.internal import ping_publishers
+from covey.mesh.internal import current_values, ping_publishers
+from covey.mesh.topics.current import is_deletion
 from covey.mesh.topics.message import size_of
 from covey.mesh.values.codec import EncodingName
 from covey.mesh.values.json_values import to_payload, value_payload
@@ -58,6 +59,7 @@ MAX_BODY_BYTES = 64 << 20
 _SMALL_BODY = 64 << 10
 _MAX_LOOKUPS = 8
 """Maximum number of concurrent lookups of kept values, whose size is not known in advance."""
+_GET_TIMEOUT = timeouts.Default(timeouts.GET.seconds)
 _CATCH_UP_TIMEOUT = 1.0
 """Seconds for which a new event stream waits for the kept values of a publisher that may be dead."""
 _MEMORY_POLL_INTERVAL = 0.05
@@ -332,12 +334,20 @@ class WebApi:
         is_prefix = not is_exact and pattern[-1:] in ("", "/")
         is_topic = "*" not in pattern and not is_prefix
         async with self._lookups:
-            found = await self._node.get(pattern, exact=is_topic)
-        found = [message for message in found if guest.may_read_from_mesh(message.topic)]
+            if is_topic:
+                found = await current_values(
+                    self._node, pattern, _GET_TIMEOUT, exact=True, includes_plain=True
+                )
+            else:
+                found = await self._node.get(pattern)
+        found = [
+            message
+            for message in found
+            if guest.may_read_from_mesh(message.topic) and not is_deletion(message)
+        ]
         exact = [message for message in found if message.topic == pattern]
         if exact:
-            # Several nodes may keep a value of the topic, and the newest one counts.
-            found = [max(exact, key=lambda message: message.sent)]
+            found = exact[-1:]
         elif is_topic:
             raise web.HTTPNotFound(text=f"No node keeps a value of {pattern}.\n")
         size = sum(len(message.data) for message in found)

@@ -70,6 +70,7 @@ TOO_MANY: Final = 0x93
 BAD_ALIAS: Final = 0x94
 TOO_LARGE: Final = 0x95
 QUOTA: Final = 0x97
+BAD_PAYLOAD: Final = 0x99
 """Reason codes (2.4)."""
 
 _KINDS: Final = {

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from covey.errors import OptionError
+from covey.mesh.topics.current import MQTT_RETAIN, MQTT_WILL
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.properties import encode_properties
 
@@ -46,17 +47,18 @@ _ENCODED: Final = "mqtt"
 """All properties in MQTT's encoding, as base64, if a name is repeated or means something else here."""
 _QOS = "$covey/qos"
 _UID = "$covey/id"
-_WILL_OF = "$covey/will"
+_WILL_OF = MQTT_WILL
 _SERVED = "$covey/served"
 """Properties that brokers add for each other: a QoS other than 1, `Batch.uid`, `Batch.will_of` and `Batch.served`. Only
 brokers see them."""
-_RETAIN = "$covey/retain"
+_RETAIN = MQTT_RETAIN
 """Carries the retain flag where `keep` cannot: for wills that arrive as last words, and messages that clear a topic."""
 _MAX_SERVED = 12
 """The number of tags for which the mesh has room. Further shared subscriptions may get a message at two brokers."""
 _MAX_UID_DIGITS = 19
 _MAX_EXPIRY_DIGITS = 10
 """These suffice for 63 and 32 bits. Any member can set properties, so longer numbers are truncated."""
+_IS_TEXT: Final = encode_property(FORMAT, 1)
 _OWN: Final = {*_NAMES, _EXPIRY, _ENCODED}
 _FORWARDED: Final = OF_PUBLISH - {ALIAS, EXPIRY}
 MAX_PROPERTIES: Final = 4096
@@ -124,6 +126,8 @@ def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
     texts = all_properties(message)
     if not texts:
         return Batch(message.topic, payloads, 1, retain=message.keep, origin=origin)
+    if "payload-format" in texts and not all(map(_is_utf8, payloads)):
+        texts = {name: value for name, value in texts.items() if name != "payload-format"}
     properties, expires = from_mesh(texts, message.sent)
     qos = {"0": 0, "2": 2}.get(texts.get(_QOS, ""), 1)
     uid = texts.get(_UID, "")[:_MAX_UID_DIGITS]
@@ -140,6 +144,22 @@ def batch_from_mesh(message: TopicMessage[Any], payloads: list[bytes]) -> Batch:
     )
     batch.served = tuple(texts.get(_SERVED, "").split())
     return batch
+
+
+def has_declared_format(batch: Batch) -> bool:
+    """Whether messages are valid UTF-8, if their properties say so."""
+    may_be_text = _IS_TEXT in batch.properties  # This spares most messages the decoding of their properties.
+    if not may_be_text or all(map(_is_utf8, batch.payloads)):
+        return True
+    return not decode_properties(batch.properties).get(FORMAT)
+
+
+def _is_utf8(payload: bytes) -> bool:
+    try:
+        payload.decode()
+    except UnicodeDecodeError:
+        return False
+    return True
 
 
 def is_well_formed(batch: Batch) -> bool:
@@ -166,8 +186,9 @@ def from_mesh(texts: Mapping[str, str], sent: float) -> tuple[bytes, float]:
     expires = 0.0
     if texts.get(_EXPIRY, "").isdecimal():
         expires = time.monotonic() + int(texts[_EXPIRY][:_MAX_EXPIRY_DIGITS]) - (time.time() - sent)
-    if _ENCODED in texts:
-        return _valid(lambda: base64.b64decode(texts[_ENCODED], validate=True)), expires
+    # A program may use the same name for a property of its own.
+    if _ENCODED in texts and (encoded := _valid(lambda: base64.b64decode(texts[_ENCODED], validate=True))):
+        return encoded, expires
     parts = []
     for name, value in texts.items():
         if name == _EXPIRY:  # It is encoded on delivery, with the time that is left then.

@@ -22,8 +22,16 @@ from ..protocol.filters import (
     check_name,
 )
 from ..protocol.messages import Batch
-from ..protocol.packets import BAD_FILTER, BAD_TOPIC, NOT_AUTHORIZED, QUOTA, TOO_LARGE, PacketRefused
-from ..protocol.properties import MAX_PROPERTIES, fits_mesh
+from ..protocol.packets import (
+    BAD_FILTER,
+    BAD_PAYLOAD,
+    BAD_TOPIC,
+    NOT_AUTHORIZED,
+    QUOTA,
+    TOO_LARGE,
+    PacketRefused,
+)
+from ..protocol.properties import MAX_PROPERTIES, fits_mesh, has_declared_format
 from .access import Guest
 
 MAX_SERVICE_NAME = 255
@@ -58,6 +66,10 @@ class Gate:
         if batch.properties and not fits_mesh(batch):
             raise PacketRefused(
                 QUOTA, f"the properties of a message must have at most {MAX_PROPERTIES} bytes"
+            )
+        if batch.properties and not has_declared_format(batch):
+            raise PacketRefused(
+                BAD_PAYLOAD, "the payload is not UTF-8, although its format indicator says so"
             )
         if not topic.startswith(RESERVED):
             if guest.permissions is UNRESTRICTED and self.own is UNRESTRICTED:

@@ -180,7 +180,13 @@ def test_only_values_that_their_publisher_forgot_are_deleted(tmp_path: Path) -> 
     other = UUID(int=2)
     with opened(tmp_path / "a.db") as store:
         store.add(
-            [message("t", 1), message("t", 2, uuid=other), message("t", 3), message("u", 4), message("t", 5)]
+            [
+                message("t", 1),
+                message("t", 2, uuid=other, name="b"),
+                message("t", 3),
+                message("u", 4),
+                message("t", 5),
+            ]
         )
         store.forget({("t", PUBLISHER): 3, ("u", other): 9, ("unknown", other): 9})
         assert stored(store) == [2, 4, 5]

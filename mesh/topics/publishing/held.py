@@ -1,0 +1,150 @@
+"""What a node tells traffic watches about the values that it keeps, and those that its keepers serve."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated, Any
+from uuid import UUID
+
+import msgspec
+
+from covey.errors import ResourceError
+from covey.unexpected import contained
+
+from ...peer import Peer
+from ..current import as_kept
+from ..host import Count
+from ..message import TopicMessage
+from ..pattern import TopicPattern
+from ..properties import KEEP, read_properties, split
+
+if TYPE_CHECKING:
+    from ..message import StoredMessage
+    from .history import ServedKeeper
+    from .topic import Topic
+
+Preview = Callable[[int, bytes], tuple[bytes | None, int]]
+"""Returns the part of a value that a watch wants, and its size, given its encoding and data."""
+_MAX_STORED = 100_000
+"""The number of stored values that are reported to one watch."""
+_PAUSE_FACTOR = 10
+"""After reading its keepers' files for a watch, a node pauses this many times as long, because they may be large."""
+
+
+class HeldValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A kept or stored value in a report.
+
+    Attributes:
+        slot: tells the values of a topic apart: 0 if it is kept, else 1 with `keep` and 2 without.
+        published: its timestamp; 0 if the node no longer has it.
+        sent: its time by the clock of the report.
+        is_last: whether it is the topic's newest message, whose data the counters have.
+    """
+
+    topic: str
+    slot: Annotated[int, msgspec.Meta(ge=0, le=2)]
+    published: Count = 0
+    sent: Count = 0
+    encoding: Annotated[int, msgspec.Meta(ge=0, lt=KEEP)] = 0
+    properties: bytes = b""
+    data: bytes | None = None
+    size: Count = 0
+    is_last: bool = False
+    uuid: UUID | None = None
+    name: str = ""
+    """The publisher of a stored value."""
+
+    def as_message(self, holder: Peer, shift: int) -> TopicMessage[Any]:
+        """Return the value without its data, to compare it with others. Raises ValueError if it is malformed."""
+        if self.properties:
+            read_properties(self.properties)
+        message = TopicMessage[Any](
+            self.topic,
+            b"?" if self.size else b"",
+            holder,
+            self.published,
+            self.sent + shift - self.published,
+            kept=True,
+            stored=self.slot > 0,
+            keep=self.slot < 2,
+            _publisher=None if self.uuid is None else Peer(self.uuid, self.name, ""),
+            _properties=self.properties,
+        )
+        return message if message.stored else as_kept(message)
+
+
+class HeldValues:
+    """Finds the changes to report to one watch."""
+
+    def __init__(self, pattern: TopicPattern, preview: Preview) -> None:
+        self._pattern = pattern
+        self._preview = preview
+        self._reported: dict[tuple[str, int], tuple[int, bool]] = {}
+        self._stored: dict[tuple[str, int], HeldValue] = {}
+        self._reading: asyncio.Task[None] | None = None
+        self._read_after = 0.0
+
+    def changes(
+        self,
+        topics: Sequence[Topic],
+        keepers: Sequence[ServedKeeper],
+        now: int,
+        loop: asyncio.AbstractEventLoop,
+    ) -> list[HeldValue]:
+        """Return what has changed since the last call. Stored values are read in the background, for the next one."""
+        is_idle = self._reading is None or self._reading.done()
+        if not keepers:
+            self._stored = {}
+        elif is_idle and time.monotonic() >= self._read_after:
+            self._reading = loop.create_task(
+                self._read([*keepers], now - time.time_ns()), name="stored values"
+            )
+
+        previous = self._reported
+        self._reported = {}
+        found = []
+        for topic in topics:
+            published = topic.kept[-1].at
+            version = published, published == topic.last[0]
+            self._reported[topic.name, 0] = version
+            if previous.pop((topic.name, 0), None) != version:
+                found.append(self._kept_value(topic))
+        for key, value in self._stored.items():
+            self._reported[key] = value.published, False
+            if previous.pop(key, None) != (value.published, False):
+                found.append(value)
+        return found + [HeldValue(*key) for key in previous]
+
+    def _kept_value(self, topic: Topic) -> HeldValue:
+        value = topic.kept[-1]
+        encoding, data, _, properties = split(*topic.content(value.frame))
+        is_last = value.at == topic.last[0]
+        preview = (None, len(data)) if is_last else self._preview(encoding, data)
+        return HeldValue(topic.name, 0, value.at, value.at, encoding, properties, *preview, is_last)
+
+    async def _read(self, keepers: Sequence[ServedKeeper], shift: int) -> None:
+        began = time.monotonic()
+        stored: dict[tuple[str, int], HeldValue] = {}
+        with contained("stored values for a traffic watch"), suppress(ResourceError):
+            for keeper in keepers:
+                async for page in keeper.find(self._pattern, 0):
+                    for row in page:
+                        value = self._stored_value(row, shift)
+                        known = stored.get((value.topic, value.slot))
+                        if known is None or known.sent < value.sent:
+                            stored[value.topic, value.slot] = value
+                    if len(stored) >= _MAX_STORED:
+                        break
+        self._stored = stored
+        self._read_after = time.monotonic() + _PAUSE_FACTOR * (time.monotonic() - began)
+
+    def _stored_value(self, row: StoredMessage, shift: int) -> HeldValue:
+        encoding, data, keep, properties = split(row.encoding, row.data)
+        times = max(1, row.published), max(0, row.sent + shift)
+        preview = self._preview(encoding, data)
+        return HeldValue(
+            row.topic, 1 if keep else 2, *times, encoding, properties, *preview, False, row.uuid, row.name
+        )

@@ -1,0 +1,286 @@
+"""One seed's scenario for `--state`: programs, keepers and MQTT brokers change a few topics while they come and go.
+
+Its invariant, *state*: once the mesh is quiet, new subscriptions, `get` and MQTT clients agree on the current value of
+each topic. So do running subscriptions, unless their value was deleted or has vanished with its publisher.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+import shutil
+import time
+from math import inf
+from pathlib import Path
+
+from covey.mesh.topics.current import DELETED
+from covey.mqtt.broker import ClientLimits
+from covey.mqtt.server import MqttServer
+from covey.mqtt.sessions.access import OpenAccess
+from covey.tools.commands.pub import confirmed_by, wait_for_subscribers
+
+from ..mqtt.site import PORT, Device, retained_at
+
+_SHARED = ("house/config", "house/mode")
+_ROUNDS = 3
+_STEPS = 12
+_QUIET_TIME = 30.0
+_PAUSES = (0.3, 0.3, 1.0, 6.0)
+"""Seconds between steps. Values that are closer together than clocks can tell have no order to agree on."""
+
+
+class Role:
+    """A program that runs on one host, again and again."""
+
+    def __init__(self, host, kind):
+        self.host = host
+        self.kind = kind
+        self.process = None
+        self.will = None
+        self.saved = None
+        """The topic, value and date that a program restores when it starts."""
+        self.devices = {}
+        self._path = None
+
+    def next_file(self, folder):
+        """Return a copy of the last run's database, on which a killed process still has its lock."""
+        path = folder / f"{self.host.name}-{len(self.host.processes)}.db"
+        for suffix in ("", "-wal"):
+            if self._path is not None and Path(f"{self._path}{suffix}").exists():
+                shutil.copy(f"{self._path}{suffix}", f"{path}{suffix}")
+        self._path = path
+        return path
+
+
+class StateScenario:
+    """Has the attributes of `Scenario` that the command line reads."""
+
+    departures_at = None
+
+    def __init__(self, world, timeline, folder):
+        self._world = world
+        self._timeline = timeline
+        self._folder = folder
+        self._random = random.Random(f"state {world.seed}")
+        lan = world.link()
+        counts = {"program": 3, "keeper": self._random.randint(0, 2), "broker": self._random.randint(1, 2)}
+        self._roles = [
+            Role(world.host(f"{kind}{number}", lan), kind)
+            for kind, count in counts.items()
+            for number in range(count)
+        ]
+        self._watcher, self._visitor = world.host("watcher", lan), world.host("visitor", lan)
+        self._clients = world.host("clients", lan).process()
+        self._has_offsets = self._random.random() < 0.3
+        for role in self._roles if self._has_offsets else ():
+            role.host.clock_offset = self._random.choice((0, -3600, 3600)) * (role.kind != "broker")
+        self.size = len(self._roles) + 2
+        self._description = ", ".join(f"{count} {kind}s" for kind, count in counts.items())
+        self._numbers = itertools.count()
+        self._times = {}
+        """When each value was published. Last words have no time while their author runs."""
+        self._forgotten_at = {}
+        self._outages = []
+
+    def __str__(self):
+        return f"state, {self._description}" + ", clock offsets" * self._has_offsets
+
+    async def play(self):
+        for role in self._roles:
+            await self._start(role)
+        watcher = await self._watcher.start_node()
+        running = [await _follow(watcher, latest=latest) for latest in (False, True)]
+        await asyncio.sleep(3)
+        steps = {
+            self._publish: 5,
+            self._use_device: 5,
+            self._forget: 1,
+            self._run_command: 2,
+            self._stop_or_start: 5,
+            self._cut_off: 2,
+        }
+        for _ in range(_ROUNDS):
+            for step in self._random.choices([*steps], [*steps.values()], k=_STEPS):
+                await step()
+                await asyncio.sleep(self._random.choice(_PAUSES))
+            await asyncio.gather(*self._outages)
+            for role in self._roles:
+                if role.process is None and self._random.random() < 0.7:
+                    await self._start(role)
+            await asyncio.sleep(_QUIET_TIME)
+            await self._check(running)
+            if self._timeline.violations:
+                return
+
+    # Steps
+
+    def _running(self, kind):
+        return [role for role in self._roles if role.kind == kind and role.process is not None]
+
+    def _new_value(self, word="value"):
+        return f"{word}-{next(self._numbers)}".encode()
+
+    def _note_published(self, who, topic, value):
+        self._times[value] = self._world.now
+        self._timeline.note(f"{who} publishes {value} on {topic}")
+
+    async def _start(self, role):
+        self._timeline.note(f"{role.host.name} starts")
+        process = role.process = await role.host.start_node(role.host.name)
+        node, path = process.node, role.next_file(self._folder)
+        if role.kind == "keeper":
+            await process.enter(process.call(node.keeper, "house/**", path))
+        elif role.kind == "broker":
+            server = await process.enter(
+                process.call(MqttServer, node, OpenAccess(), ClientLimits(), str(path))
+            )
+            await process.run(server.listen(role.host.address, PORT))
+        else:
+            if role.saved is not None and self._random.random() < 0.5:
+                topic, value, sent = role.saved
+                self._timeline.note(f"{role.host.name} restores {value}")
+                await process.run(node.keep(topic, value, sent=sent))
+            role.will = self._new_value("gone")
+            await process.run(node.last_words(f"house/{role.host.name}", role.will, always=True))
+
+    async def _publish(self):
+        if programs := self._running("program"):
+            role = self._random.choice(programs)
+            topic, value = self._random.choice((*_SHARED, f"house/{role.host.name}")), self._new_value()
+            self._note_published(role.host.name, topic, value)
+            role.saved = topic, value, role.process.call(time.time)
+            await role.process.run(role.process.node.publish(topic, value, keep=True))
+
+    async def _forget(self):
+        if programs := self._running("program"):
+            role, topic = self._random.choice(programs), self._random.choice(_SHARED)
+            self._timeline.note(f"{role.host.name} forgets {topic}")
+            self._forgotten_at[topic] = self._world.now
+            await role.process.run(role.process.node.forget(topic))
+
+    async def _use_device(self):
+        if not (brokers := self._running("broker")):
+            return
+        role = self._random.choice(brokers)
+        name, run = f"{role.host.name}-device", self._clients.run
+        status = f"house/{name}"
+        if name not in role.devices:
+            will = self._new_value("gone")
+            role.devices[name] = (
+                await run(Device.connect(role.process, name, will=(status, will, 1, True))),
+                will,
+            )
+        device, will = role.devices[name]
+        topic = self._random.choice((*_SHARED, status, status))
+        value = b"" if self._random.random() < 0.2 else self._new_value()
+        self._note_published(name, topic, value)
+        if not value:
+            self._forgotten_at[topic] = self._world.now
+        await run(device.publish(topic, value, retain=True))
+        if self._random.random() < 0.2:
+            await asyncio.sleep(0.3)
+            self._note_published(name, status, will)
+            await run(role.devices.pop(name)[0].abort())
+
+    async def _run_command(self):
+        """Do what `covey pub --retain` or `covey clear` does."""
+        process, topic = await self._visitor.start_node(), self._random.choice(_SHARED)
+        node, value = process.node, b"" if self._random.random() < 0.5 else self._new_value()
+
+        async def run():
+            await wait_for_subscribers(node, 2)
+            self._note_published("a command", topic, value)
+            await node.publish(topic, value, keep=True, properties=None if value else {DELETED: "1"})
+            self._timeline.note(f"confirmed by {await confirmed_by(node, topic, node.peers(), 2)}")
+
+        await process.run(run())
+        if not value:
+            self._forgotten_at[topic] = self._world.now
+        await process.exit()
+
+    async def _stop_or_start(self):
+        role = self._random.choice(self._roles)
+        if role.process is None:
+            await self._start(role)
+            return
+        how = self._random.choice(("exits", "is killed", "loses power"))
+        self._timeline.note(f"FAULT {role.host.name} {how}")
+        for will in [role.will, *(will for _, will in role.devices.values())]:
+            self._times[will] = self._world.now
+        process, role.process = role.process, None
+        if how == "exits":
+            await process.exit()
+        elif how == "is killed":
+            process.kill()
+        else:
+            role.host.crash()
+        for device, _ in role.devices.values():
+            await self._clients.run(device.abort())
+        role.devices = {}
+
+    async def _cut_off(self):
+        host = self._random.choice([self._watcher, *(role.host for role in self._roles)])
+        others = [other for other in self._world.hosts.values() if other not in (host, self._clients.host)]
+        seconds = self._random.choice((1, 8, 15))
+        self._timeline.note(f"FAULT {host.name} is cut off for {seconds} s")
+
+        async def cut():
+            with self._world.cut(host, others):
+                await asyncio.sleep(seconds)
+
+        self._outages.append(asyncio.create_task(cut()))
+
+    # The invariant
+
+    async def _check(self, running):
+        self._timeline.note("CHECK")
+        visitor = await self._visitor.start_node()
+        readers = {
+            f"a new subscription (latest={latest})": await _follow(visitor, latest=latest)
+            for latest in (False, True)
+        }
+        await asyncio.sleep(3)
+        current = {message.topic: message.data for message in await visitor.run(visitor.node.get("house/"))}
+        for role in self._running("broker"):
+            retained = await self._clients.run(retained_at(role.process))
+            readers[f"a client of {role.host.name}"] = {
+                message.topic: message.payload for message in retained
+            }
+        await visitor.exit()
+        self._timeline.note(f"current: {current}")
+        for reader, values in readers.items():
+            values = {topic: value for topic, value in values.items() if value}
+            for topic in sorted({*values, *current}):
+                if values.get(topic) != current.get(topic):
+                    self._fail(
+                        f"{reader} has {values.get(topic)} on {topic}, but `get` has {current.get(topic)}"
+                    )
+        for topic, value in current.items():
+            if value not in self._times:
+                self._fail(f"{value} is current on {topic}, but its author is alive")
+            for values in running:
+                self._check_running(topic, values.get(topic), value)
+
+    def _check_running(self, topic, value, current):
+        published = self._times.get(current, inf)
+        has_returned = self._forgotten_at.get(topic, -inf) >= published
+        has_vanished = self._times.get(value, -inf) >= published
+        if value != current and not (has_returned or has_vanished):
+            self._fail(f"a running subscription has {value} on {topic}, but `get` has {current}")
+
+    def _fail(self, detail):
+        self._timeline.violation("state", detail)
+
+
+async def _follow(process, **options):
+    """Return a dict that always has a subscription's last value of each topic."""
+    values = {}
+
+    async def subscribe():
+        process.node.subscribe("house/", **options).on_message(
+            lambda one: values.update({one.topic: one.data})
+        )
+
+    await process.run(subscribe())
+    return values

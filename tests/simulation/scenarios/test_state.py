@@ -1,0 +1,317 @@
+"""What docs/state.md promises to programs, commands and MQTT clients."""
+
+import asyncio
+import json
+import shutil
+import time
+
+import pytest
+
+from covey.mesh.topics.subscribing.traffic import overview
+from covey.mqtt.broker import ClientLimits
+from covey.mqtt.server import MqttServer
+from covey.mqtt.sessions.access import OpenAccess
+from covey.tools.commands import clear, pub
+from tests.simulation import simulated
+from tests.simulation.commands import run_command
+from tests.simulation.mqtt.site import PORT, Device, retained_at
+
+pytestmark = pytest.mark.integration
+TOPIC = "house/door"
+
+
+class House:
+    """Starts programs, each on the host with its name, and reads `TOPIC` in every way."""
+
+    def __init__(self, world, folder):
+        self.world, self.folder, self.lan = world, folder, world.link()
+        self.clients = self.host("clients").process()
+
+    def host(self, name):
+        return self.world.hosts.get(name) or self.world.host(name, self.lan)
+
+    async def node(self, name):
+        return await self.host(name).start_node(name)
+
+    async def keeper(self, name="keeper", **options):
+        process = await self.node(name)
+        await process.enter(
+            process.call(process.node.keeper, "house/**", self.folder / f"{name}.db", **options)
+        )
+        await asyncio.sleep(2)
+        return process
+
+    async def broker(self, name="broker", file=None):
+        process = await self.node(name)
+        path = str(self.folder / (file or name))
+        server = await process.enter(
+            process.call(MqttServer, process.node, OpenAccess(), ClientLimits(), path)
+        )
+        await process.run(server.listen(process.host.address, PORT))
+        await asyncio.sleep(2)
+        return process
+
+    async def broker_after_crash(self, name="broker"):
+        """The killed process still has its lock, so the new one gets a copy of the file."""
+        for suffix in ("", "-wal"):
+            shutil.copy(self.folder / f"{name}{suffix}", self.folder / f"{name}-again{suffix}")
+        return await self.broker(name, f"{name}-again")
+
+    async def publish(self, process, value, **options):
+        await process.run(process.node.publish(TOPIC, value, **options))
+        await asyncio.sleep(1)
+
+    async def device(self, broker, payload, *, retain=True, **options):
+        device = await self.clients.run(Device.connect(broker, "device", **options))
+        await self.clients.run(device.publish(TOPIC, payload, retain=retain))
+        await asyncio.sleep(1)
+        return device
+
+    async def command(self, module, *arguments):
+        return await run_command(self.host("shell"), module, TOPIC, *arguments, discover="beacon")
+
+    async def follow(self, **options):
+        process, received = await self.node("display"), []
+
+        async def subscribe():
+            process.node.subscribe(TOPIC, **options).on_message(received.append)
+
+        await process.run(subscribe())
+        await asyncio.sleep(2)
+        return received
+
+    async def get(self, **options):
+        process = await self.node("reader")
+        found = await process.run(process.node.get(TOPIC, **options))
+        await process.exit()
+        return data(found)
+
+    async def retained(self, broker):
+        return [message.payload for message in await self.clients.run(retained_at(broker, TOPIC))]
+
+
+def data(messages):
+    return [message.data for message in messages]
+
+
+@pytest.mark.parametrize("has_value", [False, True])
+@simulated
+async def test_an_event_is_stored_for_programs_but_never_retained(world, tmp_path, has_value):
+    house = House(world, tmp_path)
+    await house.keeper()
+    panel = await house.node("panel")
+    if has_value:
+        await house.publish(panel, b"closed", keep=True)
+    await house.publish(panel, b"open")
+    await panel.exit()
+    assert await house.retained(await house.broker()) == [b"closed"] * has_value
+    assert await house.get() == data(await house.follow()) == [b"open"]
+
+
+@pytest.mark.parametrize("retain", [False, True])
+@simulated
+async def test_a_keeper_retains_a_will_only_if_its_client_asked_for_that(world, tmp_path, retain):
+    house = House(world, tmp_path)
+    await house.keeper()
+    broker = await house.broker()
+    await house.device(broker, b"event", retain=False, will=(TOPIC, b"offline", 1, retain))
+    broker.kill()
+    await asyncio.sleep(10)
+    assert await house.retained(await house.broker("other")) == [b"offline"] * retain
+
+
+@pytest.mark.parametrize("downtime", [0, 20])
+@pytest.mark.parametrize("witness", ["keeper", "broker"])
+@simulated
+async def test_a_dead_device_stays_offline_when_its_broker_returns(world, tmp_path, witness, downtime):
+    house = House(world, tmp_path)
+    await getattr(house, witness)("witness")
+    broker = await house.broker()
+    received = await house.follow()
+    await house.device(broker, b"online", will=(TOPIC, b"offline", 1, True))
+    broker.host.crash()
+    await asyncio.sleep(downtime)
+    broker = await house.broker_after_crash()
+    await asyncio.sleep(15)
+    assert await house.retained(broker) == await house.get() == [b"offline"]
+    assert b"online" not in data(received)[data(received).index(b"offline") :]
+
+
+@simulated
+async def test_a_will_that_a_broker_has_taken_over_outlasts_a_restart_of_both(world, tmp_path):
+    house = House(world, tmp_path)
+    first, second = await house.broker(), await house.broker("second")
+    await house.device(first, b"online", will=(TOPIC, b"offline", 1, True))
+    first.kill()
+    await asyncio.sleep(10)
+    await second.exit()
+    brokers = await house.broker_after_crash(), await house.broker("second")
+    assert [await house.retained(broker) for broker in brokers] == [[b"offline"]] * 2
+
+
+@pytest.mark.parametrize("downtime", [0, 10])
+@pytest.mark.parametrize("latest", [False, True])
+@simulated
+async def test_a_restored_value_is_marked_as_kept_and_yields_to_later_last_words(
+    world, tmp_path, latest, downtime
+):
+    house = House(world, tmp_path)
+    await house.keeper()
+    received = await house.follow(latest=latest)
+    first = await house.node("panel")
+    await first.run(first.node.last_words(TOPIC, b"offline"))
+    await house.publish(first, b"online", keep=True)
+    saved_at = first.call(time.time)
+    first.host.crash()
+    await asyncio.sleep(downtime)
+    second = await house.node("panel")
+    await second.run(second.node.keep(TOPIC, b"restored", sent=saved_at))
+    await asyncio.sleep(15)
+    assert received[-1].data == b"offline"
+    assert await house.get() == [b"restored", b"offline"]
+    for message in received:
+        assert message.data != b"restored" or (message.kept and abs(message.sent - saved_at) < 0.01)
+
+
+@simulated
+async def test_a_value_that_is_restored_from_the_future_retains_its_date_and_ranks_lowest(world, tmp_path):
+    house = House(world, tmp_path)
+    first, second = await house.node("first"), await house.node("second")
+    await house.publish(first, b"real", keep=True)
+    date = second.call(time.time) + 3600
+    await second.run(second.node.keep(TOPIC, b"future", sent=date))
+    await asyncio.sleep(1)
+    future, real = await first.run(first.node.get(TOPIC))
+    assert (future.data, real.data) == (b"future", b"real")
+    assert abs(future.sent - date) < 0.01
+
+
+@pytest.mark.parametrize("commit_interval", [0, 60])
+@pytest.mark.parametrize("publishes_again", [False, True])
+@simulated
+async def test_forget_does_not_bring_back_an_earlier_runs_value(
+    world, tmp_path, publishes_again, commit_interval
+):
+    house = House(world, tmp_path)
+    await house.keeper(commit_interval=commit_interval)
+    for name in ("other", "panel"):
+        process = await house.node(name)
+        await house.publish(process, name.encode(), keep=True)
+        await process.exit()
+    panel = await house.node("panel")
+    await asyncio.sleep(2)
+    if publishes_again:
+        await house.publish(panel, b"again", keep=True)
+    await panel.run(panel.node.forget(TOPIC))
+    await asyncio.sleep(2 + commit_interval)
+    assert await house.get() == [b"other"]
+    assert await house.get(since=1) == [b"other", b"panel"]
+
+
+@pytest.mark.parametrize("by", ["command", "client"])
+@pytest.mark.parametrize("away", ["nobody", "a keeper", "a broker"])
+@simulated
+async def test_a_deletion_outlasts_restarts_and_leaves_the_history(world, tmp_path, by, away):
+    house = House(world, tmp_path)
+    running = {"a keeper": await house.keeper("spare"), "a broker": await house.broker("second")}
+    keeper, broker = await house.keeper(), await house.broker()
+    assert await house.command(pub, "old", "--retain") == 0
+    await house.device(running["a broker"], b"new")
+    if away in running:
+        await running.pop(away).exit()
+    if by == "command":
+        assert await house.command(clear) == 0
+    else:
+        await house.device(broker, b"")
+    assert await house.get() == await house.retained(broker) == []
+    for process in (*running.values(), broker):
+        await process.exit()
+    await house.keeper("spare")
+    await keeper.exit()
+    second = await house.broker("second")
+    assert await house.get() == await house.retained(second) == data(await house.follow()) == []
+    assert {*await house.get(since=1)} == {b"old", b"new"}
+
+
+@simulated
+async def test_a_keeper_that_was_away_learns_of_a_deletion_from_a_broker(world, tmp_path):
+    house = House(world, tmp_path)
+    keeper, broker = await house.keeper(), await house.broker()
+    assert await house.command(pub, "old", "--retain") == 0
+    await keeper.exit()
+    assert await house.command(clear) == 0
+    broker.kill()
+    broker = await house.broker_after_crash()
+    await house.keeper()
+    await broker.exit()
+    assert await house.get() == []
+
+
+@simulated
+async def test_a_deletion_spares_the_value_of_a_running_program(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    broker, panel = await house.broker(), await house.node("panel")
+    await house.publish(panel, b"closed", keep=True)
+    assert await house.command(clear) == 0
+    assert await house.get() == await house.retained(broker) == data(await house.follow()) == [b"closed"]
+    await panel.exit()
+    assert await house.get() == await house.retained(broker) == []
+
+
+@simulated
+async def test_the_commands_fail_unless_somebody_stores_their_message(world, tmp_path, capsys):
+    house = House(world, tmp_path)
+    await house.follow()
+    assert [await house.command(clear), await house.command(pub, "1", "--retain")] == [1, 1]
+    await house.broker()
+    assert [await house.command(clear), await house.command(pub, "1", "--retain")] == [0, 1]
+    assert "no keeper has stored" in capsys.readouterr().err
+    keeper = await house.keeper(commit_interval=600)
+    for value in "12":
+        assert await house.command(pub, value, "--retain", "--json") == 0
+        assert json.loads(capsys.readouterr().out)["stored_by"] == ["keeper"]
+    assert data(await keeper.run(keeper.node.get(TOPIC))) == [b"2"]
+
+
+@simulated
+async def test_last_words_that_prove_false_do_not_hide_another_nodes_value(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    received = await house.follow(latest=True)
+    guard = await house.node("guard")
+    await guard.run(guard.node.last_words(TOPIC, b"unguarded"))
+    assert await house.command(pub, "closed", "--retain") == 0
+    await asyncio.sleep(3)
+    with world.drop(lambda packet, host: guard.host in (packet.sender, host)):
+        await asyncio.sleep(15)
+    await asyncio.sleep(20)
+    assert data(received) == [b"closed", b"unguarded", b"closed"]
+    assert await house.get() == [b"closed"]
+
+
+@simulated
+async def test_the_overview_ends_each_topic_with_its_current_value(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    top, first, second = [await house.node(name) for name in ("top", "z", "a")]
+    watch = await top.enter(top.call(top.node.traffic, "house/"))
+
+    async def rows():
+        await asyncio.sleep(4)
+        return [(row.last.data, row.held) for row in top.call(overview, watch)]
+
+    await house.publish(first, b"1", keep=True)
+    await house.publish(second, b"2", keep=True)
+    running = [(b"1", ""), (b"2", "")]
+    assert await rows() == running
+    assert await house.command(pub, "6") == 0
+    assert await rows() == [*running[::-1], (b"6", "stored")]
+    await first.exit()
+    await second.exit()
+    assert await house.command(clear) == 0
+    assert await rows() == []
+    restored = await house.node("restored")
+    await restored.run(restored.node.keep(TOPIC, b"7"))
+    assert await rows() == [(b"7", "kept")]
+    assert 3 < top.call(time.time) - top.call(overview, watch)[0].published < 5
