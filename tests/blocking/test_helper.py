@@ -34,6 +34,7 @@ class Wire:
         self.loop = loop
         self.near, self.far = socket.socketpair()
         self.near.setblocking(False)
+        self.far.setblocking(False)
         with loop:
             loop.add_reader(self.near, lambda: on_byte(self.near.recv(1)))
             loop.hand_to_helper()
@@ -84,6 +85,27 @@ def test_a_timer_that_a_polling_thread_has_set_runs_without_it(loop):
             wire.send(b"a")
             loop.run_pending()
         assert happened.get(timeout=60) == "timer"
+
+
+@needs_helper
+def test_a_callback_that_arrives_in_the_last_iteration_of_a_wait_runs(loop):
+    """Its wake-up byte is read together with an earlier one, so the loop's descriptor does not show it."""
+    happened, steps = SimpleQueue(), []
+
+    def on_byte(_):
+        steps.append("read")
+        loop.call_soon_threadsafe(happened.put, "callback")
+
+    def is_done():
+        if loop.has_waiter and not steps:
+            steps.append("sent")
+            wire.send(b"a")
+            loop.call_soon_threadsafe(int)
+        return "read" in steps
+
+    with Wire(loop, on_byte) as wire:
+        assert loop.wait(is_done, 60)
+        assert happened.get(timeout=60) == "callback"
 
 
 @needs_helper

@@ -119,6 +119,8 @@ class Loop(NativeLoop):
         self._should_close = False
         self._selecting = Selector(self._select)
         super().__init__(self._selecting)
+        self._own_descriptors = {*self._selecting.get_map()}
+        """Those by which asyncio wakes the loop for `call_soon_threadsafe`."""
         self.descriptor: int = self._selecting.fileno() if hasattr(self._selecting, "fileno") else -1
         self.set_debug(False)  # asyncio's debug mode allows only one thread.
         self._is_initialized = True
@@ -174,9 +176,7 @@ class Loop(NativeLoop):
             if self._followers:
                 self._wake_done()
             if self._leader:
-                # A descriptor such as epoll's applies changes at once. Otherwise, the leader must wait anew.
-                is_unaffected = self.due and self.descriptor >= 0 and self._is_done and not self._is_done()
-                if not is_unaffected:
+                if self._must_wake_leader():
                     self.wake()
             elif can_wait and not self.pollers:
                 self.waits += 1
@@ -186,6 +186,12 @@ class Loop(NativeLoop):
                 self.run_pending()
         finally:
             self.lock.__exit__()
+
+    def _must_wake_leader(self) -> bool:
+        if self.due == 0.0 or self._is_done is None:
+            return True
+        # Only a selector with a descriptor, such as epoll, applies changes to a wait that has begun.
+        return self.descriptor < 0 or bool(self._is_done())
 
     def run_pending(self) -> None:
         """Run all callbacks that are due, unless another thread is doing so."""
@@ -520,7 +526,7 @@ class Loop(NativeLoop):
         outer = _suspend_outer_loop()
         self._leader = _get_ident()
         try:
-            self.run_forever()  # This stops after the first events, which usually end the wait.
+            self.run_forever()  # This stops after the first event, which usually ends the wait.
             if is_done is not None and not (self.due and is_done()):
                 self._is_first_wait = False
                 self.run_forever()
@@ -599,8 +605,10 @@ class Loop(NativeLoop):
             timeout = None if left == _NEVER else left
         changes = self._selecting.changes
         ready = self.lock.wait(select, timeout)
-        if self._is_first_wait:
-            self.stop()  # asyncio still handles the events, and a whole iteration is saved.
+        # asyncio still handles an event after `stop`, which saves an iteration. A wake-up needs that iteration, because
+        # reading it may also consume the wake-up of a callback that comes too late for this one.
+        if self._is_first_wait and len(ready) == 1 and ready[0][0].fd not in self._own_descriptors:
+            self.stop()
         if self._selecting.changes == changes:
             return ready
         # Another thread may have unregistered a descriptor meanwhile, and registered it again. asyncio would see the
@@ -615,6 +623,8 @@ class Loop(NativeLoop):
         is_idle = not ready and timeout != 0
         if is_idle or self._iterations >= self._max_iterations or self.lock.is_contended:
             self.stop()
+            if ready:  # Handling them may leave callbacks for which no descriptor is ready.
+                self.due = 0.0
         return ready
 
 
