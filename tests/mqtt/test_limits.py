@@ -35,7 +35,7 @@ from covey.mqtt.protocol.requests import Options
 from covey.mqtt.sessions import accounting, admission, router, session, sessions
 from covey.mqtt.sessions.access import Guest, SecretPasswords, password_of
 from covey.mqtt.sessions.accounting import Accounts
-from covey.mqtt.sessions.session import ClientSession, Route, Subscription
+from covey.mqtt.sessions.session import ClientRoute, ClientSession, Subscription
 from tests.waiting import until
 
 NAMES = {
@@ -87,7 +87,7 @@ def test_a_full_table_takes_no_more_memory_than_its_limit(monkeypatch, table, na
             elif table == "routes":
                 index.route(batch)
             elif table == "queue":
-                client.deliver(batch, Route(client, 1, False, False, ()))
+                client.deliver(batch, ClientRoute(client, 1, False, False, ()))
         return store, index, client
 
     assert memory_of(fill) < 1.1 * LIMIT
@@ -128,7 +128,7 @@ def test_every_message_is_sent_or_counted_and_its_memory_is_released(monkeypatch
         if rng.random() < 0.5:
             payloads = [bytes(rng.choice([0, 10, 1000])) for _ in range(rng.choice([1, 1, 8]))]
             offered += len(payloads)
-            route = Route(client, 2, False, False, ())
+            route = ClientRoute(client, 2, False, False, ())
             client.deliver(Batch("t", payloads, rng.randrange(3)), route, is_replay=rng.random() < 0.1)
         elif rng.random() < 0.2:
             client.outlet.is_congested ^= True

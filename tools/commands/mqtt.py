@@ -215,7 +215,7 @@ def _run_broker(options: MeshOptions, given: dict[str, Any]) -> None:
 
 def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
     try:
-        from covey.mqtt.bridge import Bridge, BrokerAddress, Route
+        from covey.mqtt.bridge import Bridge, BridgeRoute, BrokerAddress
     except ModuleNotFoundError:
         raise OptionError("broker", "needs paho-mqtt: pip install 'covey[mqtt]'") from None
     from covey.mqtt.tls import client_context
@@ -230,7 +230,7 @@ def _run_bridge(options: MeshOptions, given: dict[str, Any]) -> None:
         _warn(["certificate"], "has no effect: only a --broker that begins with mqtts:// is encrypted")
         if not address.password:
             _warn(["plain"], "has no effect: there is no password to send")
-    route = Route(address, given["inward"] or ("#",), given["outward"] or ("",), exact=given["exact"])
+    route = BridgeRoute(address, given["inward"] or ("#",), given["outward"] or ("",), exact=given["exact"])
     is_private = address.is_encrypted or route.is_local
     if address.password and not is_private and not given["plain"]:
         raise click.UsageError(

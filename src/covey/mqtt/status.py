@@ -9,7 +9,7 @@ from importlib.metadata import version
 from .exchange.exchange import Exchange
 from .protocol.filters import STATUS, matches
 from .protocol.messages import Batch
-from .sessions.session import Route, Subscription
+from .sessions.session import ClientRoute, Subscription
 from .sessions.sessions import Sessions
 
 _VERSION = f"covey version {version('covey')}"
@@ -56,7 +56,7 @@ class StatusTopics:
         """Send the current values of the matching topics to a new subscription."""
         for batch in self._batches():
             if matches(subscription.filter, batch.topic):
-                subscription.session.deliver(batch, Route.of([subscription]), is_replay=True)
+                subscription.session.deliver(batch, ClientRoute.of([subscription]), is_replay=True)
 
     async def run(self) -> None:
         """Publish periodically, until cancelled."""

@@ -16,7 +16,7 @@ from paho.mqtt.properties import Properties
 
 import covey
 from covey.errors import OptionError
-from covey.mqtt.bridge import Bridge, BrokerAddress, Route, session
+from covey.mqtt.bridge import Bridge, BridgeRoute, BrokerAddress, session
 from covey.mqtt.bridge import bridge as bridge_module
 from covey.mqtt.bridge.client import close_paho
 from covey.mqtt.tls import client_context, own_certificate
@@ -130,7 +130,7 @@ async def bridges(loopback):
         async def start(
             address, inward=("#",), outward=("",), *, node=None, wait=True, exact=False, **options
         ):
-            route = await asyncio.to_thread(Route, address, inward, outward, exact=exact)
+            route = await asyncio.to_thread(BridgeRoute, address, inward, outward, exact=exact)
             own = await stack.enter_async_context(AsyncExitStack())
             member = covey.Node("bridge", interface=loopback, headers=route.headers, **node or {})
             await own.enter_async_context(member)
@@ -471,7 +471,7 @@ def test_addresses_are_parsed():
 @pytest.mark.parametrize("name", ["a/#/b", "a+", "", "a\0"])
 def test_an_invalid_filter_is_refused_at_the_start(name):
     with pytest.raises(OptionError, match="'in'"):
-        Route(BrokerAddress("127.0.0.1", 1883), [name], [""])
+        BridgeRoute(BrokerAddress("127.0.0.1", 1883), [name], [""])
 
 
 async def test_a_bridge_stops_although_its_broker_no_longer_reads(bridges, robot, monkeypatch):
@@ -514,7 +514,7 @@ async def test_a_retained_message_stays_while_any_broker_of_the_mesh_has_it(
 
 async def test_a_broker_of_the_same_mesh_is_refused(serve, loopback):
     port, _ = await serve()
-    route = await asyncio.to_thread(Route, BrokerAddress("127.0.0.1", port), ["#"], [""])
+    route = await asyncio.to_thread(BridgeRoute, BrokerAddress("127.0.0.1", port), ["#"], [""])
     async with covey.Node("bridge", interface=loopback, headers=route.headers) as node:
         with pytest.raises(OptionError, match="is a member of this mesh"):
             await (await asyncio.to_thread(Bridge, node, route)).run()

@@ -2,6 +2,6 @@
 
 from .address import BrokerAddress
 from .bridge import Bridge
-from .route import HEADER, Route
+from .route import HEADER, BridgeRoute
 
-__all__ = ["HEADER", "Bridge", "BrokerAddress", "Route"]
+__all__ = ["HEADER", "Bridge", "BrokerAddress", "BridgeRoute"]

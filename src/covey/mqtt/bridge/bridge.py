@@ -19,7 +19,7 @@ from covey.unexpected import contained, run_until_one_ends
 from .client import BrokerClient
 from .kept import MAX_BYTES
 from .losses import LossLog
-from .route import Route, digest, machine_id
+from .route import BridgeRoute, digest, machine_id
 from .session import BridgeState, Session, is_mqtt_topic, marks_of
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ class Bridge:
     def __init__(
         self,
         node: Node,
-        route: Route,
+        route: BridgeRoute,
         *,
         tls: ssl.SSLContext | None = None,
         client_id: str = "",

@@ -58,7 +58,7 @@ class _Identity(Value):
         return self.port == other.port and not set(self.names).isdisjoint(other.names)
 
 
-class Route:
+class BridgeRoute:
     """A broker, and the topics that pass in each direction. Creating one resolves the broker's name, which blocks.
 
     Args:

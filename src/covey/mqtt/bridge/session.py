@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
 
     from .losses import LossLog
-    from .route import Route
+    from .route import BridgeRoute
 
 _log = logging.getLogger(__name__)
 _QUIET_TIME = 0.2
@@ -72,7 +72,7 @@ class BridgeState:
         suspects: how often a connection ended after a retained message, keyed by the hash of its topic and payload.
     """
 
-    def __init__(self, node: Node, route: Route, site: str, losses: LossLog) -> None:
+    def __init__(self, node: Node, route: BridgeRoute, site: str, losses: LossLog) -> None:
         self.node = node
         self.route = route
         self.site = site

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from covey.mesh.peer import Peer
     from covey.mesh.topics.message import TopicMessage
 
-    from .route import Route
+    from .route import BridgeRoute
 
 FAILOVER_TIME = 10.0
 """Seconds for which the other brokers may lag behind the bridge in noticing that a broker is gone."""
@@ -39,7 +39,7 @@ class Successors:
         brokers: the members that are or were brokers.
     """
 
-    def __init__(self, node: Node, route: Route) -> None:
+    def __init__(self, node: Node, route: BridgeRoute) -> None:
         self.pending: dict[str, float] = {}
         self._node = node
         self._route = route

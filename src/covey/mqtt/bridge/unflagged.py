@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
     from covey.mesh.topics.pattern import TopicPattern
 
-    from .route import Route
+    from .route import BridgeRoute
 
 _MAX_NODES = 10_000
 _MAX_TOPICS = 100_000
@@ -25,7 +25,7 @@ _LOOKUP_INTERVAL = 1.0
 class UnflaggedValues:
     """Asks the mesh once for each topic whether it is kept, unless its publisher is known to set the flag."""
 
-    def __init__(self, node: Node, route: Route) -> None:
+    def __init__(self, node: Node, route: BridgeRoute) -> None:
         self._node = node
         self._route = route
         self._flagging: BoundedTable[UUID, None] = BoundedTable(_MAX_NODES)

@@ -34,7 +34,7 @@ from ..protocol.packets import PacketRefused
 from ..protocol.requests import NEVER_RETAINED, FilterRequest
 from ..sessions.access import Guest
 from ..sessions.accounting import Accounts
-from ..sessions.session import ClientSession, Pending, Route, session_key
+from ..sessions.session import ClientRoute, ClientSession, Pending, session_key
 from ..sessions.sessions import Sessions
 from . import wire
 from .brokers import OtherBroker
@@ -63,7 +63,7 @@ class _MovedSession(ClientSession):
         super().__init__(session.client, session.guest, accounts)
         self._stalled = stalled
 
-    def deliver(self, batch: Batch, route: Route, *, is_replay: bool = False) -> None:
+    def deliver(self, batch: Batch, route: ClientRoute, *, is_replay: bool = False) -> None:
         if batch.origin is None or is_replay:
             return
         publisher, _ = batch.origin

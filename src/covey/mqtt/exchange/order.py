@@ -14,7 +14,7 @@ from typing import Generic, NamedTuple, TypeVar
 from uuid import UUID
 
 from ..protocol.messages import Batch
-from ..sessions.session import ClientSession, Route
+from ..sessions.session import ClientRoute, ClientSession
 
 _MAX_HELD_BYTES = 128 << 20
 """Beyond this, the held messages are delivered ahead of their turn. Each counts once for every client."""
@@ -27,7 +27,7 @@ class _Held(NamedTuple):
     serial: int
     """Keeps messages with equal timestamps in order of arrival."""
     batch: Batch
-    route: Route
+    route: ClientRoute
 
 
 class ClientOrder(Generic[Cover]):
@@ -66,7 +66,7 @@ class ClientOrder(Generic[Cover]):
             self.behind.pop(publisher, None)
         self.deliver_due()
 
-    def deliver(self, publisher: UUID, published: int, batch: Batch, route: Route) -> None:
+    def deliver(self, publisher: UUID, published: int, batch: Batch, route: ClientRoute) -> None:
         """Deliver a message, or hold it back until `deliver_due` if an earlier one may still come for its client."""
         key = publisher, route.session
         # A message must not overtake those that are held, even if its client no longer waits for a cover.

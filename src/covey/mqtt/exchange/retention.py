@@ -32,7 +32,7 @@ from ..protocol.packets import QUOTA, PacketRefused
 from ..protocol.properties import batch_from_mesh, is_well_formed
 from ..sessions.accounting import MAX_SESSIONS, Accounts
 from ..sessions.router import Router
-from ..sessions.session import Route, Subscription, session_tag
+from ..sessions.session import ClientRoute, Subscription, session_tag
 from .mesh import MeshLink
 from .retained import HALF_TICK, Dating, RestoredMessage, RetainedMessage, RetainedMessages
 from .statements import LastWill, Retained
@@ -582,7 +582,7 @@ class Retention:
 
     def replay(self, subscription: Subscription) -> None:
         """Send the matching retained messages to a new subscription, except where it has a newer value already."""
-        route = Route.of([subscription])
+        route = ClientRoute.of([subscription])
         for message in self.messages.within(subscription.filter):
             seen = self._seen.get(hash(message.batch.topic))
             if seen is not None:

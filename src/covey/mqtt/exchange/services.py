@@ -41,7 +41,7 @@ from ..protocol.packets import (
 from ..protocol.properties import call_properties, decode_properties, encode_call_properties
 from ..sessions.gate import called_service
 from ..sessions.router import Router
-from ..sessions.session import ClientSession, Route, Subscription
+from ..sessions.session import ClientRoute, ClientSession, Subscription
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
@@ -325,7 +325,7 @@ class Services:
         request = Batch(f"{SERVE}{service}/{label}", [data], 1, properties=encode_call_properties(properties))
         request.expires = deadline(min(timeout, NEVER))
         try:
-            session.deliver(request, Route.of([provider]))
+            session.deliver(request, ClientRoute.of([provider]))
             self._write()
             async with timers.timeout(min(timeout, NEVER)):
                 encoding, answered = _content_of(await answer, "bytes")

@@ -12,7 +12,7 @@ from ..protocol.filters import LevelTree, size_of_levels
 from ..protocol.messages import Batch, text_size
 from ..protocol.packets import QUOTA, PacketRefused
 from .accounting import Accounts
-from .session import ClientSession, Route, Subscription
+from .session import ClientRoute, ClientSession, Subscription
 
 MAX_SESSION_BYTES = 192 << 20
 """Memory limit for the subscriptions of one client: enough for about 120,000 filters of three levels."""
@@ -33,9 +33,9 @@ Groups = dict[tuple[str, str], list[Patterns]]
 
 
 class _Routes(NamedTuple):
-    direct: list[Route]
+    direct: list[ClientRoute]
     """Sessions that get every message."""
-    shared: dict[tuple[str, str], list[Route]]
+    shared: dict[tuple[str, str], list[ClientRoute]]
     """The member sessions for each group and filter; only one of them gets each message."""
 
 
@@ -46,12 +46,12 @@ class _Group:
         tag: a short name for it, which is the same at all brokers.
     """
 
-    __slots__ = ("members", "tag", "turn")
+    __slots__ = ("delivered", "members", "tag")
 
     def __init__(self, group: str, name: str) -> None:
         self.members: set[ClientSession] = set()
         self.tag = format(zlib.crc32(f"{group}/{name}".encode()), "08x")
-        self.turn = 0
+        self.delivered = 0
 
 
 class Router:
@@ -168,7 +168,7 @@ class Router:
         if batch.holders:
             batch.clear_cache()
 
-    def deliveries(self, batch: Batch) -> Iterator[tuple[Batch, Route]]:
+    def deliveries(self, batch: Batch) -> Iterator[tuple[Batch, ClientRoute]]:
         """Yield the routes of new messages, each with the messages that take it."""
         direct, shared = self._cache.get(batch.topic) or self._routes(batch.topic)
         for route in direct:
@@ -183,7 +183,7 @@ class Router:
         by_filter = self._tree.matching(batch.topic)
         matching = [subscribers[unshared] for subscribers in by_filter if unshared in subscribers]
         if matching:
-            session.deliver(batch, Route.of(matching))
+            session.deliver(batch, ClientRoute.of(matching))
 
     def replay(self, batch: Batch, made_after: float) -> bool:
         """Deliver a retained value to new subscriptions; return whether its topic has any subscribers.
@@ -202,13 +202,13 @@ class Router:
                 if subscriber.wants_retained:
                     by_session.setdefault(subscriber.session, []).append(subscriber)
         for session, matching in by_session.items():
-            session.deliver(batch, Route.of(matching), is_replay=True)
+            session.deliver(batch, ClientRoute.of(matching), is_replay=True)
         batch.clear_cache()
         return has_subscribers
 
     def _share(
-        self, key: tuple[str, str], routes: list[Route], batch: Batch
-    ) -> Iterator[tuple[Batch, Route]]:
+        self, key: tuple[str, str], routes: list[ClientRoute], batch: Batch
+    ) -> Iterator[tuple[Batch, ClientRoute]]:
         """Distribute messages round-robin within a group; to offline members only if none is connected."""
         group = self._groups.get(key)
         if group is None:  # An earlier delivery has ended its last member's connection.
@@ -221,8 +221,8 @@ class Router:
         batch.served += (group.tag,)
         candidates = connected or routes
         for payload in batch.payloads:
-            group.turn += 1
-            route = candidates[group.turn % len(candidates)]
+            group.delivered += 1
+            route = candidates[group.delivered % len(candidates)]
             yield batch.with_payloads([payload]), route
 
     def _routes(self, topic: str) -> _Routes:
@@ -238,8 +238,10 @@ class Router:
                 if not group:
                     by_session.setdefault(session, []).append(subscription)
                 elif session.accepts(topic):  # A member that may not read the message must not be picked.
-                    found.shared.setdefault((group, subscription.filter), []).append(Route.of([subscription]))
-        found.direct.extend(map(Route.of, by_session.values()))
+                    found.shared.setdefault((group, subscription.filter), []).append(
+                        ClientRoute.of([subscription])
+                    )
+        found.direct.extend(map(ClientRoute.of, by_session.values()))
         if len(topic) > _MAX_CACHED_TOPIC:
             return found
         if self._cache_bytes > _CACHE_BYTES:

@@ -1,7 +1,7 @@
 """The session of an MQTT client: its subscriptions, and its outgoing messages. No I/O.
 
-Every message to a client enters through `ClientSession.deliver`, which checks the permission, and needs a `Route`,
-which is made from the subscriptions that match the topic.
+Every message to a client enters through `ClientSession.deliver`, which checks the permission, and needs a
+`ClientRoute`, which is made from the subscriptions that match the topic.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class Subscription:
         self.memory = 0
 
 
-class Route(NamedTuple):
+class ClientRoute(NamedTuple):
     """The combined options of a session's matching subscriptions, so that the client gets a single copy."""
 
     session: ClientSession
@@ -99,7 +99,7 @@ class Route(NamedTuple):
     ids: tuple[int, ...]
 
     @classmethod
-    def of(cls, matching: Sequence[Subscription]) -> Route:
+    def of(cls, matching: Sequence[Subscription]) -> ClientRoute:
         """Combine subscriptions of one session."""
         # The copy must satisfy each of them: it has the highest QoS, and is left out only if all have No Local.
         qos = 0
@@ -256,7 +256,7 @@ class ClientSession:
 
     # -- the gate
 
-    def deliver(self, batch: Batch, route: Route, *, is_replay: bool = False) -> None:
+    def deliver(self, batch: Batch, route: ClientRoute, *, is_replay: bool = False) -> None:
         """Send messages if the client may read them, or queue them until it can take them.
 
         Args:
