@@ -134,6 +134,7 @@ async def test_commands_that_ask_a_peer(shell, node):
     await shell.check("call", f"upper hello {mesh}")
     await shell.check("call", f"upper hello --all {mesh}", kind="call --all")
     await shell.check("call", f"nothing {MESH} --wait 0.1", status=1, kind="call that fails")
+    await shell.check("clear", f"light/hall {MESH} --wait 0.1", status=1)
     await shell.check("map", f"upper {MESH}", text="hello\n")
     await shell.check("find", f"web {mesh}")
     while not (peers := await shell.run(f"peers --json {MESH}")):

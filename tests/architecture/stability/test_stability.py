@@ -38,6 +38,18 @@ def test_only_documented_names_are_promised() -> None:
     assert PROMISED["names"].keys() - listing.documented_names().keys() == set()
 
 
+@imports_every_name
+def test_everything_documented_is_promised() -> None:
+    advice = "Run `python -m tests.architecture.stability.listing` to record what is new."
+    assert listing.with_new_entries(PROMISED) == PROMISED, advice
+
+
+def test_every_command_with_json_has_promised_fields() -> None:
+    fields = json.loads((HERE / "json_fields.json").read_text("utf-8"))
+    with_json = {line for line, options in listing.commands().items() if "--json" in options.split()}
+    assert with_json - {f"covey {kind}" for kind in fields} == set()
+
+
 def test_blocking_programs_find_the_same_names() -> None:
     exported = [name.split(".")[1] for name in PROMISED["names"] if name.count(".") == 1]
     assert [name for name in exported if not hasattr(covey.blocking, name)] == []
