@@ -11,6 +11,8 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Literal, TypeAlias, TypedDict, get_args
 from uuid import UUID
 
+from msgspec import field
+
 from covey.discovery.sighting import new_uuid
 from covey.durations import check_duration
 from covey.errors import MessageTooLarge, OptionError
@@ -61,8 +63,10 @@ _MAX_MESH_BYTES = 4096
 _MAX_SEALED_GROUP_BYTES = MAX_STRING - len(SEALED_GROUP_PREFIX)
 
 SMALL_MESH = 16
-"""Up to this many nodes, subscribers connect to all publishers, so that no first message waits for a connection."""
+"""Up to this many publishers, subscribers connect to all of them, so that no first message waits for a connection."""
 DEFAULT_MESH = "covey"
+USES_CURSORS = os.environ.get("COVEY_TEST_TOPIC_CORE") == "cursors"
+"""The private switch for the delivery core in `topics/log`."""
 TEST_PORT = "COVEY_TEST_PORT"
 """The environment variable with the beacon port that `covey.testing` uses to isolate nodes."""
 
@@ -165,7 +169,9 @@ class NodeConfig(Value):
     test_port: int = 0
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
     small_mesh: int = SMALL_MESH
-    """In a mesh of up to this many nodes, this one subscribes at every publisher without asking. Only tests set it."""
+    """With up to this many publishers, this node subscribes at all of them without asking. Only tests set it."""
+    has_cursors: bool = field(default_factory=lambda: USES_CURSORS)
+    """Whether topics use the delivery core in `topics/log`. Only tests set it."""
 
     @property
     def has_long_term_keys(self) -> bool:

@@ -59,7 +59,7 @@ def holders_of(node: Node) -> list[Holder]:
 async def confirm_kept(node: Node, topic: str, peers: Collection[UUID], timeout: float) -> list[UUID]:
     """Return those among some peers whose keeper or broker now holds what this node keeps on a topic."""
     topics = node._running.topics
-    published = topics.publisher.table.topic(topic).kept[-1].at
+    published = topics.publication.kept_at(topic)
     return await topics.confirmations.ask(topic, published, peers, timeout)
 
 

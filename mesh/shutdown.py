@@ -100,13 +100,13 @@ class Shutdown:
             return
         topics = connections.topics
         has_published = topics.counters().published > 0
-        is_reliable = topics.publisher.table.has_reliable
-        lost_before = topics.publisher.lost_receivers
+        is_reliable = topics.publication.table.has_reliable
+        lost_before = topics.publication.lost_receivers
 
         if not self._is_cancelled:
             started_at = self._loop.time()
             if has_published:
-                topics.publisher.table.recent.hold()
+                topics.publication.hold_recent()
                 await self.wait_for_subscribers(connections, discovery, is_reliable=is_reliable)
             await _wait_for_distant_peers(connections, started_at)
             closing = timeouts.CLOSING.at(_slowest(connections, connections.table.peers))
@@ -132,7 +132,7 @@ class Shutdown:
             if not self._is_cancelled:
                 started_at = self._loop.time()
                 await topics.drain()
-                if lost := topics.publisher.lost_receivers - lost_before:
+                if lost := topics.publication.lost_receivers - lost_before:
                     _log.warning("subscribers that have not confirmed the messages with wait=True: %d", lost)
                 self._deadline += self._loop.time() - started_at
         finally:
@@ -166,14 +166,14 @@ class Shutdown:
             await connections.arrivals.wait()
         # Peers that enter later were not running when the messages were published.
         peers = {uuid for uuid in table.peers if is_reliable or _is_distant(connections, uuid)}
-        invitations = connections.topics.publisher.invitations.pending
-        peers.update(invitations)
+        publication = connections.topics.publication
+        peers.update(publication.invited())
         # A subscriber that computes for a second is evasive. With a connection, its kernel would take the messages.
-        counted = {uuid for uuid, invitation in invitations.items() if invitation.count_messages()}
+        counted = set(publication.invited(with_messages=True))
         while True:
             now = self._loop.time()
             subscribers = table.subscribers(now, includes_evasive=is_reliable)
-            subscribers += counted.intersection(invitations, table.peers)
+            subscribers += counted.intersection(publication.invited(), table.peers)
             unconnected = peers.intersection(connections.topics.unconnected(subscribers))
             for uuid in self._awaited.keys() - unconnected:
                 if not _is_lost(connections, uuid):

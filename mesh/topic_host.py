@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey.bounded import BoundedTable
 from covey.discovery.announce.topics_listener import TopicsListener
 from covey.discovery.relay.wire import Target
 from covey.unexpected import contained
@@ -17,7 +20,7 @@ from .completeness import Completeness
 from .config import SMALL_MESH
 from .connections.manager import Connections
 from .gate import Gate
-from .headers import HEADER_PREFIXES, TOPICS_PREFIX
+from .headers import HEADER_PREFIXES, HEADER_TOPICS, TOPICS_PREFIX
 from .peer import Peer
 from .prefixes import announces_match, header_text, with_prefix
 from .topics.host import NodeCounters, ServiceCounters, Snapshot, TopicHost
@@ -29,6 +32,11 @@ if TYPE_CHECKING:
     from covey.transports.transport import StreamTransport
 
     from .topics.manager import Topics
+
+_log = logging.getLogger(__name__)
+
+_MAX_OLD_NODES = 1000
+"""The number of nodes of earlier releases that are remembered, so that each is named once."""
 
 
 class NodeTopicHost(TopicHost):
@@ -49,11 +57,14 @@ class NodeTopicHost(TopicHost):
         self._loopback = f"tcp://127.0.0.1:{connections.ports.port}"
         self._entered_at = entered_at
         self._prefixes = ""
+        self._is_publishing = False
+        self._old_nodes: BoundedTable[UUID, None] = BoundedTable(_MAX_OLD_NODES)
         self._discovery = discovery
         self.list_gate = list_gate
         self._service_counters = service_counters
         self._on_tampering = on_tampering
         """Called with the source and a description of forged traffic."""
+        self.has_cursors = connections.config.has_cursors
         self.multicast = connections.config.multicast
         self.is_protected = connections.config.trust is not None
         if connections.config.trust is not None:
@@ -130,11 +141,34 @@ class NodeTopicHost(TopicHost):
     def is_mesh_large(self) -> bool:
         connections = self._connections
         limit = connections.config.small_mesh
-        if connections.membership.size > limit:
+        if connections.membership.size > limit and self._has_more_publishers_than(limit):
             return True
         # A new node must not connect to the first publishers that it meets, only because it has not met the others.
         # A member's report shows only that the usual limit is exceeded.
         return limit <= SMALL_MESH and connections.announcer.is_mesh_reported_large(connections.clock())
+
+    def _has_more_publishers_than(self, limit: int) -> bool:
+        # This node counts too, so that all members agree.
+        peers = self._connections.table.peers.values()
+        others = (
+            record for record in peers if not record.announces_silence and HEADER_TOPICS in record.headers
+        )
+        return self._is_publishing + len([*islice(others, limit + 1)]) > limit or not limit
+
+    def is_silent_among_many(self, uuid: UUID) -> bool:
+        connections = self._connections
+        record = connections.table.records.get(uuid)
+        is_silent = record is not None and record.announces_silence
+        return is_silent and connections.membership.size > connections.config.small_mesh
+
+    def warn_of_old_release(self, uuid: UUID) -> None:
+        if uuid not in self._old_nodes:
+            self._old_nodes[uuid] = None
+            _log.warning(
+                "node %r runs an earlier release of covey; until it is upgraded, messages that are lost between it "
+                "and this node may go uncounted",
+                self.peer_name(uuid.bytes),
+            )
 
     def answers_interests(self, uuid: UUID) -> bool:
         return self._connections.announcer.answers_interests(uuid)
@@ -165,6 +199,7 @@ class NodeTopicHost(TopicHost):
         self._connections.publishers.mark_publishing(uuid)
 
     def announce_publishing(self) -> None:
+        self._is_publishing = True
         self._connections.announce(is_silent=False)
 
     def announce_subscribing(self, *, subscribes: bool) -> None:

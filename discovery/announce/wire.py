@@ -100,6 +100,7 @@ _SILENT = 1
 _NO_SUBSCRIPTIONS = 2
 _ON_RING = 4
 _ANSWERS_INTERESTS = 8
+_HAS_CURSORS = 16
 """The flags of an advertisement; the probe interval follows if `_ON_RING` is set."""
 _CHECKSUM = 4
 
@@ -129,6 +130,7 @@ class Advertisement(Value):
     probe_interval: float = 0.0
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
     answers_interests: bool = False
+    has_cursors: bool = False
     """Whether a subscriber may tell it its patterns, and wait for an invitation."""
 
 
@@ -287,6 +289,8 @@ def _encode_flags(advertisement: Advertisement) -> bytes:
         flags |= _NO_SUBSCRIPTIONS
     if advertisement.answers_interests:
         flags |= _ANSWERS_INTERESTS
+    if advertisement.has_cursors:
+        flags |= _HAS_CURSORS
     if not advertisement.probe_interval:
         return bytes((flags,)) if flags else b""
     milliseconds = max(1, round(1000 * min(advertisement.probe_interval, _MAX_INTERVAL)))
@@ -337,6 +341,7 @@ def decode_advertisement(content: bytes) -> Advertisement:
         bool(flags & _NO_SUBSCRIPTIONS),
         min(probe_interval / 1000, _MAX_INTERVAL),
         bool(flags & _ANSWERS_INTERESTS),
+        bool(flags & _HAS_CURSORS),
     )
 
 

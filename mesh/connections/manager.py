@@ -111,7 +111,8 @@ class Connections(PeerDriver):
             public_key=config.trust.keys.public_bytes if config.trust is not None else None,
             is_silent=True,
             has_no_subscriptions=True,
-            answers_interests=True,
+            answers_interests=not config.has_cursors,
+            has_cursors=config.has_cursors,
             probe_interval=OwnIntervals().probe,
         )
         self.announcer.update(advertisement)

@@ -205,6 +205,8 @@ class PeerRecord:
     """The same for being reported as dead."""
     is_silent = False
     """Whether it announced that it has published nothing so far."""
+    announces_silence = False
+    """The same for its latest advertisement, which may be outdated if it is connected."""
     has_no_subscriptions = False
     """Whether it announced that it subscribes to no topic."""
     sends_subscription_flag = False

@@ -311,6 +311,7 @@ class PeerTable:
     def mark_publishing(self, record: PeerRecord) -> None:
         """Note that a peer may publish from now on."""
         record.is_silent = False
+        record.announces_silence = False
 
     def change_group(self, record: PeerRecord, group: str, status: int, *, is_member: bool) -> None:
         """Handle a node that joins or leaves a group. Until it is a peer, that will be part of `Entered`."""
@@ -393,6 +394,7 @@ class PeerTable:
         self.detector.advertised(record, advertisement, now)
         # A connected peer does not ping this node when it starts to publish.
         record.is_silent = advertisement.is_silent and not record.is_connected
+        record.announces_silence = advertisement.is_silent
         record.has_no_subscriptions = advertisement.has_no_subscriptions
         if is_reached or record.is_connected:
             self.enter(record, now)
@@ -413,6 +415,7 @@ class PeerTable:
             record.announced_prefixes = advertisement.headers.get(HEADER_PREFIXES, "")
             if not partial:
                 _adopt_link(record, advertisement)
+            record.announces_silence &= advertisement.is_silent
             if not record.sends_subscription_flag:
                 record.has_no_subscriptions = advertisement.has_no_subscriptions
             if not record.is_connected:  # Otherwise it reports changes over the connection.

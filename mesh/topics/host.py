@@ -61,11 +61,13 @@ class TopicHost:
     Attributes:
         multicast: the node's `multicast` option.
         is_protected: whether its traffic must be encrypted.
+        has_cursors: whether it uses the delivery core in `log/`.
         list_gate: subscribers' requests wait until it opens, because a new node may not know of a revocation yet.
     """
 
     multicast: bool | None = False
     is_protected = False
+    has_cursors = False
 
     def __init__(self, uuid: UUID | None = None) -> None:
         self.uuid = uuid or UUID(int=0)
@@ -133,8 +135,15 @@ class TopicHost:
         return None
 
     def is_mesh_large(self) -> bool:
-        """Return whether the mesh has too many nodes for connecting to every publisher."""
+        """Return whether the mesh has too many publishers for connecting to all of them."""
         return False
+
+    def is_silent_among_many(self, uuid: UUID) -> bool:
+        """Return whether a peer has never published, in a mesh with too many nodes for connecting to all of them."""
+        return False
+
+    def warn_of_old_release(self, uuid: UUID) -> None:
+        """Warn once that topics have fewer guarantees with a node."""
 
     def answers_interests(self, uuid: UUID) -> bool:
         """Return whether a peer exchanges datagrams with this node, and invites subscribers."""

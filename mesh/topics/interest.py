@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+from binascii import crc32
 from collections.abc import Callable
 from struct import Struct, error
 from typing import NamedTuple
@@ -23,6 +24,9 @@ from .wire import MAX_TIME, Kind
 MAX_INTEREST_BYTES = 1200
 """The limit for an INTEREST frame on any path. A datagram with a certificate holds less."""
 _ANSWER = Struct("!BQQ?")
+_DIGEST = Struct("!I")
+_MAX_OWED = 64
+"""The number of digests that still leaves an invitation small enough for any datagram."""
 _MAX_RETRY_DELAY = 1.0
 _REVIEW_INTERVAL = 2.0
 """Seconds after which a long timeout is computed again, because the overload that has prolonged it may be over."""
@@ -50,9 +54,19 @@ class Interest(msgspec.Struct, array_like=True, frozen=True):
     version: Count
     patterns: list[tuple[str, Count]]
 
-    def encode(self) -> bytes:
+    def encode(self, kind: Kind = Kind.INTEREST) -> bytes:
         """Return the frame."""
-        return bytes((Kind.INTEREST,)) + msgspec.msgpack.encode(self)
+        return bytes((kind,)) + msgspec.msgpack.encode(self)
+
+
+def interest_kind(host: TopicHost) -> Kind:
+    """Return the first byte of a node's interests. Publishers that speak another protocol must ignore them."""
+    return Kind.CURSOR_INTEREST if host.has_cursors else Kind.INTEREST
+
+
+def digest_of(pattern: str, *, is_exact: bool) -> int:
+    """Return the number by which an invitation names one of its receiver's patterns."""
+    return crc32(pattern.encode(), is_exact)
 
 
 class Answer(NamedTuple):
@@ -62,15 +76,18 @@ class Answer(NamedTuple):
         version: that of the interest which it answers; 0 if the publisher has none, and asks for it.
         time: the publisher's timestamp.
         is_invitation: whether the subscriber must connect. Otherwise nothing has matched up to `time`.
+        owed: the digests of the patterns for which messages are waiting.
     """
 
     version: int
     time: int
     is_invitation: bool
+    owed: tuple[int, ...] = ()
 
     def encode(self) -> bytes:
         """Return the frame."""
-        return _ANSWER.pack(Kind.ANSWER, *self)
+        head = _ANSWER.pack(Kind.ANSWER, self.version, self.time, self.is_invitation)
+        return head + b"".join(map(_DIGEST.pack, self.owed[:_MAX_OWED]))
 
 
 _decode_interest = msgspec.msgpack.Decoder(Interest).decode
@@ -91,9 +108,12 @@ def read_answer(frame: bytes) -> Answer:
     """Decode an ANSWER frame. Raises ProtocolError if it is too short."""
     try:
         _, version, time, is_invitation = _ANSWER.unpack_from(frame)
+        owed = tuple(
+            digest for (digest,) in _DIGEST.iter_unpack(frame[_ANSWER.size :][: _MAX_OWED * _DIGEST.size])
+        )
     except error as cause:
         raise ProtocolError(f"an invalid answer to an interest: {cause}") from cause
-    return Answer(version, min(time, MAX_TIME), is_invitation)
+    return Answer(version, min(time, MAX_TIME), is_invitation, owed)
 
 
 class RetryTimers:

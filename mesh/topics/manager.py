@@ -15,7 +15,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey import timeouts, timers
+from covey import timers
 from covey.errors import OptionError, ProtocolError
 from covey.security.mechanism import Security
 
@@ -23,16 +23,10 @@ from ..peer import Peer
 from .confirmations import Confirmations
 from .current import SAME_TIME, rank, restored_mark, with_marks
 from .host import AccessPolicy, NodeCounters, TopicHost
-from .interest import read_answer, read_interest
+from .interest import interest_kind, read_answer, read_interest
 from .message import TopicMessage
-from .multicast.start import FeedStarter
 from .properties import WAITED
-from .publishing.audience import Audience
 from .publishing.history import serve_locally
-from .publishing.publisher import TopicPublisher
-from .publishing.subscriber import ANONYMOUS, MAX_QUEUED_BYTES, MAX_QUEUED_FRAMES
-from .publishing.table import TopicTable
-from .publishing.will_waiter import WillWaiter
 from .subscribing.local import LocalDelivery
 from .subscribing.reader import TopicReader
 from .subscribing.traffic import TrafficWatch, wants
@@ -41,10 +35,13 @@ from .tombstones import Signatures, TombstoneLog
 from .wire import Kind
 
 if TYPE_CHECKING:
+    from .publishing.batching import Batcher
+    from .publishing.publication import Publication
+    from .publishing.queues import QueuePublication
+    from .publishing.table import TopicTable
     from .storage.keeper import Keeper
 
 _log = logging.getLogger(__name__)
-_INTEREST = bytes((Kind.INTEREST,))
 _ANSWER = bytes((Kind.ANSWER,))
 _LOOKBACK = 2.0
 """A subscription made within this many seconds of entering also gets messages published up to this long before the node
@@ -66,6 +63,19 @@ class TopicCounters(NamedTuple):
     multicast_subscribers: int
 
 
+def _publication_of(host: TopicHost) -> Callable[..., Publication | QueuePublication]:
+    """Import the delivery core that a node uses."""
+    if host.has_cursors:
+        from .multicast.threshold import Threshold
+        from .publishing.publication import Publication
+
+        return partial(Publication, start_multicast=Threshold(host).start)
+    from .multicast.start import FeedStarter
+    from .publishing.queues import QueuePublication
+
+    return partial(QueuePublication, start_multicast=FeedStarter(host).start)
+
+
 class Topics:
     """Owns the publisher, the reader and the tombstones of one node, and connects them.
 
@@ -79,6 +89,7 @@ class Topics:
         socket_options: additional options of the publishing socket.
 
     Attributes:
+        publication: the publishing half.
         publisher: the socket that subscribers connect to. The node's listener binds and closes it.
         will_waiter: waits until subscribers hold last words.
         confirmations: asks keepers and brokers whether they hold a message, and answers for those of this node.
@@ -98,44 +109,40 @@ class Topics:
         self._tasks = tasks
         self._host = host
         self._settle = settle
+        self._interest = bytes((interest_kind(host),))
         self._is_publishing = False
-        self._first_subscribers: asyncio.Task[None] | None = None
-        """Shared by all callers, so that cancelling one of them does not restart the timeout."""
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
-        self.publisher = TopicPublisher(
+        new_publication = _publication_of(host)
+        self.publication = new_publication(
+            tasks,
+            host,
             access,
             tombstones,
             self._node_counters,
-            host=host,
-            start_multicast=FeedStarter(host).start,
             security=security,
-            sndhwm=MAX_QUEUED_FRAMES,
-            sndhwm_bytes=MAX_QUEUED_BYTES,
             maxmsgsize=_MAX_REQUEST_BYTES,
             linger=0,
             **socket_options,
         )
-        self.publisher.round_trip = self._round_trip
-        self._audience = Audience(self.publisher, host)
-        self.publisher.table.recent.is_awaited = self.lacks_subscribers
-        self.will_waiter = WillWaiter(self.publisher, self._audience, host)
-        self.confirmations = Confirmations(tasks, host, self.publisher.stored.keepers)
+        self.publisher = self.publication.socket
+        self.will_waiter = self.publication.will_waiter
+        self.confirmations = Confirmations(tasks, host, self.publication.stored.keepers)
         self._reader = TopicReader(tasks, host, access, tombstones)
         self._closing: dict[asyncio.Future[None], Subscription[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
-        self._local = LocalDelivery(self.publisher.table, self._reader.wills, host)
+        self._local = LocalDelivery(self.publication.table, self._reader.wills, host)
 
     # -- publishing
 
-    def start_publishing(self) -> TopicTable:
+    def start_publishing(self) -> TopicTable | Batcher:
         """Return the table on which messages are published. The first call makes subscribers connect."""
         if not self._is_publishing:
             self._is_publishing = True
             self._host.announce_publishing()
             if self._settle:
-                self.publisher.table.restart_settling(max(self._settle, _FIRST_MESSAGE_GRACE))
-        return self.publisher.table
+                self.publication.restart_settling(max(self._settle, _FIRST_MESSAGE_GRACE))
+        return self.publication.table
 
     async def publish_many(self, topic: str, runs: Sequence[tuple[int, list[bytes]]], *, wait: bool) -> int:
         """Implement `Node.publish_many`; each run is an encoding and the consecutive messages that use it."""
@@ -159,7 +166,7 @@ class Topics:
         now = time.time_ns()
         timestamp = None if sent is None else int(sent * 1e9)
         is_future = timestamp is not None and rank(timestamp) < 0
-        if is_future and table.topic(topic).kept:
+        if is_future and self.publication.kept_at(topic):
             return
         kind, content = with_marks(*message, restored_mark(timestamp, now))
         table_now = table.now()
@@ -168,71 +175,36 @@ class Topics:
             timestamp = table_now
         elif abs(step) > SAME_TIME * 1e9:
             timestamp = max(1, timestamp + step)
-        table.keep(topic, content, kind, timestamp)
+        self.publication.keep(topic, content, kind, timestamp)
 
     def release(self, topic: str) -> None:
         """Stop keeping the value of a topic. Unlike `forget`, this leaves its last words and stored messages."""
-        table = self.publisher.table
-        if topic in table.topics:
-            table.forget(table.topics[topic])
+        self.publication.release(topic)
 
     async def wait_for_room(self, topic: str, size: int, count: int = 1) -> None:
         """Wait until every subscriber of a topic has room, before `count` messages with `size` bytes in total."""
-        first = self._first_subscribers
-        has_waited = first is not None and first.done()
-        if not has_waited and self.publisher.table.recent.is_filling(size, count):
-            # The replay buffer is about to evict messages that connecting subscribers still lack.
-            if first is None:
-                first = self._tasks.create_task(self._wait_for_first_subscribers(), name="first subscribers")
-                self._first_subscribers = first
-            await asyncio.wait([first])
-        await self.publisher.wait_for_room(topic)
-
-    async def _wait_for_first_subscribers(self) -> None:
-        await self._host.wait_for_discovery()
-        await self._host.list_gate.wait()
-        round_trip = max(map(self._host.round_trip, self._audience.peers()), default=0.0)
-        with suppress(TimeoutError):
-            async with timers.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):
-                await self.publisher.wait_while(self.lacks_subscribers)
+        await self.publication.wait_for_room(topic, size, count)
 
     async def flush(self, timeout: float | None) -> None:
         """Implement `Node.flush`."""
-        if not self.publisher.table.published:
+        if not self.publication.table.published:
             return
         try:
             async with timers.timeout(timeout):
                 await self._host.wait_for_discovery()
                 await self._host.list_gate.wait()
-                await self.publisher.flush(lambda: self._count_unflushed() > 0)
+                await self.publication.flush()
         except TimeoutError:
-            if unconnected := self._count_unflushed():
+            if unconnected := self.publication.count_unflushed():
                 reason = f"{unconnected} of them are not connected"
             else:
                 reason = "they or the network are too slow"
             text = f"not all subscribers have the messages after {timeout:g} s: {reason}"
             raise TimeoutError(text) from None
 
-    def _count_unflushed(self) -> int:
-        unconnected = self._audience.missing(includes_away=True)
-        return len(unconnected) + len(self._audience.unheard(self.publisher.table.topics))
-
-    def _round_trip(self, uuid: UUID) -> float:
-        return 0.0 if uuid == ANONYMOUS else self._host.round_trip(uuid)
-
     async def drain(self) -> None:
         """Before leaving, wait until subscribers have the `wait=True` messages, for as long as they make progress."""
-        await self.publisher.drain(self._count_reconnecting)
-
-    def _count_reconnecting(self) -> int:
-        """Return how many subscribers of `wait=True` messages have no connection, but may still open one."""
-        table = self.publisher.table
-        # Those that have confirmed everything count too: a catch-up or withdrawn last words may have followed.
-        away = {absence.uuid for absence in table.away.values() if absence.got_reliable}
-        connected = {subscriber.uuid for subscriber in table.subscribers.values() if subscriber.patterns}
-        invited = {uuid for uuid, one in self.publisher.invitations.pending.items() if one.has_reliable}
-        expected = (away - connected) | invited
-        return sum(map(self._host.may_subscribe, expected))
+        await self.publication.drain()
 
     async def drain_callbacks(self) -> None:
         """Close the subscriptions that have callbacks, and wait for those that are running."""
@@ -244,13 +216,13 @@ class Topics:
     def forget(self, topic: str) -> None:
         """Delete the kept values and the last words of a topic."""
         self.start_publishing()
-        self.publisher.forget(topic)
+        self.publication.forget(topic)
 
     async def set_will(self, topic: str, message: tuple[int, bytes] | None, *, always: bool = False) -> None:
         """Set the last words of a topic, given as encoding and content, or withdraw them."""
         if message is None:
             self.start_publishing()
-            self.publisher.notices.withdraw_will(topic)
+            self.publication.withdraw_will(topic)
             return
         self.set_will_nowait(topic, message, always=always)
         await self.will_waiter.wait_for_all(topic)
@@ -258,18 +230,18 @@ class Topics:
     def set_will_nowait(self, topic: str, message: tuple[int, bytes], *, always: bool = False) -> None:
         """Set the last words of a topic. Subscribers that have yet to connect get them later."""
         self.start_publishing()
-        self.publisher.notices.set_will(topic, *message, always=always)
+        self.publication.set_will(topic, *message, always=always)
 
     def publish_wills(self, *, has_failed: bool) -> None:
         """Publish last words as the node leaves: all of them after a failure, or else those with `always`."""
-        self.publisher.publish_wills(has_failed=has_failed)
+        self.publication.publish_wills(has_failed=has_failed)
 
     async def wait_subscribed(self, topic: str, count: int, timeout: float | None) -> None:
         """Implement `Node.wait_subscribed`."""
         self.start_publishing()
         try:
             async with timers.timeout(timeout):
-                await self.publisher.wait_for_subscribers(topic, count)
+                await self.publication.wait_subscribed(topic, count)
         except TimeoutError:
             raise TimeoutError(f"fewer than {count} subscribed to {topic!r}") from None
 
@@ -278,42 +250,26 @@ class Topics:
         self.start_publishing()
         try:
             async with timers.timeout(timeout):
-                await self.publisher.wait_while(self._audience.expects_listeners)
+                await self.publication.wait_for_listeners()
         except TimeoutError:
             raise TimeoutError("not all peers that subscribe to topics have connected") from None
 
     def restart_settling(self) -> None:
         """Hold recent messages for peers that have just entered and may be about to subscribe."""
-        self.publisher.table.restart_settling(self._settle)
+        self.publication.restart_settling(self._settle)
 
     async def wait_for_newcomers(self, may_join: Callable[[], bool]) -> None:
         """Before leaving, wait for subscribers that are still connecting; `may_join` says whether more may enter."""
-        await self.publisher.wait_for_newcomers(self.lacks_subscribers, may_join)
-        invited = self.publisher.invitations.pending
-        await self.publisher.wait_while(lambda: any(map(self._host.is_responsive, invited)))
-        if self.publisher.notices.published_wills:  # The goodbye makes subscribers discard their copy.
-            await self.publisher.wait_while(self._is_any_reconnecting)
-
-    def _is_any_reconnecting(self) -> bool:
-        """Return whether a peer has lost its connection, and may need one for the last words."""
-        away = {absence.uuid for absence in self.publisher.table.away.values()}
-        peers = self.unconnected(filter(self._host.may_subscribe, away), includes_away=True)
-        wills = self.publisher.notices.published_wills
-        return any(self._host.may_want(uuid, topic.name) for uuid in peers for topic in wills)
-
-    def lacks_subscribers(self) -> bool:
-        """Return whether a peer announces subscriptions but has not connected yet."""
-        return bool(self._audience.missing())
+        await self.publication.wait_for_newcomers(may_join)
 
     def may_want(self, uuid: UUID, topic: str) -> bool:
         """Return whether a peer may subscribe to a topic."""
-        table = self.publisher.table
-        is_connected = any(table.subscribers[pipe].uuid == uuid for pipe in table.topic(topic).pipes)
+        is_connected = self.publication.is_sending(uuid, topic)
         return is_connected or (self._host.may_subscribe(uuid) and self._host.may_want(uuid, topic))
 
     def unconnected(self, peers: Iterable[UUID], *, includes_away: bool = False) -> list[UUID]:
-        """See `Audience.unconnected`."""
-        return self._audience.unconnected(peers, includes_away=includes_away)
+        """Return those of these peers that have no subscription at this node, unless they are known to need none."""
+        return self.publication.unconnected(peers, includes_away=includes_away)
 
     # -- subscribing
 
@@ -326,6 +282,7 @@ class Topics:
         latest: bool = False,
         kind: Any = Any,
         max_age: float | None = None,
+        eager: bool = False,
         requested_at: float,
     ) -> Subscription[Any]:
         """Implement `Node.subscribe`, which was called at the monotonic time `requested_at`."""
@@ -336,7 +293,7 @@ class Topics:
                 subscription.lookback = subscription.opened_at - entered_at + _LOOKBACK
             self._open(subscription)
             if own:
-                for keeper in self.publisher.stored.keepers:
+                for keeper in self.publication.stored.keepers:
                     self._tasks.create_task(serve_locally(keeper, subscription), name="stored values")
 
         options: dict[str, Any] = {"exact": exact, "own": own, "kind": kind, "max_age": max_age}
@@ -350,15 +307,20 @@ class Topics:
             )
         else:
             subscription = Subscription(pattern, start, self._close, **options)
+        subscription.is_eager = eager
         self._reader.check_limits(subscription)
         return subscription
 
     def _open(self, subscription: Subscription[Any]) -> None:
         self._reader.open(subscription)
+        if subscription.is_eager:
+            self._host.watch_silent_peers(enabled=True)  # An alarm may be the first message of its node.
         if subscription.own and not subscription.has_ended:
             self._local.add(subscription)
 
     def _close(self, subscription: Subscription[Any]) -> None:
+        if subscription.is_eager and subscription.number in self._reader.by_number:
+            self._host.watch_silent_peers(enabled=False)
         self._local.remove(subscription)
         self._reader.remove(subscription)
         if (task := subscription._callback_task) is not None:
@@ -372,7 +334,7 @@ class Topics:
         from .subscribing.snapshot import collect
 
         async def fill(snapshot: Subscription[Any]) -> None:
-            for keeper in self.publisher.stored.keepers:
+            for keeper in self.publication.stored.keepers:
                 await keeper.deliver_to(snapshot)
             await self._host.wait_for_publishers(snapshot)
             await self._reader.wait_complete(snapshot)
@@ -409,7 +371,12 @@ class Topics:
 
         flags = wants(nodes=nodes, values=values)
         return TrafficWatch(
-            pattern, start, stop, lambda: (self._host.as_peer(), self.publisher.reporter), flags, exact=exact
+            pattern,
+            start,
+            stop,
+            lambda: (self._host.as_peer(), self.publication.reporter),
+            flags,
+            exact=exact,
         )
 
     def keeper(
@@ -430,7 +397,7 @@ class Topics:
             subscriptions,
             self._host.uuid,
             self._reader.is_present,
-            self.publisher.stored,
+            self.publication.stored,
             open_store,
             commit_interval=commit_interval,
             name_of=self._reader.name_of,
@@ -449,7 +416,7 @@ class Topics:
         self._reader.schedule_review()  # A peer that has entered by a connection can be asked only from now on.
         answer = b""
         for frame in frames:
-            if self._is_publishing or not frame.startswith(_INTEREST):
+            if self._is_publishing or not frame.startswith(self._interest):
                 answer = self._handle_frame(uuid, frame) or answer
         return answer
 
@@ -470,8 +437,8 @@ class Topics:
         try:
             if frame.startswith(_ANSWER):
                 self._reader.handle_answer(sender, read_answer(frame))
-            elif frame.startswith(_INTEREST) and not self.publisher.closed:
-                answer = self.publisher.invitations.answer(sender, read_interest(frame[1:]))
+            elif frame.startswith(self._interest) and not self.publisher.closed:
+                answer = self.publication.answer(sender, read_interest(frame[1:]))
         except ProtocolError as error:
             _log.debug("ignoring a frame of %s: %s", sender, error)
         return b"" if answer is None else answer.encode()
@@ -480,22 +447,18 @@ class Topics:
 
     def mesh_grew(self, uuid: UUID) -> None:
         """Handle any peer that has entered, whether it publishes or not."""
-        self.publisher.handle_entered(uuid)
+        self.publication.handle_entered(uuid)
         self._reader.schedule_review()
 
     def peer_entered(self, peer: Peer, endpoint: str) -> None:
         """Read the topics of a peer that entered or moved."""
         self._reader.peer_entered(peer, endpoint)
-        for keeper in self.publisher.stored.keepers:
+        for keeper in self.publication.stored.keepers:
             keeper.publisher_entered(peer.uuid)
 
     def peer_exited(self, peer: Peer, *, has_died: bool) -> None:
         """Stop exchanging messages with a peer. Subscriptions get its last words if it did not say goodbye."""
-        if has_died:
-            self.publisher.peer_lost(peer.uuid)
-        else:
-            self.publisher.table.forget_sessions(peer.uuid)
-        self.publisher.invitations.handle_exited(peer.uuid, has_died=has_died)
+        self.publication.handle_exited(peer.uuid, has_died=has_died)
         self._reader.peer_exited(peer.uuid, has_died=has_died, last_seen=peer.last_seen or None)
 
     def heard_at(self, uuid: UUID) -> float:
@@ -504,8 +467,7 @@ class Topics:
 
     def peer_expelled(self, uuid: UUID) -> None:
         """Stop reading from a peer that is no longer trusted, and discard its last words. It is owed no messages."""
-        self.publisher.table.forget_sessions(uuid)
-        self.publisher.invitations.handle_exited(uuid, has_died=False)
+        self.publication.handle_exited(uuid, has_died=False)
         self._reader.peer_exited(uuid, at_once=True)
 
     def reconnect_peer(self, uuid: UUID) -> None:
@@ -518,27 +480,22 @@ class Topics:
 
     def permissions_changed(self) -> None:
         """Apply the access policy again to all connections."""
-        self.publisher.apply_permissions()
+        self.publication.apply_permissions()
         self._reader.invalidate_cache()
 
     # -- counters and shutdown
 
     def counters(self) -> TopicCounters:
         """Return the numbers of messages so far."""
-        table = self.publisher.table
+        published, copies, dropped, by_multicast = self.publication.counters()
         reader = self._reader
-        dropped = self.publisher.statistics().dropped
-        by_multicast = 0 if table.writer.multicast is None else table.writer.multicast.subscriber_count()
-        return TopicCounters(
-            table.published, table.writer.copies, dropped, reader.received(), reader.dropped(), by_multicast
-        )
+        return TopicCounters(published, copies, dropped, reader.received(), reader.dropped(), by_multicast)
 
     def _node_counters(self) -> NodeCounters:
         return replace(self._host.node_counters(), discarded=self._reader.dropped())
 
     async def close(self) -> None:
         """End all subscriptions, and disconnect from their publishers."""
-        if self._first_subscribers is not None:
-            self._first_subscribers.cancel()
+        self.publication.close()
         self.confirmations.close()
         await self._reader.close()

@@ -98,6 +98,15 @@ class TopicPattern:
             else:
                 self._levels.append(_level(level))
 
+    @classmethod
+    def of_prefix(cls, prefix: bytes) -> TopicPattern:
+        """Return the pattern of a ZeroMQ subscription, in which a star is an ordinary byte."""
+        pattern = cls("")
+        pattern.text = prefix.decode(errors="replace")
+        pattern.prefix = prefix
+        pattern.size += 2 * len(prefix)
+        return pattern
+
     @property
     def suffix(self) -> bytes:
         """For a pattern with wildcards, the end of every matching topic; otherwise empty."""

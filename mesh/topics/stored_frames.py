@@ -10,8 +10,6 @@ from uuid import UUID
 
 import msgspec
 
-from covey.transports.link import Message
-
 from ..peer import Peer
 from .message import TopicMessage, message_of
 from .properties import KEEP, split
@@ -29,7 +27,7 @@ _SENT = Struct("!Q")
 """The time of publication by the keeper's clock."""
 
 
-def stored_frame(number: int, message: StoredMessage, *, is_legacy: bool) -> Message:
+def stored_frame(number: int, message: StoredMessage, *, is_legacy: bool) -> bytes:
     """Encode a STORED frame; a legacy subscriber gets it without flags and properties."""
     encoding = message.encoding
     data = message.data

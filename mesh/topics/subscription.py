@@ -176,6 +176,8 @@ class Subscription(Generic[T]):
         """Whether it only collects the values for a `get`, and takes no live messages."""
         self.answered_by: dict[UUID, str] = {}
         """For a snapshot, the names of the peers that have begun to answer."""
+        self.is_eager = False
+        """Whether the node connects to all peers for it, instead of waiting for invitations."""
         self.is_barrier = False
         """Whether it is complete only when the node's other subscriptions have all earlier messages."""
         self._callback: CallbackRunner | None = None

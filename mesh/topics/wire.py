@@ -189,6 +189,7 @@ class Kind(enum.IntEnum):
     CONFIRM = 82
     CONFIRMED = 83
     HELD_VALUES = 84
+    CURSOR_INTEREST = 85
 
 
 HEAD = Struct("!BH")

@@ -110,6 +110,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.SUBSCRIBE: Action.SUBSCRIBE,
     Kind.HELLO: None,
     Kind.INTEREST: None,  # Only permitted topics count for the answer.
+    Kind.CURSOR_INTEREST: None,
     Kind.ENTERING: None,
     Kind.UNSUBSCRIBE: None,
     Kind.ASK_CLOCK: None,

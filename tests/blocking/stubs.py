@@ -39,7 +39,7 @@ _RETURNED = {"AnswerStream", "Jobs", "Keeper", "Offer", "Serving", "Subscription
 _INTERNAL = {
     "DropQueue": "clear end get_nowait put set_max_bytes wait",
     "EventStream": "end attach_reader put",
-    "Keeper": "deliver_to find forget may_hold",
+    "Keeper": "confirm deliver_to find forget may_hold publisher_entered",
     "Offer": "reconfigure stop_checks",
     "Serving": "capacity end is_full limit run start tasks",
     "Subscription": "end has_ended has_spare_room is_backlogged is_crowded is_full lose narrow_gap note_topic "

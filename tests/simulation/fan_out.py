@@ -26,6 +26,7 @@ from unittest.mock import patch
 
 import covey
 from tests.simulation import World
+from tests.topic_cores import feed_members
 
 MBIT = 125_000
 """Bytes per second."""
@@ -287,12 +288,10 @@ class _Play:
     async def _sample_members(self, publisher):
         while True:
             await asyncio.sleep(_SAMPLE_INTERVAL)
-            table = publisher.node._table
-            if table is None:
+            if publisher.node._table is None:
                 continue
-            for subscriber in table.subscribers.values():
-                if subscriber.feed_slot is not None and subscriber.feed_slot.is_admitted:
-                    self._by_node[subscriber.node].in_feed.append(self._now)
+            for node in feed_members(publisher.node):
+                self._by_node[node].in_feed.append(self._now)
 
     def _count(self, packet, publisher):
         self.result.sent_bytes += len(packet.data) * (packet.sender is publisher)

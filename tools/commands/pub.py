@@ -160,7 +160,7 @@ async def publish(
         why = no_receivers_text(node, topic) if is_unheard else incomplete_text(node, includes_overdue=True)
         if receipt.keepers == [] and node.peers():
             why = f"no keeper has stored {printable(topic)}; start one with `covey keep`"
-        publisher = running.topics.publisher
+        publisher = running.topics.publication
     # Leaving waits for the subscribers, so only now are all losses known.
     receipt.dropped = node.statistics().publish_dropped
     receipt.lost_receivers = publisher.lost_receivers

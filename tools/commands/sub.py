@@ -35,6 +35,9 @@ _LOSSES = {
 @timestamps_option
 @mesh_options
 @click.option("--count", type=click.IntRange(min=1), help="Exit after this many messages. Default: never.")
+@click.option(
+    "--eager", is_flag=True, help="Connect to every node in advance, so that a first message is not delayed."
+)
 @json_option
 def command(topic: str, options: MeshOptions, count: int | None, max_age: float | None, **flags: bool) -> int:
     r"""Print a topic's messages: kept (retained) values first, then live ones. Default: all topics.
@@ -61,13 +64,15 @@ async def print_messages(
     count: int | None,
     *,
     as_json: bool,
+    eager: bool = False,
     exact: bool = False,
     max_age: float | None = None,
     timestamps: bool = False,
 ) -> None:
     """Print messages as they arrive, at most `count`."""
     printed = 0
-    async with node.subscribe(topic, exact=exact, max_age=max_age) as messages, LineWriter() as output:
+    subscription = node.subscribe(topic, exact=exact, max_age=max_age, eager=eager)
+    async with subscription as messages, LineWriter() as output:
         with _LossNotices(messages):
             async for message in messages:
                 if as_json:

@@ -13,7 +13,8 @@ from covey.system.interface import Interface
 from covey.system.interfaces import is_wireless, list_interfaces
 
 from ..host import TopicHost
-from ..publishing.progress import backlog_of, delivered_by
+from ..publishing.lanes import backlog_of
+from ..publishing.progress import delivered_by
 from ..publishing.subscriber import TopicSubscriber
 from . import network, tuning
 from .member import Failure

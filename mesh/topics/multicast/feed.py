@@ -28,8 +28,9 @@ from covey.system.interface import Interface
 from covey.transports.link import Message
 
 from ..publishing.conflation import FeedConflator
+from ..publishing.lanes import backlog_of
 from ..publishing.overdraft import Overdraft
-from ..publishing.progress import backlog_of, delivered_by
+from ..publishing.progress import delivered_by
 from ..publishing.reserve import Reserve
 from ..publishing.subscriber import MAX_RELIABLE_BYTES, MAX_RELIABLE_FRAMES, TopicSubscriber
 from . import tuning

@@ -9,7 +9,8 @@ from covey.system.interface import Interface
 from covey.transports.link import Message, message_size
 
 from ..publishing.conflation import FeedConflator
-from ..publishing.progress import backlog_of, delivered_by
+from ..publishing.lanes import backlog_of
+from ..publishing.progress import delivered_by
 from ..publishing.subscriber import TopicSubscriber
 from ..wire import MULTICAST_PROPERTY, Kind
 from . import tuning

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -24,7 +24,6 @@ from ..properties import KEEP, read_properties, split
 if TYPE_CHECKING:
     from ..message import StoredMessage
     from .history import ServedKeeper
-    from .topic import Topic
 
 Preview = Callable[[int, bytes], tuple[bytes | None, int]]
 """Returns the part of a value that a watch wants, and its size, given its encoding and data."""
@@ -32,6 +31,16 @@ _MAX_STORED = 100_000
 """The number of stored values that are reported to one watch."""
 _PAUSE_FACTOR = 10
 """After reading its keepers' files for a watch, a node pauses this many times as long, because they may be large."""
+
+
+class NewestKept(NamedTuple):
+    """The newest kept value of a topic, and whether that is also its last message."""
+
+    topic: str
+    published: int
+    encoding: int
+    content: bytes
+    is_last: bool
 
 
 class HeldValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -89,7 +98,7 @@ class HeldValues:
 
     def changes(
         self,
-        topics: Sequence[Topic],
+        kept: Sequence[NewestKept],
         keepers: Sequence[ServedKeeper],
         now: int,
         loop: asyncio.AbstractEventLoop,
@@ -106,24 +115,22 @@ class HeldValues:
         previous = self._reported
         self._reported = {}
         found = []
-        for topic in topics:
-            published = topic.kept[-1].at
-            version = published, published == topic.last[0]
-            self._reported[topic.name, 0] = version
-            if previous.pop((topic.name, 0), None) != version:
-                found.append(self._kept_value(topic))
+        for newest in kept:
+            version = newest.published, newest.is_last
+            self._reported[newest.topic, 0] = version
+            if previous.pop((newest.topic, 0), None) != version:
+                found.append(self._kept_value(newest))
         for key, value in self._stored.items():
             self._reported[key] = value.published, False
             if previous.pop(key, None) != (value.published, False):
                 found.append(value)
         return found + [HeldValue(*key) for key in previous]
 
-    def _kept_value(self, topic: Topic) -> HeldValue:
-        value = topic.kept[-1]
-        encoding, data, _, properties = split(*topic.content(value.frame))
-        is_last = value.at == topic.last[0]
+    def _kept_value(self, newest: NewestKept) -> HeldValue:
+        topic, published, encoding, content, is_last = newest
+        encoding, data, _, properties = split(encoding, content)
         preview = (None, len(data)) if is_last else self._preview(encoding, data)
-        return HeldValue(topic.name, 0, value.at, value.at, encoding, properties, *preview, is_last)
+        return HeldValue(topic, 0, published, published, encoding, properties, *preview, is_last)
 
     async def _read(self, keepers: Sequence[ServedKeeper], shift: int) -> None:
         began = time.monotonic()

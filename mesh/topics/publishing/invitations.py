@@ -21,7 +21,7 @@ from covey.bounded import BoundedTable
 from covey.errors import OptionError, ProtocolError
 
 from ..host import AccessPolicy, TopicHost
-from ..interest import Answer, Interest, RetryTimers, Use
+from ..interest import Answer, Interest, RetryTimers, Use, digest_of
 from ..pattern import PatternIndex, TopicPattern
 from ..tombstones import TombstoneLog
 from .catch_up import evicted_since
@@ -321,7 +321,19 @@ class Invitations:
             version = self._versions.get(uuid, 0)
         else:
             version = 0  # This asks the node to send its interest again, because its patterns were forgotten.
-        return Answer(version, self._table.now(), is_invitation=True).encode()
+        return Answer(version, self._table.now(), is_invitation=True, owed=self._owed_to(uuid)).encode()
+
+    def _owed_to(self, uuid: UUID) -> tuple[int, ...]:
+        """Return the digests of a node's patterns that have had a message since it was invited."""
+        if uuid not in self.pending or uuid not in self._prospects:
+            return ()
+        numbers = self.pending[uuid].topics
+        owed = []
+        for pattern in self._prospects[uuid].patterns:
+            matching = self._table.index.matching(pattern)
+            if any(topic.messages > numbers.get(topic, topic.messages) for topic in matching):
+                owed.append(digest_of(pattern.text, is_exact=pattern.is_exact))
+        return tuple(owed)
 
     def _retry(self, uuid: UUID, number: int) -> None:
         """Repeat an invitation, or the request for the patterns of a node that was forgotten."""

@@ -869,3 +869,11 @@ class Lanes:
 
     def _bypassing(self, frame: Message) -> Message:
         return frame if self.shared is None else wrap(Kind.BYPASS, b"", frame)
+
+
+def backlog_of(pipe: Pipe | None) -> int:
+    """Return about how many bytes were written to a connection or its lanes, but not acknowledged."""
+    if pipe is None or not isinstance(link := pipe.link, StreamLink):
+        return 0
+    in_lanes = pipe.state.size if isinstance(pipe.state, Lanes) else 0
+    return in_lanes + link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))

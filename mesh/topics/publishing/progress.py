@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from covey.messaging.pipe import Pipe
 from covey.transports.authentication import without_port
-from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
-
-from .lanes import Lanes
 
 
 def delivered_by(pipe: Pipe) -> int:
@@ -28,11 +25,3 @@ def is_direct(pipe: Pipe) -> bool:
         return True
     host, _, _zone = without_port(pipe.address).partition("%")
     return isinstance(pipe.link, StreamLink) and pipe.link.remote_host == host
-
-
-def backlog_of(pipe: Pipe | None) -> int:
-    """Return about how many bytes were written to a connection or its lanes, but not acknowledged."""
-    if pipe is None or not isinstance(link := pipe.link, StreamLink):
-        return 0
-    in_lanes = pipe.state.size if isinstance(pipe.state, Lanes) else 0
-    return in_lanes + link.unacknowledged + sum(map(message_size, (*link.messages_in_flight, *pipe.outbox)))

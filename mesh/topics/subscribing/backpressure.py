@@ -7,14 +7,34 @@ import logging
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import Any
+from typing import Any, Protocol
+
+from covey.transports.stream import StreamLink
 
 from ..subscription import Subscription
-from .requests import Requests
 
 _log = logging.getLogger(__name__)
 _IDLE_TIMEOUT = 0.5
 """Seconds without a read after which a subscription above its high-water mark counts as idle."""
+
+
+class Requests(Protocol):
+    """The connection to a publisher.
+
+    Attributes:
+        has_acks: whether the publisher can pause single subscriptions.
+    """
+
+    has_acks: bool
+
+    @property
+    def link(self) -> StreamLink | None:
+        """The current connection, if there is one."""
+        ...
+
+    def pause(self, subscription: Subscription[Any], *, paused: bool) -> None:
+        """Ask the publisher to pause or resume the `wait=True` messages for a subscription."""
+        ...
 
 
 class Backpressure:

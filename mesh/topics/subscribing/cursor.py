@@ -2,34 +2,15 @@
 
 from __future__ import annotations
 
-import enum
 from typing import Any, NamedTuple
 
 from ..message import TopicMessage
 from ..wire import MAX_WILLS
+from .state import State
 
 _MAX_TOPICS = 300_000
 """A cursor with more topics stops counting until its next catch-up. A publisher evicts topics long before, unless they
 have kept values."""
-
-
-class State(enum.Enum):
-    """The state of one subscription at one publisher.
-
-    ::
-
-        STARTING --CURRENT--> LIVE --connection lost--> INTERRUPTED --peer exits and enters again--> REJOINING
-                               ^------------CURRENT----------+-------------------------------------------+
-    """
-
-    STARTING = enum.auto()
-    """Its first catch-up has not ended."""
-    LIVE = enum.auto()
-    """It gets new messages on the current connection."""
-    INTERRUPTED = enum.auto()
-    """It was live on an earlier connection, and resumes where it left off."""
-    REJOINING = enum.auto()
-    """It was live before the publisher was declared gone."""
 
 
 class Step(NamedTuple):

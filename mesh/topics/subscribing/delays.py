@@ -5,11 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable
 from math import inf
-from typing import Any
+from typing import Any, Protocol
 
 from ..subscription import MAX_DELAY, Subscription
-from .requests import Requests
-from .session import PublisherClock
+from .clock import PublisherClock
 
 _INTERVAL = 1.0
 """Seconds between two reports of a subscription's delay."""
@@ -17,6 +16,18 @@ _MIN_DELAY = 500_000_000
 """Nanoseconds below which a delay is not reported."""
 _MIN_STEP = 0.05
 """Seconds by which the system clock must jump to be compared with the publisher's again."""
+
+
+class Requests(Protocol):
+    """The connection to a publisher."""
+
+    def request_clock(self) -> None:
+        """Ask for the publisher's time."""
+        ...
+
+    def report_delay(self, subscription: Subscription[Any], delay: int) -> None:
+        """Tell the publisher how many nanoseconds a subscription's messages take, for its traffic reports."""
+        ...
 
 
 class DelayMonitor:

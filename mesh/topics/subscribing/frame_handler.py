@@ -17,12 +17,12 @@ from ..wire import CLOCK, HEAD, MAX_TIME, SKIPPED_HEAD, WITH_LONG_NUMBER, Kind
 from . import legacy
 from .backpressure import Backpressure
 from .catch_up import AT_CONTENT, AT_TOPIC, CatchUpReader
-from .cursor import State
 from .delays import DelayMonitor
 from .live import LiveReader
 from .requests import Requests
 from .session import TopicSession
 from .sinks import Subscriptions, lose_skipped
+from .state import State
 from .traffic import TrafficWatch
 
 _MAX_HELD_TOPICS = 100_000

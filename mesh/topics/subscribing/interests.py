@@ -12,7 +12,7 @@ from covey.bounded import BoundedTable
 from covey.timers import EarliestTimer
 
 from ..host import TopicHost
-from ..interest import MAX_INTEREST_BYTES, Interest, RetryTimers, Use
+from ..interest import MAX_INTEREST_BYTES, Interest, RetryTimers, Use, interest_kind
 from ..subscription import Subscription
 from .traffic import TrafficWatch
 
@@ -47,7 +47,9 @@ class Interests:
         """For each subscription, its pattern with its `Use`, and the first version that has it."""
         self._patterns = Counter[tuple[str, int]]()
         self._size = _FRAME_OVERHEAD
-        self._watches = 0
+        self._eager = 0
+        """The number of subscriptions that need a connection to every publisher."""
+        self._has_just_sent = False
         self._frame: bytes | None = None
         self._unanswered: dict[UUID, int] = {}
         """For each publisher, the version that its answer must have at least."""
@@ -69,8 +71,8 @@ class Interests:
         pattern = subscription.pattern, use
         self._next_version()
         self._entries[subscription] = pattern, self.version
-        if isinstance(subscription, TrafficWatch):
-            self._watches += 1
+        if _needs_all_publishers(subscription):
+            self._eager += 1
         if pattern not in self._patterns:
             self._size += _size_of(pattern)
         self._patterns[pattern] += 1
@@ -79,8 +81,8 @@ class Interests:
         """Remove a subscription, and tell the unconnected `publishers` if they would invite this node for it."""
         pattern, _ = self._entries.pop(subscription)
         self._next_version()
-        if isinstance(subscription, TrafficWatch):
-            self._watches -= 1
+        if _needs_all_publishers(subscription):
+            self._eager -= 1
         self._patterns[pattern] -= 1
         if self._patterns[pattern]:
             return  # Another subscription has the same pattern, so nothing changes for publishers.
@@ -99,12 +101,14 @@ class Interests:
     def may_ask(self, uuid: UUID) -> bool:
         """Return whether this node may wait for a publisher's invitation, instead of connecting at once."""
         host = self._host
-        return host.is_mesh_large() and self._is_expressible() and host.answers_interests(uuid)
+        if not (self._is_expressible() and host.answers_interests(uuid)):
+            return False
+        return host.is_mesh_large() or host.is_silent_among_many(uuid)
 
     def _is_expressible(self) -> bool:
         """Return whether an INTEREST frame can stand for all subscriptions."""
-        if self._watches:
-            return False  # A traffic watch gets the counters of all publishers, even of those without a matching topic.
+        if self._eager:
+            return False
         return self._size <= min(MAX_INTEREST_BYTES, self._host.max_datagram_frame())
 
     def covered_by(self, version: int) -> list[Subscription[Any]]:
@@ -114,7 +118,7 @@ class Interests:
     def frame(self) -> bytes:
         """Return the INTEREST frame."""
         if self._frame is None:
-            self._frame = Interest(self.version, list(self._patterns)).encode()
+            self._frame = Interest(self.version, list(self._patterns)).encode(interest_kind(self._host))
         return self._frame
 
     def ask(self, uuid: UUID, *, delay: float = 0.0) -> None:
@@ -122,6 +126,16 @@ class Interests:
         self._unanswered[uuid] = self.version
         self._unsent[uuid] = None
         self._sender.set(asyncio.get_running_loop().time() + delay)
+
+    def send_now(self) -> None:
+        """Send the questions that are due, because the application may block the event loop next.
+
+        Further subscriptions of the same iteration share one frame, which follows in the next.
+        """
+        if self._unsent and not self._has_just_sent:
+            self._has_just_sent = True
+            self._send_unsent()
+            asyncio.get_running_loop().call_soon(setattr, self, "_has_just_sent", False)
 
     def offer(self, uuid: UUID, room: int) -> bytes:
         """Return the frame for a node that is being met, which replaces the first question; empty for none."""
@@ -170,6 +184,11 @@ class Interests:
         """Stop asking."""
         self._sender.cancel()
         self._retries.close()
+
+
+def _needs_all_publishers(subscription: Subscription[Any]) -> bool:
+    # A traffic watch gets the counters of all publishers, even of those without a matching topic.
+    return subscription.is_eager or isinstance(subscription, TrafficWatch)
 
 
 def _size_of(pattern: tuple[str, int]) -> int:

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 from ..request import SubscribeRequest
 from ..wire import SUBSCRIBE, WITH_LONG_NUMBER, WITH_NUMBER, Kind
-from .cursor import State
 from .session import TopicSession
+from .state import State
 
 
 def subscribe_frames(request: SubscribeRequest) -> Iterator[bytes]:

@@ -3,15 +3,37 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, Protocol
 
 from ..current import SAME_TIME, as_kept
 from ..host import TopicHost
 from ..message import TopicMessage, message_of
-from ..pattern import PatternIndex
-from ..publishing.table import TopicTable
+from ..pattern import PatternIndex, TopicPattern
 from ..subscription import Subscription
 from .wills import WillRegistry
+
+
+class OwnTopics(Protocol):
+    """The topics that this node publishes.
+
+    Attributes:
+        local_sink: gets topic, data, encoding and timestamp of each message, and returns whether it wants the topic.
+    """
+
+    local_sink: Callable[[str, bytes, int, int], bool] | None
+
+    def now(self) -> int:
+        """Return a new timestamp."""
+        ...
+
+    def tap_matching(self, pattern: TopicPattern) -> None:
+        """Offer the topics that match a pattern to `local_sink` again."""
+        ...
+
+    def kept(self, pattern: TopicPattern) -> Iterator[tuple[str, bytes, int, int]]:
+        """Yield topic, data, encoding and timestamp of the kept values that match a pattern."""
+        ...
 
 
 class LocalDelivery:
@@ -23,7 +45,7 @@ class LocalDelivery:
         host: names this node as the sender.
     """
 
-    def __init__(self, table: TopicTable, wills: WillRegistry, host: TopicHost) -> None:
+    def __init__(self, table: OwnTopics, wills: WillRegistry, host: TopicHost) -> None:
         self._table = table
         self._wills = wills
         self._host = host
@@ -35,7 +57,7 @@ class LocalDelivery:
         if not subscription.is_snapshot:
             self._subscriptions.add(subscription, subscription.matcher)
             self._table.local_sink = self._deliver
-            self._table.tap(self._table.index.matching(subscription.matcher))
+            self._table.tap_matching(subscription.matcher)
         for kept in self._table.kept(subscription.matcher):
             _put(subscription, as_kept(self._message(*kept)))
 

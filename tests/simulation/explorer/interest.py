@@ -87,8 +87,9 @@ def check_wills(scenario):
 def check_connections(scenario, runs):
     """Check that no subscriber of a large mesh stays connected to a publisher that has nothing for it."""
     since = scenario.now - scenario.invariants.meeting_time
+    publishers = sum(bool(run.published or run.unnumbered_topics) for run in runs)
     for reader, publisher in itertools.permutations(runs, 2):
-        if reader.small_mesh >= len(runs) or reader.is_keeper or publisher.is_keeper:
+        if reader.small_mesh >= publishers or reader.is_keeper or publisher.is_keeper:
             continue
         # Interests travel in datagrams, and "nodes keep permanent connections to nodes that no datagram reaches".
         if not reader.node._running.connections.announcer.is_present(publisher.uuid):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from covey.mesh.topics import manager
-from covey.mesh.topics.publishing import backlog, replay_buffer
+from covey.mesh.topics.log import cursor, log
+from covey.mesh.topics.publishing import backlog, batching, queues, replay_buffer
 from covey.mesh.trust import directory_watch
 
 from ..world.network import UDP
@@ -173,7 +173,11 @@ def limits(world, *, tight):
             (backlog, "_MAX_MESSAGES", 40),
             (backlog, "_CHUNK_BYTES", 10_000),
             (backlog, "_LOW_WATER_FRAMES", 4),
-            (manager, "MAX_QUEUED_FRAMES", 120),
+            (queues, "MAX_QUEUED_FRAMES", 120),
+            (cursor, "MAX_QUEUED_ENTRIES", 120),
+            (cursor, "MAX_QUEUED_BYTES", 1_000_000),
+            (log, "MAX_HISTORY_BYTES", 200_000),
+            (batching, "MAX_EXPANDED_BYTES", 200_000),
         ]
         for host in world.hosts.values():
             host.max_buffer_size = 65_536

@@ -15,8 +15,9 @@ from covey.mesh.topics.subscribing.requests import Requests
 from covey.mesh.topics.subscribing.source import _CLOCK_INTERVAL
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
-from tests.simulation.meshes import HELLO, is_hello, watch_hellos
+from tests.simulation.meshes import HELLO, HELLO_SIZE, is_hello, watch_hellos
 from tests.simulation.world.tcp import RESET
+from tests.topic_cores import connected_subscribers
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -123,7 +124,7 @@ async def test_a_session_survives_a_connection_that_breaks_right_after_its_hello
     def truncate_after_hello(packet):
         if not cut and pair.has_hello(packet):
             cut.append(packet.source)
-            packet.data = packet.data[: packet.data.index(HELLO) + 43]
+            packet.data = packet.data[: packet.data.index(HELLO) + HELLO_SIZE]
 
     def follows_hello(packet, _):
         return packet.source in cut and packet.data and HELLO not in packet.data
@@ -294,7 +295,7 @@ async def test_a_leaving_publisher_counts_a_subscriber_that_died_but_not_one_tha
     await subscriber.enter(subscriber.call(subscriber.node.subscribe, "t"))
     await publisher.run(publisher.node.wait_subscribed("t"))
     await publisher.run(publisher.node.publish("t", 1, wait=True))
-    socket, uuid = publisher.node._running.topics.publisher, subscriber.node.uuid
+    publication, uuid = publisher.node._running.topics.publication, subscriber.node.uuid
     await asyncio.sleep(1)
     subscriber.kill() if is_killed else await subscriber.exit()
     if isinstance(delay, str):
@@ -303,11 +304,11 @@ async def test_a_leaving_publisher_counts_a_subscriber_that_died_but_not_one_tha
         await asyncio.sleep(delay)
     await publisher.run(publisher.node.publish("t", 2, wait=True))
     await publisher.exit()
-    assert socket.lost_receivers == is_killed
+    assert publication.lost_receivers == is_killed
 
 
 async def start_reliable_publisher(world, subscribers):
-    """Start a node that has had a message with `wait=True` confirmed. Return it, its socket and its subscribers."""
+    """Start a node that has had a message with `wait=True` confirmed. Return it, its publishing half and the others."""
     lan = world.link()
     publisher, *others = [await world.host(name, lan).start_node() for name in ("publisher", *subscribers)]
     for other in others:
@@ -315,7 +316,7 @@ async def start_reliable_publisher(world, subscribers):
     await publisher.run(publisher.node.wait_subscribed("t", count=len(others)))
     await publisher.run(publisher.node.publish("t", 1, wait=True))
     await publisher.run(publisher.node.flush())
-    return publisher, publisher.node._running.topics.publisher, others
+    return publisher, publisher.node._running.topics.publication, others
 
 
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "unplugged"])
@@ -324,43 +325,43 @@ async def start_reliable_publisher(world, subscribers):
 async def test_a_subscriber_that_dies_after_a_flush_is_lost_only_if_more_was_published(
     world, is_killed, publishes_more
 ):
-    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
+    publisher, publication, (subscriber,) = await start_reliable_publisher(world, "a")
     subscriber.kill() if is_killed else subscriber.host.unplug()
     if publishes_more:
         await publisher.run(publisher.node.publish("t", 2, wait=True))
     await publisher.exit()
-    assert socket.lost_receivers == publishes_more
+    assert publication.lost_receivers == publishes_more
 
 
 @pytest.mark.parametrize("publishes_more", [False, True])
 @simulated
 async def test_a_confirmation_outlasts_a_reconnect(world, publishes_more):
-    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
+    publisher, publication, (subscriber,) = await start_reliable_publisher(world, "a")
     subscriber.host.reset_connections()
     await asyncio.sleep(2)
-    assert socket.table.subscribers
+    assert connected_subscribers(publisher.node)
     subscriber.kill()
     if publishes_more:
         await publisher.run(publisher.node.publish("t", 2, wait=True))
     await publisher.exit()
-    assert socket.lost_receivers == publishes_more
+    assert publication.lost_receivers == publishes_more
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
 @simulated
 async def test_a_subscriber_that_dies_is_lost_if_it_has_not_confirmed_a_deletion(world, is_confirmed):
-    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
+    publisher, publication, (subscriber,) = await start_reliable_publisher(world, "a")
     await publisher.run(publisher.node.forget("t"))
     if is_confirmed:
         await publisher.run(publisher.node.flush())
     subscriber.kill()
     await publisher.exit()
-    assert socket.lost_receivers == (0 if is_confirmed else 1)
+    assert publication.lost_receivers == (0 if is_confirmed else 1)
 
 
 @simulated
 async def test_a_leaving_publisher_waits_for_a_disconnected_subscriber_that_has_confirmed_everything(world):
-    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
+    publisher, publication, (subscriber,) = await start_reliable_publisher(world, "a")
     await publisher.run(publisher.node.publish("map", 1, keep=True, wait=True))
     await publisher.run(publisher.node.flush())
     await asyncio.sleep(10)  # Until then, it would also wait for newcomers.
@@ -368,11 +369,11 @@ async def test_a_leaving_publisher_waits_for_a_disconnected_subscriber_that_has_
     world.drop(lambda packet, _: packet.protocol is TCP and world.now < outage_until)
     publisher.host.reset_connections()
     subscriber.host.reset_connections()
-    await until(lambda: socket.table.away)
+    await until(lambda: not connected_subscribers(publisher.node))
     _, received = await listen(subscriber, "map")
     await publisher.exit()
     assert [message.value for message in received] == [1]
-    assert socket.lost_receivers == 0
+    assert publication.lost_receivers == 0
 
 
 @simulated
@@ -391,12 +392,12 @@ async def test_a_leaving_publisher_waits_through_a_brief_outage_even_after_a_flu
 
 @simulated
 async def test_a_subscriber_that_confirms_and_dies_while_another_is_waited_for_is_not_lost(world):
-    publisher, socket, (quick, slow) = await start_reliable_publisher(world, "ab")
+    publisher, publication, (quick, slow) = await start_reliable_publisher(world, "ab")
     slow.host.interface.bandwidth = 100_000
     await publisher.run(publisher.node.publish("t", bytes(1_500_000), wait=True))
     asyncio.get_running_loop().call_later(5, quick.kill)
     await publisher.exit()
-    assert socket.lost_receivers == 0
+    assert publication.lost_receivers == 0
 
 
 @simulated
@@ -726,7 +727,7 @@ async def test_a_publisher_that_exits_during_a_get_causes_a_warning(world, caplo
     lan = world.link()
     reader, publisher = [await world.host(name, lan).start_node() for name in "rp"]
     for number in range(300):
-        await publisher.run(publisher.node.publish(f"state/{number}", bytes(1000), keep=True))
+        await publisher.run(publisher.node.publish(f"state/{number}", bytes(5000), keep=True))
     await asyncio.sleep(5)
     world.drop(lambda packet, _: b"state/200" in packet.data)
     values = reader.run(reader.node.get("state/", timeout=60))
@@ -940,7 +941,7 @@ async def start_unconnected(world, pattern):
     return publisher, reader, subscription, received
 
 
-@pytest.mark.parametrize("size", [8, 100_000], ids=["fits", "overflows"])
+@pytest.mark.parametrize("size", [8, 600_000], ids=["fits", "overflows"])
 @simulated
 async def test_messages_before_a_delayed_first_connection_arrive_or_are_counted(world, size):
     publisher, _, subscription, received = await start_unconnected(world, "level")
@@ -974,13 +975,13 @@ async def test_a_delayed_first_connection_counts_the_losses_of_a_topic_without_a
 @pytest.mark.parametrize("is_paused", [False, True])
 @simulated
 async def test_a_subscriber_that_is_cut_off_gets_a_reset(world, is_paused):
-    publisher, socket, (subscriber,) = await start_reliable_publisher(world, "a")
-    (pipe,) = socket.table.subscribers
+    publisher, publication, (subscriber,) = await start_reliable_publisher(world, "a")
+    (pipe,) = connected_subscribers(publisher.node)
     if is_paused:
         publisher.call(pipe.link.pause_reading)
     packets = []
     world.network.taps.append(packets.append)
-    publisher.call(socket.peer_lost, subscriber.node.uuid)
+    publisher.call(lambda: publication.handle_exited(subscriber.node.uuid, has_died=True))
     await asyncio.sleep(0.01)
     first = next(packet for packet in packets if packet.protocol is TCP)
     assert first.header.kind == RESET

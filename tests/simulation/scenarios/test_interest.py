@@ -21,6 +21,7 @@ from covey.security.trust.permissions import Permissions
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.mesh.timings import with_small_mesh
 from tests.simulation import TCP, UDP, simulated
+from tests.topic_cores import connected_subscribers
 
 pytestmark = pytest.mark.integration
 MIB = bytes(1 << 20)
@@ -120,6 +121,9 @@ async def test_a_mesh_closes_connections_when_it_grows_and_opens_them_when_it_sh
     await publish(a, "to/n1/x", 1)
     fourth = await start(neighbour(world, a, "n3"))
     await asyncio.sleep(10)
+    assert connections(world) == 6
+    await publish(fourth, "status/n3")
+    await asyncio.sleep(10)
     assert connections(world) == 1
     await publish(b, "to/n2/x", 2)
     await fourth.exit()
@@ -129,20 +133,21 @@ async def test_a_mesh_closes_connections_when_it_grows_and_opens_them_when_it_sh
 
 
 @simulated
-async def test_by_default_sixteen_nodes_connect_to_all_publishers_and_seventeen_do_not(world):
+async def test_by_default_a_subscriber_connects_to_sixteen_publishers_but_not_to_seventeen(world):
     lan = world.link()
-    members = [await world.host(f"n{number}", lan).start_node() for number in range(16)]
-    for member in members[:3]:
-        await work(member)
+    reader, *members = [await world.host(f"n{number}", lan).start_node() for number in range(19)]
+    await listen(reader, "other")
+    for member in members[:16]:
+        await publish(member, f"status/{member.name}", keep=True)
     await asyncio.sleep(7)
-    assert connections(world) == 6
-    await world.host("n16", lan).start_node()
-    await asyncio.sleep(7)
+    assert connections(world) == 16
+    await publish(members[16], "status")
+    await asyncio.sleep(9)
     assert connections(world) == 0
 
     packets = world.capture()
     visitor = await world.host("visitor", lan).start_node()
-    assert len(await visitor.run(visitor.node.get("status/n1"))) == 1
+    assert len(await visitor.run(visitor.node.get("status/n1", exact=True))) == 1
     talkers = {packet.sender.name for _, packet in packets if packet.protocol is TCP and packet.data}
     assert talkers == {"visitor", "n1"}
 
@@ -177,7 +182,7 @@ async def test_an_unneeded_connection_ends_although_it_broke_while_the_subscribe
         await asyncio.sleep(4.5)
     a.host.reset_connections()
     await asyncio.sleep(15)
-    assert not a.node._running.topics.publisher.table.subscribers
+    assert not connected_subscribers(a.node)
 
 
 @simulated
@@ -187,9 +192,9 @@ async def test_an_unneeded_connection_ends_once_datagrams_pass(world):
     with world.cut(*hosts, protocol=UDP):
         a, _ = [await work(await start(host, seeds=seed.host.address, relay=False)) for host in hosts]
         await asyncio.sleep(30)
-        assert a.node._running.topics.publisher.table.subscribers
+        assert connected_subscribers(a.node)
     await asyncio.sleep(15)
-    assert not a.node._running.topics.publisher.table.subscribers
+    assert not connected_subscribers(a.node)
 
 
 @simulated
@@ -322,6 +327,7 @@ async def test_other_topics_do_not_displace_the_queue_of_a_suspended_subscriber(
 @simulated
 async def test_what_exceeds_the_queue_is_counted_at_both_ends(world, monkeypatch):
     monkeypatch.setattr("covey.mesh.topics.publishing.invitation.MAX_QUEUED_BYTES", 4 << 20)
+    monkeypatch.setattr("covey.mesh.topics.log.cursor.MAX_QUEUED_BYTES", 4 << 20)
     a, b = await mesh(world)
     with world.cut(a.host, b.host, protocol=TCP):
         for _ in range(40):
@@ -461,7 +467,7 @@ async def test_a_plain_socket_does_not_stand_for_an_invited_subscriber(world, wa
     await outsider.run(plain.connect(topics_endpoint(peer)))
     outsider.call(plain.subscribe, b"other")
     await asyncio.sleep(1)
-    assert a.node._running.topics.publisher.listeners() == 1
+    assert len(connected_subscribers(a.node)) == 1
     world.delay(0.05, lambda *_: True)
     if way == "flush":
         await publish(a, "to/n1/x")
@@ -554,7 +560,7 @@ async def test_invitations_pass_seeds_and_relays(world, nat):
     hosts = [world.host(f"n{number}", world.link(routed=True, nat=nat)) for number in range(2)]
     a, b = [await work(await start(host, gossip_connect="seed")) for host in hosts]
     await asyncio.sleep(15)
-    assert not a.node._running.topics.publisher.table.subscribers
+    assert not connected_subscribers(a.node)
     assert await publish(a, "to/n1/x") == 1
     await a.exit()
     await asyncio.sleep(1)
@@ -819,7 +825,7 @@ async def test_a_subscriber_that_vanishes_before_it_enters_is_not_waited_for_lon
     await listen(newcomer, "status/")
     await asyncio.sleep(0.1)
     newcomer.host.interface.loss = 1
-    assert publisher.node._running.topics.publisher.invitations.pending
+    assert publisher.node._running.topics.publication.invited()
 
     await publisher.run(publisher.node.wait_for_listeners(timeout=4))
 
@@ -829,7 +835,7 @@ async def test_a_connection_is_closed_although_its_interest_came_while_it_was_no
     first, second = await mesh(world, 2, small_mesh=2)
     with monkeypatch.context() as patch:
         patch.setattr(first.node._running.topics._host, "knows", lambda _: False)
-        await start(neighbour(world, first, "n2"))
+        await publish(await start(neighbour(world, first, "n2")), "status/n2")
         await asyncio.sleep(15)
     assert connections(world) == 1
 
@@ -839,3 +845,79 @@ async def test_a_connection_is_closed_although_its_interest_came_while_it_was_no
     await publish(first, "to/n1/x")
     await asyncio.sleep(1)
     assert second.values == [1]
+
+
+# Subscribers that are busy when their first message comes
+
+
+async def finish_job_while_blocked(world, job, reader):
+    await asyncio.sleep(10)
+    reader.block(20)
+    await asyncio.sleep(1)
+    await publish(job, "results/7", 42)
+    await job.exit()
+    await asyncio.sleep(45)
+
+
+@pytest.mark.parametrize("has_published", [True, False])
+@simulated
+async def test_an_eager_subscription_has_its_connection_before_the_first_message(world, has_published):
+    job, reader = await mesh(world)
+    if not has_published:
+        job = await start(neighbour(world, reader, "job"))
+    subscription, values = await listen(reader, "results/", eager=True)
+    await finish_job_while_blocked(world, job, reader)
+    assert (values, subscription.missed) == ([42], 0)
+
+
+@simulated
+async def test_connections_close_again_after_an_eager_subscription(world):
+    a, _ = await mesh(world)
+    subscription, _ = await listen(a, "alarms", eager=True)
+    await asyncio.sleep(10)
+    assert connections(world) == 1
+    await a.run(subscription.aclose())
+    await asyncio.sleep(10)
+    assert connections(world) == 0
+
+
+@simulated
+async def test_a_subscription_that_was_invited_but_never_served_reports_its_loss(world, caplog):
+    job, reader = await mesh(world)
+    subscription, values = await listen(reader, "results/")
+    await finish_job_while_blocked(world, job, reader)
+    assert (values, subscription.missed, reader.subscription.missed) == ([], 1, 0)
+    assert "subscription 'results/' lacks at least one of its messages" in caplog.text
+
+
+@simulated
+async def test_an_invitation_that_is_served_late_causes_no_loss(world, caplog):
+    job, reader = await mesh(world)
+    subscription, values = await listen(reader, "results/")
+    await asyncio.sleep(10)
+    reader.block(1)
+    await publish(job, "results/7", 42)
+    await job.exit()
+    await asyncio.sleep(20)
+    assert (values, subscription.missed) == ([42], 0)
+    assert "lacks" not in caplog.text
+
+
+@pytest.mark.parametrize("small_mesh", [0, 16])
+@simulated
+async def test_a_large_message_arrives_although_its_subscriber_computes_right_after_subscribing(
+    world, small_mesh
+):
+    camera, viewer = await mesh(world, small_mesh=small_mesh)
+    await publish(camera, "image", b"")
+    await asyncio.sleep(70)
+
+    async def subscribe_and_compute():
+        async with viewer.node.subscribe("image") as images:
+            time.sleep(3)  # noqa: ASYNC251
+            return await anext(images)
+
+    first = viewer.run(subscribe_and_compute())
+    await asyncio.sleep(1)
+    await publish(camera, "image", bytes(3_000_000), wait=True)
+    assert len((await asyncio.wait_for(first, 10)).data) == 3_000_000

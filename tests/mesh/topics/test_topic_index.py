@@ -6,7 +6,7 @@ import pytest
 
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing.topic import Topic
-from covey.mesh.topics.publishing.topic_index import TopicIndex
+from covey.mesh.topics.topic_index import TopicIndex
 from tests.mesh.topics.generated import random_pattern, random_topic
 
 

@@ -6,9 +6,9 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from operator import attrgetter
+from typing import Generic, Protocol, TypeVar
 
-from ..pattern import TopicPattern, end_keys, level_keys
-from .topic import Topic
+from .pattern import TopicPattern, end_keys, level_keys
 
 _MAX_LEVELS = 16
 """Topics with more levels are candidates for every pattern, which bounds the memory of the index."""
@@ -24,17 +24,27 @@ _by_name = attrgetter("encoded")
 _KeysOf = Callable[[bytes], Iterable[bytes]]
 
 
-class _Levels:
+class Named(Protocol):
+    """A topic, with its name as text and in UTF-8."""
+
+    name: str
+    encoded: bytes
+
+
+T = TypeVar("T", bound=Named)
+
+
+class _Levels(Generic[T]):
     """Topics by the keys of their levels."""
 
     def __init__(self, keys_of: _KeysOf) -> None:
         self._keys_of = keys_of
-        self._by_key: dict[bytes, list[Topic]] = {}
+        self._by_key: dict[bytes, list[T]] = {}
         self._keys: list[bytes] = []
-        self._deep: list[Topic] = []
+        self._deep: list[T] = []
         self._is_sorted = True
 
-    def add(self, topic: Topic) -> None:
+    def add(self, topic: T) -> None:
         if topic.encoded.count(b"/") >= _MAX_LEVELS:
             self._deep.append(topic)
             return
@@ -45,7 +55,7 @@ class _Levels:
                 self._keys.append(key)
             self._by_key[key].append(topic)
 
-    def starting_with(self, start: bytes, limit: int) -> list[list[Topic]] | None:
+    def starting_with(self, start: bytes, limit: int) -> list[list[T]] | None:
         """Return groups of the topics that may have a key with this start; None if there are at least `limit`."""
         keys = self._keys
         groups = [self._deep]
@@ -63,21 +73,21 @@ class _Levels:
         return groups if count < limit else None
 
 
-class TopicIndex:
+class TopicIndex(Generic[T]):
     """Indexes a table's topics by name and by level. Each index is built when it is first needed.
 
     Args:
         topics: the table's topics by name. Report each change with `add` or `remove`.
     """
 
-    def __init__(self, topics: Mapping[str, Topic]) -> None:
+    def __init__(self, topics: Mapping[str, T]) -> None:
         self._topics = topics
-        self._sorted: list[Topic] | None = None
-        self._levels: dict[_KeysOf, _Levels] = {}
+        self._sorted: list[T] | None = None
+        self._levels: dict[_KeysOf, _Levels[T]] = {}
         self._is_sorted = False
         self._stale_bytes = 0
 
-    def add(self, topic: Topic) -> None:
+    def add(self, topic: T) -> None:
         """Index a new topic."""
         self._is_sorted = False
         if self._sorted is not None:
@@ -85,7 +95,7 @@ class TopicIndex:
         for levels in self._levels.values():
             levels.add(topic)
 
-    def remove(self, topic: Topic) -> None:
+    def remove(self, topic: T) -> None:
         """Record that a topic was evicted."""
         self._stale_bytes += _TOPIC_OVERHEAD + len(topic.encoded)
         if self._stale_bytes > _MAX_STALE_BYTES:
@@ -93,12 +103,12 @@ class TopicIndex:
             self._levels = {}
             self._stale_bytes = 0
 
-    def with_prefix(self, prefix: bytes) -> list[Topic]:
+    def with_prefix(self, prefix: bytes) -> list[T]:
         """Return the topics with a prefix, sorted by name."""
         order = self._sort()
         return self._without_evicted(order[_range(order, prefix)])
 
-    def matching(self, pattern: TopicPattern) -> list[Topic]:
+    def matching(self, pattern: TopicPattern) -> list[T]:
         """Return the topics that match a pattern, sorted by name."""
         if pattern.is_prefix:
             return self.with_prefix(pattern.prefix)
@@ -108,12 +118,12 @@ class TopicIndex:
         found = {topic for topic in self._candidates(pattern) if pattern.matches(topic.encoded)}
         return sorted(self._without_evicted(found), key=_by_name)
 
-    def _without_evicted(self, topics: Iterable[Topic]) -> list[Topic]:
+    def _without_evicted(self, topics: Iterable[T]) -> list[T]:
         """Leave out evicted topics, which stay in the index until it is rebuilt."""
         # A new topic may have taken the name of an evicted one.
         return [topic for topic in topics if self._topics.get(topic.name) is topic]
 
-    def _candidates(self, pattern: TopicPattern) -> Iterable[Topic]:
+    def _candidates(self, pattern: TopicPattern) -> Iterable[T]:
         """Return the topics that share the pattern's prefix or its rarest levels, whichever are fewer."""
         order = self._sort()
         span = _range(order, pattern.prefix)
@@ -121,7 +131,7 @@ class TopicIndex:
 
         # Every match has the prefix and all keys of the pattern, so each of those yields a complete set of candidates.
         smallest_count = prefix_count
-        choices: list[tuple[int, list[list[Topic]]]] = []
+        choices: list[tuple[int, list[list[T]]]] = []
         for keys_of, keys in ((level_keys, pattern.keys), (end_keys, pattern.end_keys)):
             for key in reversed(keys):
                 if smallest_count <= _FEW:
@@ -144,15 +154,15 @@ class TopicIndex:
         first, *others = rarest
         return set(first).intersection(*others)
 
-    def _levels_by(self, keys_of: _KeysOf) -> _Levels:
+    def _levels_by(self, keys_of: _KeysOf) -> _Levels[T]:
         if keys_of not in self._levels:
-            levels = _Levels(keys_of)
+            levels = _Levels[T](keys_of)
             self._levels[keys_of] = levels
             for topic in self._topics.values():
                 levels.add(topic)
         return self._levels[keys_of]
 
-    def _sort(self) -> list[Topic]:
+    def _sort(self) -> list[T]:
         if self._sorted is None:
             self._sorted = [*self._topics.values()]
             self._is_sorted = False
@@ -162,7 +172,7 @@ class TopicIndex:
         return self._sorted
 
 
-def _range(order: list[Topic], prefix: bytes) -> slice:
+def _range(order: list[T], prefix: bytes) -> slice:
     """Return where the topics with a prefix are in a sorted list."""
     begin = bisect_left(order, prefix, key=_by_name)
     # No UTF-8 text contains the byte 0xFF, so this sorts after all of them.

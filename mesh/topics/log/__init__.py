@@ -1,0 +1,21 @@
+"""How a message gets from its publisher to a subscription: one log, and a cursor for each subscription. No I/O.
+
+A *position* is a timestamp of the publisher. Its timestamps strictly increase, so they order all its messages. In
+addition, the messages of each topic have *numbers*, from 1 on, which show how many are missing.
+
+1. Every message passes through a cursor, which needs no connection.
+2. A frame covers the positions `(after, until]`. A reader takes it only if `after <= position < until`, so a carrier
+   may lose, repeat or delay it.
+3. Only `Cursor.compact` leaves messages out. Its result keeps the last number of each topic.
+4. Only `Reader` counts a subscription's losses, by subtracting numbers.
+
+| module | holds |
+| --- | --- |
+| `entry.py` | messages that are encoded once for all subscriptions |
+| `log.py` | the topics (`topic.py`) and the recent entries; it appends each new one to the cursors that match |
+| `catch_up.py` | the entries with which a new cursor begins |
+| `cursor.py` | the entries that one subscription lacks: the only queue of a publisher |
+| `link.py` | the cursors of one connection, which take turns within its window |
+| `frames.py` | what both ends send |
+| `reader.py` | what one subscription has received from one publisher |
+"""

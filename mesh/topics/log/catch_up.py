@@ -1,0 +1,149 @@
+"""Selects the entries with which a new cursor begins: kept values, first messages, or the replay after an exit."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from ..properties import KEEP
+from .entry import EARLIER, Entry, Reason, Retention, Row, entry_of_rows, paginate, select, summarize, time_of
+from .topic import Topic
+
+
+class Start(NamedTuple):
+    """Where a subscription begins, in timestamps of the publisher.
+
+    Attributes:
+        began: when it was opened. It gets the values that were kept then, and all later messages.
+        lookback: it also gets the messages without `keep` of this many nanoseconds before.
+        position, has_numbers: what it has from an earlier cursor; see `Reader`.
+        is_keeper: it also gets the deletions from before it began.
+    """
+
+    began: int
+    lookback: int = 0
+    position: int = 0
+    has_numbers: bool = False
+    is_keeper: bool = False
+
+
+class Past(NamedTuple):
+    """What a publisher still has of some topics.
+
+    Attributes:
+        entries: they account for every message after the position `floor`.
+        numbers: those of the topics at that position.
+    """
+
+    entries: Sequence[Entry]
+    floor: int
+    numbers: Mapping[str, int]
+
+
+def catch_up(start: Start, past: Past, topics: Sequence[Topic], deletions: Sequence[Row]) -> Iterator[Entry]:
+    """Yield what a subscription lacks of these topics, as far as it still exists. Its gaps show the rest."""
+    state = sorted([*deletions, *(row for topic in topics for row in topic.kept)], key=time_of)
+    position = start.position
+    values: list[Row] = []
+    if not start.has_numbers:
+        values = _values_at(start.began, past, topics)
+        # The messages of the lookback are a courtesy, so those that are gone must not count as missed.
+        wanted_after = max(start.began - start.lookback, min(past.floor, start.began), position)
+        position = max(wanted_after, position + 1)  # The numbers need a position of their own.
+        rows = [row._replace(flags=row.flags | EARLIER) for row in values]
+        if start.is_keeper:
+            rows += deletions
+        rows = [row for row in rows if start.position < row.time <= wanted_after]
+        if position > wanted_after:
+            rows += [row for row in _rows_around(position, past) if row.time == position]
+        numbers = _numbers_at(position, start.began, past, topics)
+        *pages, final = paginate(sorted(rows, key=time_of))
+        for page in pages:
+            yield entry_of_rows(page[-1].time, {}, page, Reason.EARLIER, Retention.FIXED)
+        yield entry_of_rows(position, numbers, final, Reason.START, Retention.FIXED)
+    if position < past.floor:
+        # A value that was only kept has no place among the messages; see `Log.repeat_kept`.
+        rows = [row for row in state if position < row.time <= past.floor and not _is_only_kept(row)]
+        yield from summarize(past.floor, {}, rows, Reason.MISSED)
+        position = past.floor
+    entries = [entry for entry in past.entries if entry.until > position]
+    if entries:
+        entries[0] = select(entries[0], entries[0].last, after=position)
+    current = {(row.name, row.time) for row in values}
+    for entry in entries:
+        may_have_replaced_values = not start.has_numbers and position < start.began and entry.flags & KEEP
+        yield _without_replaced(entry, start.began, current) if may_have_replaced_values else entry
+        position = entry.until
+
+
+def _is_only_kept(row: Row) -> bool:
+    return not row.number and bool(row.flags & KEEP)
+
+
+def _rows_around(position: int, past: Past) -> list[Row]:
+    """Return the rows of the entry that covers a position."""
+    entry = next((entry for entry in past.entries if entry.until >= position), None)
+    return [] if entry is None else entry.rows()
+
+
+def _values_at(time: int, past: Past, topics: Sequence[Topic]) -> list[Row]:
+    """Return the values that were kept at a time, including those that later ones have replaced."""
+    changed = {topic.name: topic for topic in topics if topic.has_kept_after(time)}
+    earlier: dict[str, dict[int, Row]] = {name: {} for name in changed}
+    for entry in past.entries if changed else ():
+        if not entry.flags & KEEP:
+            continue
+        for row in entry.rows():
+            if row.name in changed and row.flags & KEEP and changed[row.name].kept_since < row.time <= time:
+                earlier[row.name][row.time] = row
+    values = []
+    for topic in topics:
+        found = earlier.get(topic.name, {}) | {row.time: row for row in topic.kept if row.time <= time}
+        if found:
+            # The limit at that time is not recorded, so the present number stands in for it.
+            values += sorted(found.values(), key=time_of)[-len(topic.kept) :]
+    return values
+
+
+def _numbers_at(position: int, began: int, past: Past, topics: Sequence[Topic]) -> dict[str, int]:
+    """Return the numbers at which a new subscription starts. Later gaps count as losses."""
+    numbers = dict(past.numbers)
+    for entry in past.entries:
+        if entry.until > position:
+            numbers |= {row.name: row.number for row in entry.rows() if row.number and row.time <= position}
+            break
+        if entry.reason is Reason.EVICTED:
+            numbers |= dict.fromkeys(entry.last, 0)
+        else:
+            numbers |= {name: number for name, number in entry.last.items() if number}
+    if position < past.floor:
+        for topic in topics:
+            if topic.born <= past.floor:
+                numbers[topic.name] = _number_before_floor(
+                    topic, numbers.get(topic.name, 0), began, past.floor
+                )
+    return numbers
+
+
+def _number_before_floor(topic: Topic, at_floor: int, began: int, floor: int) -> int:
+    """Estimate a topic's number at a time that the log no longer covers. The result never overstates a loss."""
+    if topic.born > began:
+        return 0
+    for row in topic.kept:
+        if row.number and began < row.time <= floor:
+            return row.number - 1
+    has_lost_last = began < topic.last_time <= floor
+    return at_floor - 1 if has_lost_last else at_floor
+
+
+def _without_replaced(entry: Entry, began: int, current: set[tuple[str, int]]) -> Entry:
+    """Leave out the kept values that had been replaced when a subscription began, and mark the others."""
+    rows = []
+    for row in entry.rows():
+        if row.time > began or not row.flags & KEEP:
+            rows.append(row)
+        elif (row.name, row.time) in current:
+            rows.append(row._replace(flags=row.flags | EARLIER))
+    if entry.retention is Retention.SUMMARY:  # Its gaps are losses.
+        return entry_of_rows(entry.until, entry.last, rows, entry.reason, entry.retention)
+    return entry_of_rows(entry.until, entry.last, rows, Reason.EARLIER)

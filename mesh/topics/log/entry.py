@@ -1,0 +1,298 @@
+"""Entries: consecutive messages that are encoded once, and shared by the log and all cursors."""
+
+from __future__ import annotations
+
+import enum
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from functools import reduce
+from itertools import count
+from operator import or_
+from typing import Annotated, Final, NamedTuple
+
+from msgspec import Meta, Struct, msgpack
+
+from ..properties import WAITED
+from ..wire import LARGE, MAX_TIME
+
+Number = Annotated[int, Meta(ge=0, le=MAX_TIME)]
+
+ENCODING: Final = 0xFF
+"""The flags of a message begin with its encoding byte (`properties.py`). `WAITED` and the following are above it."""
+EARLIER: Final = 0x200
+"""It is a kept value from before the subscription, or one that is repeated."""
+WILL: Final = 0x400
+"""It is the last words of a publisher that is leaving."""
+FORGET: Final = 0x800
+"""It is no message, and has no number: the publisher has deleted what it had published on the topic."""
+
+MAX_ENTRY_BYTES: Final = 128 << 10
+"""An entry of small messages ends at about this size, so that the kernel's buffer has room for a report behind it."""
+ROW_OVERHEAD: Final = 16
+"""The bytes that an entry needs for a message besides its data."""
+_ENTRY_OVERHEAD: Final = 200
+"""The memory that an entry takes besides its encoded messages."""
+
+
+class Reason(enum.IntEnum):
+    """What the gaps in the numbers of an entry mean."""
+
+    MISSED = 0
+    SKIPPED = 1
+    """Newer messages have replaced them, for `latest`."""
+    EXPIRED = 2
+    """They were older than `max_age`."""
+    EARLIER = 3
+    """They precede the subscription, and are no loss."""
+    START = 4
+    """The same, and the subscription now knows the numbers of all its topics."""
+    EVICTED = 5
+    """They were missed, and the publisher has forgotten these topics. If one returns, it starts again from 1."""
+    FRAMES = 6
+    """It has no messages. Its data are other frames that must keep their place among them, such as a keeper's."""
+
+
+class Retention(enum.Enum):
+    """How a cursor treats an entry that it cannot send yet."""
+
+    LOOSE = enum.auto()
+    """It counts towards the limit of the queue, and is dropped beyond it."""
+    WAITED = enum.auto()
+    """It has a message with `wait=True`, so the publisher waits instead."""
+    SUMMARY = enum.auto()
+    """It is what a compaction has left. The next one merges it with later entries."""
+    FIXED = enum.auto()
+    """It changes how the subscription counts, or cannot be replaced by numbers. It is never merged."""
+
+
+class Row(NamedTuple):
+    """One message. Its number is 0 if it does not count, such as a value that was only kept."""
+
+    name: str
+    time: int
+    number: int
+    flags: int
+    data: bytes
+
+
+class Columns(Struct, array_like=True, gc=False):
+    """The messages of an entry, as they are encoded.
+
+    Attributes:
+        last: for each topic, the number up to which the entry has every message or stands for its loss.
+        index: the topic of each message, as a position in `last`; empty if that has only one.
+        numbers: that of each message; empty if those of each topic lead up to `last` without a gap.
+        flags: those of each message, or one value for all.
+        data: that of each message; empty if there is only a large one, which is then sent separately.
+    """
+
+    reason: Reason
+    last: dict[str, Number]
+    index: list[Number]
+    times: list[Number]
+    numbers: list[Number]
+    flags: list[Number]
+    data: list[bytes]
+
+    def names(self) -> list[str]:
+        """Return the topic of each message."""
+        names = [*self.last]
+        return [*map(names.__getitem__, self.index)] if self.index else names[:1] * len(self.times)
+
+    def all_flags(self) -> list[int]:
+        """Return the flags of each message."""
+        return self.flags * len(self.times) if len(self.flags) == 1 else self.flags
+
+    def all_numbers(self, names: Sequence[str]) -> list[int]:
+        """Return the number of each message, given their `names`."""
+        if self.numbers:
+            return self.numbers
+        counters = {name: count(self.last[name] - total + 1) for name, total in Counter(names).items()}
+        return [next(counters[name]) for name in names]
+
+
+class Entry(Struct, frozen=True, gc=False):
+    """Encoded `Columns`, and what a cursor must know of them.
+
+    Attributes:
+        until: the position of a subscription that has it.
+        head, content: the columns and the data of a large message, which is thus never copied. Otherwise `head` is
+            empty, and `content` has the columns.
+        flags: those that any of its messages has.
+        size: the memory that it takes, in bytes.
+    """
+
+    until: int
+    last: Mapping[str, int]
+    head: bytes
+    content: bytes
+    reason: Reason
+    retention: Retention
+    flags: int
+    size: int
+
+    def columns(self) -> Columns:
+        """Decode the messages."""
+        return read_columns(self.head, self.content)
+
+    def rows(self) -> list[Row]:
+        """Decode the messages with their numbers."""
+        columns = self.columns()
+        names = columns.names()
+        numbers = columns.all_numbers(names)
+        return [*map(Row, names, columns.times, numbers, columns.all_flags(), columns.data)]
+
+    def count_by_topic(self) -> Counter[str]:
+        """Return how many numbered messages it has on each topic."""
+        if self.retention is Retention.SUMMARY or self.reason is not Reason.MISSED or self.flags & FORGET:
+            return Counter(row.name for row in self.rows() if row.number)
+        outline = _decode_outline(self.head or self.content)
+        if not outline.index:
+            return Counter(dict.fromkeys(self.last, len(outline.times)))
+        names = [*self.last]
+        return Counter(map(names.__getitem__, outline.index))
+
+
+class _Outline(Struct, array_like=True, gc=False):
+    """The first of the `Columns`. Decoding only these saves copying the data."""
+
+    reason: Reason
+    last: dict[str, int]
+    index: list[int]
+    times: list[int]
+
+
+_encode = msgpack.Encoder().encode
+_decode = msgpack.Decoder(Columns).decode
+_decode_outline = msgpack.Decoder(_Outline).decode
+
+
+def read_columns(head: bytes, content: bytes) -> Columns:
+    """Decode an entry.
+
+    Raises:
+        ValueError: it is invalid.
+    """
+    columns = _decode(head or content)
+    if head:
+        columns.data = [content]
+    total = len(columns.times)
+    has_data = len(columns.data) == total or columns.reason is Reason.FRAMES
+    has_topics = len(columns.index) == total or (not columns.index and len(columns.last) == 1)
+    has_flags = len(columns.flags) in (1, total)
+    if not (has_data and has_topics and has_flags and len(columns.numbers) in (0, total)):
+        raise ValueError("the columns of an entry differ in length")
+    return columns
+
+
+def entry_of_one(name: str, time: int, number: int, flags: int, data: bytes) -> Entry:
+    """Return what `entry_of` makes of a single message, at a third of the cost."""
+    last = {name: number}
+    if len(data) < LARGE:
+        head = b""
+        content = _encode((0, last, (), (time,), (), (flags,), (data,)))
+    else:
+        head = _encode((0, last, (), (time,), (), (flags,), ()))
+        content = data
+    retention = Retention.WAITED if flags & WAITED else Retention.LOOSE
+    size = len(head) + len(content) + _ENTRY_OVERHEAD
+    return Entry(time, last, head, content, Reason.MISSED, retention, flags, size)
+
+
+def entry_of(
+    until: int,
+    last: Mapping[str, int],
+    names: Sequence[str],
+    times: Sequence[int],
+    flags: Sequence[int],
+    data: Sequence[bytes],
+    *,
+    numbers: Sequence[int] = (),
+    reason: Reason = Reason.MISSED,
+    retention: Retention | None = None,
+) -> Entry:
+    """Encode columns. Without `retention`, their flags decide it."""
+    index: list[int] = []
+    if len(last) > 1:
+        index = [*map(dict(zip(last, count())).__getitem__, names)]
+    distinct_flags = set(flags)
+    if len(distinct_flags) == 1:
+        flags = flags[:1]
+    if len(data) == 1 and len(data[0]) >= LARGE:
+        head = _encode((reason, last, index, times, numbers, flags, ()))
+        content = data[0]
+    else:
+        head = b""
+        content = _encode((reason, last, index, times, numbers, flags, data))
+    any_flags = reduce(or_, distinct_flags, 0)
+    if retention is None:
+        retention = Retention.WAITED if any_flags & WAITED else Retention.LOOSE
+    size = len(head) + len(content) + _ENTRY_OVERHEAD
+    return Entry(until, last, head, content, reason, retention, any_flags, size)
+
+
+def entry_of_rows(
+    until: int,
+    last: Mapping[str, int],
+    rows: Sequence[Row],
+    reason: Reason,
+    retention: Retention | None = None,
+) -> Entry:
+    """Encode messages that state their numbers. `last` needs only the topics that end with a gap."""
+    names, times, numbers, flags, data = zip(*rows, strict=True) if rows else ((),) * len(Row._fields)
+    covered = dict.fromkeys(names, 0) | {row.name: row.number for row in rows if row.number}
+    covered |= {name: number for name, number in last.items() if number}
+    return entry_of(
+        until, covered, names, times, flags, data, numbers=numbers, reason=reason, retention=retention
+    )
+
+
+def entry_of_frames(until: int, frames: Sequence[bytes]) -> Entry:
+    """Wrap other frames, so that they keep their place in a cursor."""
+    return entry_of(until, {}, (), (), (), frames, reason=Reason.FRAMES, retention=Retention.FIXED)
+
+
+def paginate(rows: Iterable[Row]) -> list[list[Row]]:
+    """Divide sorted rows into entries. There is always one, and a position never separates rows of the same time."""
+    pages: list[list[Row]] = [[]]
+    room = MAX_ENTRY_BYTES
+    for row in rows:
+        is_large = len(row.data) >= LARGE
+        page = pages[-1]
+        if page and (is_large or room <= 0) and row.time > page[-1].time:
+            pages.append([])
+            room = MAX_ENTRY_BYTES
+        pages[-1].append(row)
+        room = 0 if is_large else room - len(row.data) - ROW_OVERHEAD
+    return pages
+
+
+def summarize(until: int, last: Mapping[str, int], rows: Iterable[Row], reason: Reason) -> Iterator[Entry]:
+    """Yield entries with only these rows, which stand for all messages up to the numbers in `last`."""
+    *pages, final = paginate(rows)
+    for page in pages:
+        yield entry_of_rows(page[-1].time, {}, page, reason, Retention.SUMMARY)
+    yield entry_of_rows(until, last, final, reason, Retention.SUMMARY)
+
+
+def select(entry: Entry, names: Container[str], after: int = 0) -> Entry:
+    """Return the part of an entry that belongs to some topics, and follows a position."""
+    last = {name: number for name, number in entry.last.items() if name in names}
+    if len(last) == len(entry.last) and not after:
+        return entry
+    rows = [row for row in entry.rows() if row.name in last and row.time > after]
+    is_unchanged = entry.retention in (Retention.SUMMARY, Retention.FIXED)
+    return entry_of_rows(entry.until, last, rows, entry.reason, entry.retention if is_unchanged else None)
+
+
+def merge_parts(parts: Sequence[Entry]) -> Entry:
+    """Join entries that have different topics of the same batch."""
+    if len(parts) == 1:
+        return parts[0]
+    rows = sorted((row for part in parts for row in part.rows()), key=time_of)
+    return entry_of_rows(parts[0].until, {}, rows, Reason.MISSED)
+
+
+def time_of(row: Row) -> int:
+    """Return the key that sorts rows in order of publication."""
+    return row.time

@@ -1,0 +1,188 @@
+"""The frames that nodes exchange if both send `CURSORS_PROPERTY`. `docs/wire/topic-cursors.md` specifies them.
+
+Each is a MessagePack array that begins with its tag. Its first byte is therefore at least 0x90, which tells it from the
+frames of keepers, traffic reports and interests.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct, msgpack
+
+from .entry import Number
+
+CURSORS_PROPERTY: Final = "X-Covey-Topic-Cursors"
+FIRST_BYTE: Final = 0x90
+"""The lowest first byte of these frames."""
+
+
+class Frame(Struct, array_like=True, gc=False):
+    """The base class of all frames. A receiver ignores further fields."""
+
+
+# -- from the subscriber
+
+
+class Hello(Frame, tag=1):
+    """Begins a connection.
+
+    Attributes:
+        attempt: increases with each connection of a node, so that a late one cannot replace its successor.
+        subscriptions: those that it opens next. The node has closed all others.
+    """
+
+    attempt: Number
+    subscriptions: list[Number]
+
+
+class Open(Frame, tag=2):
+    """Starts a subscription, or resumes it. Times are in nanoseconds.
+
+    Attributes:
+        position: it has the publisher's messages up to this timestamp; 0 for none.
+        has_numbers: whether it knows the numbers of its topics at that position.
+        sent_at: the time of this request on the publisher's clock, as far as the subscriber knows it.
+        is_synchronized: whether the clocks have been compared. If not, `sent_at` is the subscriber's own time.
+        age: how long the subscription had been open by then.
+        lookback: it also wants what was published this long before it was opened.
+        max_age: it wants no older messages; 0 for no limit.
+        wants: the flags for keepers and traffic reports (`wire.py`).
+        stored_since: the time from which it wants the history of keepers; 0 for only their newest values.
+        is_snapshot: it wants only the present values.
+        is_barrier: it is complete when the node's other subscriptions have all earlier messages.
+        is_keeper: it wants to know all that the publisher has forgotten.
+        repeats_kept: it wants the kept values again, because last words may have replaced them.
+        wants_behind: it wants to know when the frames of other subscriptions overtake its own.
+    """
+
+    id: Number
+    pattern: str
+    exact: bool = False
+    position: Number = 0
+    has_numbers: bool = False
+    sent_at: Number = 0
+    is_synchronized: bool = False
+    age: Number = 0
+    lookback: Number = 0
+    latest: bool = False
+    max_age: Number = 0
+    wants: Number = 0
+    stored_since: Number = 0
+    is_snapshot: bool = False
+    is_barrier: bool = False
+    is_keeper: bool = False
+    repeats_kept: bool = False
+    wants_behind: bool = False
+
+
+class Close(Frame, tag=3):
+    """Ends a subscription."""
+
+    id: Number
+
+
+class Ack(Frame, tag=4):
+    """Answers a `Poll`, or only reports a change.
+
+    Attributes:
+        poll: the time in the poll; 0 for none.
+        positions: those of the subscriptions that it has named.
+        paused: all subscriptions whose queues are so long that publishers with `wait=True` must wait.
+        delays: the nanoseconds that the messages of subscriptions take to arrive, if they are late.
+    """
+
+    poll: Number
+    positions: dict[Number, Number]
+    paused: list[Number] = []
+    delays: dict[Number, Number] = {}
+
+
+# -- from the publisher
+
+
+class Opened(Frame, tag=5):
+    """Answers an `Open`.
+
+    Attributes:
+        positions: the subscription has caught up when each of these subscriptions has reached its position.
+        has_keeper: whether stored values follow.
+    """
+
+    id: Number
+    positions: dict[Number, Number]
+    has_keeper: bool
+
+
+class Data(Frame, tag=6):
+    """An entry, or a piece of its content. A large piece follows as a second part instead.
+
+    Attributes:
+        after: for each subscription that it is for, the position that it continues.
+        offset, total: where the piece begins in the content, and the size of that.
+        head: that of the entry, with its last piece.
+        overtaken: the subscriptions with `wants_behind` that this frame is the first to overtake.
+        caught_up: those of them that lack nothing once they have this frame.
+    """
+
+    after: dict[Number, Number]
+    until: Number
+    offset: Number
+    total: Number
+    head: bytes
+    piece: bytes
+    overtaken: tuple[Number, ...] = ()
+    caught_up: tuple[Number, ...] = ()
+
+
+class Poll(Frame, tag=7):
+    """Requests an `Ack` with the positions of some subscriptions. `time` is the publisher's timestamp."""
+
+    time: Number
+    subscriptions: list[Number]
+
+
+class Will(Frame, tag=8):
+    """Sets the last words of a topic, or withdraws them if `content` is None."""
+
+    topic: str
+    time: Number = 0
+    encoding: Number = 0
+    content: bytes | None = None
+
+
+class End(Frame, tag=9):
+    """The publisher is closing, and has sent or counted every message for these subscriptions."""
+
+    subscriptions: list[Number]
+
+
+class Join(Frame, tag=12):
+    """From now on, the `Data` frames of a multicast feed, which name that feed, are for this subscription."""
+
+    feed: Number
+    id: Number
+
+
+# -- from both
+
+
+class Clock(Frame, tag=10):
+    """Asks for the publisher's time, which its answer adds."""
+
+    asked_at: Number
+    time: Number = 0
+
+
+class Memory(Frame, tag=11):
+    """Offers shared memory for large frames. The subscriber accepts it by returning the frame."""
+
+    descriptor: Number
+
+
+Request = Hello | Open | Close | Ack | Clock | Memory
+Reply = Opened | Data | Poll | Will | End | Join | Clock | Memory
+
+encode = msgpack.Encoder().encode
+read_request = msgpack.Decoder(Request).decode
+read_reply = msgpack.Decoder(Reply).decode

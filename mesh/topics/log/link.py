@@ -1,0 +1,265 @@
+"""The publisher's end of one connection: its cursors take turns, within a window that keeps the path's queue short."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Final, Protocol
+
+from covey.transports.link import Message
+
+from ...window import Window
+from ..wire import LARGE
+from .cursor import Cursor
+from .entry import Entry
+from .frames import Ack, Data, Poll, encode
+
+_PIECES_PER_WINDOW: Final = 8
+_IDLE_POLLS_PER_WINDOW: Final = 2
+"""While entries wait, a window has `_PIECES_PER_WINDOW` polls. Otherwise it has only this many."""
+_MAX_PIECE_BYTES: Final = 512 << 10
+_POLL_BYTES: Final = 1 << 20
+"""Without a window, a poll follows this many bytes, so that the cursors can release them."""
+_FLUSH_BYTES: Final = 128 << 10
+"""After this many bytes, the link finds out whether the kernel takes more."""
+_FRAME_OVERHEAD: Final = 60
+"""The bytes that a frame takes on the path besides its piece."""
+_MAX_SHARING: Final = 64
+"""The number of cursors that are searched for the same entry. Any further ones get another copy."""
+_WHOLE: Final = 1 << 62
+
+
+class Carrier(Protocol):
+    """The connection below a link."""
+
+    is_local: bool
+    """Whether it stays on this machine, where there is no slow path to share."""
+
+    def is_blocked(self) -> bool:
+        """Return whether written frames are waiting for the kernel. They could not be overtaken or dropped."""
+        ...
+
+    def write(self, frame: Message) -> None:
+        """Add a frame to the next `flush`."""
+        ...
+
+    def flush(self) -> None:
+        """Pass the written frames to the kernel, as far as it takes them."""
+        ...
+
+    def is_still_sending(self, size: int) -> bool:
+        """Return whether the path has yet to carry more than the last `size` bytes."""
+        ...
+
+
+class Link:
+    """Sends the entries of the cursors that are attached to it.
+
+    Args:
+        now: returns a new timestamp of the publisher.
+        round_trip: the expected seconds of a round trip.
+
+    Attributes:
+        takes_turns: whether the window applies. A single plain subscription leaves the queueing to the kernel.
+        is_closing: whether to send without polls or a window, because a subscriber answers none after a goodbye.
+        answered: the time of the last poll that was answered.
+    """
+
+    def __init__(self, carrier: Carrier, now: Callable[[], int], round_trip: float = 0.0) -> None:
+        self.window = Window(covers_bursts=True, round_trip=round_trip)
+        self.takes_turns = False
+        self.is_closing = False
+        self.answered = 0
+        self._carrier = carrier
+        self._now = now
+        self._ready: OrderedDict[Cursor, None] = OrderedDict()
+        """The cursors that have unsent entries, in the order of their turns."""
+        self._turn_bytes = 0
+        """What the first of them has sent since it became the first."""
+        self._unpolled: dict[Cursor, None] = {}
+        self._unpolled_bytes = 0
+        self._not_overtaken: dict[Cursor, None] = {}
+        self._overtaken: set[Cursor] = set()
+        """The ready cursors with `wants_behind`, before and after their subscriber has heard that they are."""
+        self._is_sending = False
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether a cursor has unsent entries."""
+        return bool(self._ready)
+
+    def wake(self, cursor: Cursor) -> None:
+        """Implement `Outlet.wake`."""
+        self._ready[cursor] = None
+        if cursor.wants_behind and cursor not in self._overtaken:
+            self._not_overtaken[cursor] = None
+
+    def release(self, cursor: Cursor) -> None:
+        """Implement `Outlet.release`."""
+        self._ready.pop(cursor, None)
+        self._unpolled.pop(cursor, None)
+        self._not_overtaken.pop(cursor, None)
+        if not cursor.sent and not cursor.unsent:
+            self._overtaken.discard(cursor)
+
+    # -- sending
+
+    def send(self) -> None:
+        """Send pieces for as long as there is room."""
+        if self._is_sending:  # The carrier calls back when it has flushed.
+            return
+        self._is_sending = True
+        try:
+            while self._ready and not self._carrier.is_blocked() and self._has_room():
+                self._write_until_poll()
+                self._carrier.flush()
+        finally:
+            self._is_sending = False
+
+    def _write_until_poll(self) -> None:
+        """Write the frames for one flush.
+
+        An encrypted record is read only when it is complete. If it held several polls, their answers would come in a
+        burst, and the window would take a slow path for a blocked event loop.
+        """
+        written = 0
+        while True:
+            written += self._write_piece()
+            if self._is_poll_due():
+                self._write_poll((), may_grow=bool(self._ready))
+                if self.window.has_seen_queue:
+                    return
+            if not self._ready or written >= _FLUSH_BYTES or not self._has_room():
+                return
+
+    def _has_room(self) -> bool:
+        if not self.takes_turns or self.is_closing:
+            return True
+        window = self.window
+        in_flight = window.in_flight + self._unpolled_bytes
+        if in_flight < window.size:
+            return True
+        if not window.has_seen_queue:
+            self._look_for_queue(in_flight)
+        # Only the kernel goes on sending if the program blocks its event loop next, so a fast path gets more.
+        return not window.has_seen_queue and in_flight < window.max_unmeasured
+
+    def _look_for_queue(self, in_flight: int) -> None:
+        """Tell the window if the path is still carrying overdue bytes. That shows a queue long before an answer."""
+        overdue = self.window.overdue(self._now() / 1e9)
+        # One piece allows for framing and for a delayed acknowledgement.
+        if overdue and self._carrier.is_still_sending(in_flight - overdue + self._piece_size()):
+            self.window.note_queue()
+
+    def _piece_size(self) -> int:
+        if not self.takes_turns or self._carrier.is_local:
+            return _WHOLE
+        return min(self.window.size // _PIECES_PER_WINDOW, _MAX_PIECE_BYTES)
+
+    def _write_piece(self) -> int:
+        """Write the next piece of the first ready cursor, also for others that are at the same one. Return its size."""
+        ready = self._ready
+        cursor = next(iter(ready))
+        offset = cursor.offset
+        if (cursor.max_age or cursor.latest) and not offset:
+            cursor.refresh(self._arrival_of(cursor.unsent[0]))
+        entry = cursor.unsent[0]
+        piece_size = self._piece_size()
+        piece = entry.content[offset : offset + piece_size]
+        total = len(entry.content)
+        sharing = [cursor] if len(ready) == 1 else self._at_same_piece(entry, offset)
+        after = {}
+        for one in sharing:
+            after[one.id] = one.position
+            one.advance(len(piece))
+            self._unpolled[one] = None
+            if not one.unsent:
+                del ready[one]
+
+        head = entry.head if offset + len(piece) == total else b""
+        is_large = len(piece) >= LARGE
+        frame = Data(after, entry.until, offset, total, head, b"" if is_large else piece)
+        if self._not_overtaken or self._overtaken:
+            self._report_order(frame, sharing)
+        self._carrier.write([encode(frame), piece] if is_large else encode(frame))
+        size = len(piece) + _FRAME_OVERHEAD
+        self._unpolled_bytes += size
+        self._turn_bytes += size
+        if cursor not in ready:
+            self._turn_bytes = 0
+        elif self._turn_bytes >= min(piece_size, _MAX_PIECE_BYTES):
+            self._turn_bytes = 0
+            ready.move_to_end(cursor)
+        return size
+
+    def _at_same_piece(self, entry: Entry, offset: int) -> list[Cursor]:
+        return [
+            one
+            for one in islice(self._ready, _MAX_SHARING)
+            if one.unsent[0] is entry and one.offset == offset
+        ]
+
+    def _arrival_of(self, entry: Entry) -> int:
+        """Estimate when an entry will have arrived, if it is begun now and shares the path with the other cursors."""
+        window = self.window
+        round_trips = 1 + len(self._ready) * len(entry.content) / window.size
+        delay = int(1e9 * window.rtt * round_trips) if window.has_seen_queue else 0
+        # However slow the path seems, the newer entries are tried. Otherwise the estimate could never improve.
+        return self._now() + min(delay, 3 * next(iter(self._ready)).max_age // 4)
+
+    def _report_order(self, frame: Data, recipients: list[Cursor]) -> None:
+        """Name the subscriptions that a frame overtakes, and those that catch up with it."""
+        overtaken = [cursor for cursor in self._not_overtaken if cursor not in recipients]
+        finished = [cursor for cursor in recipients if not cursor.unsent]
+        frame.overtaken = tuple(cursor.id for cursor in overtaken)
+        frame.caught_up = tuple(cursor.id for cursor in finished if cursor in self._overtaken)
+        self._overtaken.update(overtaken)
+        self._overtaken.difference_update(finished)
+        for cursor in overtaken + finished:
+            self._not_overtaken.pop(cursor, None)
+
+    # -- acknowledgements
+
+    def _is_poll_due(self) -> bool:
+        if self.is_closing:
+            return False
+        if not self.takes_turns:
+            return self._unpolled_bytes >= _POLL_BYTES
+        polls = _PIECES_PER_WINDOW if self._ready else _IDLE_POLLS_PER_WINDOW
+        return self._unpolled_bytes >= self.window.size // polls
+
+    def poll(self, cursors: Iterable[Cursor] = ()) -> int:
+        """Ask for the positions of these cursors and of all that have sent since the last poll. Return its time."""
+        time = self._write_poll(cursors, may_grow=False)
+        self._carrier.flush()
+        return time
+
+    def poll_if_needed(self) -> None:
+        """Poll unless all that was sent has been polled."""
+        if self._unpolled and not self.is_closing:
+            self.poll()
+
+    def _write_poll(self, cursors: Iterable[Cursor], *, may_grow: bool) -> int:
+        time = self._now()
+        named = [cursor.id for cursor in {*self._unpolled, *cursors}]
+        self.window.add(
+            time, self._unpolled_bytes, time / 1e9, may_grow=may_grow, is_in_series=bool(self._ready)
+        )
+        self._unpolled = {}
+        self._unpolled_bytes = 0
+        self._carrier.write(encode(Poll(time, sorted(named))))
+        return time
+
+    def handle_ack(self, ack: Ack, cursors: dict[int, Cursor]) -> None:
+        """Release what the subscriptions have received, and send more."""
+        for number, position in ack.positions.items():
+            cursor = cursors.get(number)
+            if cursor is not None and cursor.outlet is not None:
+                cursor.acknowledge(min(position, cursor.position))
+        self.answered = max(self.answered, ack.poll)
+        self.window.acknowledge(ack.poll, self._now() / 1e9)
+        if self._is_poll_due():  # The window may have shrunk.
+            self._write_poll((), may_grow=bool(self._ready))
+            self._carrier.flush()
+        self.send()

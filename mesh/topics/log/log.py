@@ -1,0 +1,513 @@
+"""A publisher's topics and recent entries, and the cursors to which it appends each new entry."""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain, compress, islice, repeat, takewhile
+from typing import Any, Final, Generic, TypeVar
+
+from covey.errors import OptionError
+
+from ..pattern import MAX_TOPIC_BYTES, PatternIndex, TopicPattern
+from ..properties import KEEP
+from ..topic_index import TopicIndex
+from ..wire import LARGE
+from .catch_up import Past, Start, catch_up
+from .cursor import Cursor, Outlet, Owner
+from .entry import (
+    EARLIER,
+    FORGET,
+    MAX_ENTRY_BYTES,
+    ROW_OVERHEAD,
+    WILL,
+    Entry,
+    Reason,
+    Retention,
+    Row,
+    entry_of,
+    entry_of_frames,
+    entry_of_one,
+    entry_of_rows,
+    merge_parts,
+    paginate,
+    select,
+    summarize,
+    time_of,
+)
+from .topic import Topic
+
+T = TypeVar("T", bound=Topic)
+
+MAX_HISTORY_BYTES = 2 << 20
+"""The usual size of the recent entries. It fits into the CPU cache, whereas a larger one slows down every message."""
+_MAX_TOPICS = 100_000
+_MAX_UNKEPT_NAME_BYTES = 8 << 20
+"""Beyond this many topics, or this length of the names without a kept value, the oldest of those are evicted."""
+_EVICTED_SHARE: Final = 100
+"""One in this many topics is evicted at once, so that subscriptions need few entries to learn of it."""
+_MAX_DELETIONS = 10_000
+_MAX_DELETED_NAME_BYTES = 8 << 20
+"""The number of deletions that are remembered for absent subscribers, and the total length of their topics."""
+_FIELDS: Final = 4
+"""The items that each message takes in the batch."""
+
+
+class Log(Generic[T]):
+    """Numbers and encodes the messages of one node, and gives them to the cursors that match.
+
+    Args:
+        clock: returns the time in nanoseconds, which must not jump.
+        new_topic: creates a topic from the arguments of `Topic`.
+
+    Attributes:
+        floor: the recent entries have every message after this position.
+        max_history_bytes: the limit of their size.
+        on_topic: called with a topic that is new, or whose cursors have changed.
+        on_new_topic: called after that with a new one, before its first message.
+        on_flush: called with the topics, times, flags and data of the messages that have become an entry.
+    """
+
+    def __init__(self, clock: Callable[[], int], new_topic: Callable[[str, bytes, int], T]) -> None:
+        self.topics: dict[str, T] = {}
+        self.index = TopicIndex(self.topics)
+        self.has_evicted = False
+        self.floor = 0
+        self.history_bytes = 0
+        self.max_history_bytes = MAX_HISTORY_BYTES
+        self.on_new_topic: Callable[[T], None] = lambda _topic: None
+        self.on_topic: Callable[[T], None] = lambda _topic: None
+        self.on_flush: Callable[[list[Any]], None] = lambda _batch: None
+        self._clock = clock
+        self._new_topic = new_topic
+        self._time = 0
+        self._batch: list[Any] = []
+        """The topic, time, flags and data of each message that is in no entry yet. A flat list is the cheapest."""
+        self._batch_bytes = 0
+        self._history: deque[Sequence[Entry]] = deque()
+        """For each batch, its entries for different sets of cursors. They have the same position."""
+        self._followers: PatternIndex[tuple[Cursor, TopicPattern]] = PatternIndex()
+        self._unkept: OrderedDict[str, T] = OrderedDict()
+        self._unkept_bytes = 0
+        self._deletions: OrderedDict[str, Row] = OrderedDict()
+        self._deleted_bytes = 0
+
+    def now(self) -> int:
+        """Return a timestamp that is later than all earlier ones."""
+        self._time = max(self._clock(), self._time + 1)
+        return self._time
+
+    # -- topics
+
+    def topic(self, name: str) -> T:
+        """Return a topic, creating it if necessary.
+
+        Raises:
+            OptionError: its name is too long.
+        """
+        if (known := self.topics.get(name)) is not None:
+            return known
+        if not isinstance(name, str):
+            raise TypeError(f"topic: takes a str, not {type(name).__name__}")
+        encoded = name.encode()
+        if len(encoded) > MAX_TOPIC_BYTES:
+            raise OptionError("topic", f"must have at most {MAX_TOPIC_BYTES} bytes; got {len(encoded)}")
+        while self._unkept and self._lacks_room(encoded):
+            self._evict([*islice(self._unkept.values(), 1 + len(self._unkept) // _EVICTED_SHARE)])
+        topic = self._new_topic(name, encoded, self.now())
+        self.topics[name] = topic
+        self.index.add(topic)
+        self._set_evictable(topic, evictable=True)
+        matching = dict.fromkeys(cursor for cursor, _ in self._followers.find(encoded))
+        topic.cursors = tuple(cursor for cursor in matching if cursor.owner.may_receive(encoded))
+        self.on_topic(topic)
+        self.on_new_topic(topic)
+        return topic
+
+    def _lacks_room(self, name: bytes) -> bool:
+        return len(self.topics) >= _MAX_TOPICS or self._unkept_bytes + len(name) > _MAX_UNKEPT_NAME_BYTES
+
+    def _set_evictable(self, topic: T, *, evictable: bool) -> None:
+        if self._unkept.pop(topic.name, None) is not None:
+            self._unkept_bytes -= len(topic.encoded)
+        if evictable:
+            self._unkept[topic.name] = topic
+            self._unkept_bytes += len(topic.encoded)
+
+    def _evict(self, topics: list[T]) -> None:
+        """Forget topics, and let their subscriptions forget their numbers too."""
+        self.flush()
+        self.has_evicted = True
+        numbers = {topic.name: topic.number for topic in topics}
+        entry = entry_of_rows(self.now(), numbers, [], Reason.EVICTED, Retention.FIXED)
+        self._remember([entry])
+        wanted: dict[Cursor, set[str]] = {}
+        for topic in topics:
+            self._set_evictable(topic, evictable=False)
+            del self.topics[topic.name]
+            self.index.remove(topic)
+            for cursor in topic.cursors if topic.number else ():
+                wanted.setdefault(cursor, set()).add(topic.name)
+        self._distribute([(select(entry, names), [cursor]) for cursor, names in wanted.items()])
+
+    # -- publishing
+
+    def publish(self, topic: T, flags: int, data: bytes, keep: int = 0) -> int:
+        """Add a message to the batch, and return its timestamp. The caller must `flush` soon.
+
+        Args:
+            keep: the number of the topic's messages to keep, including this one.
+        """
+        size = len(data)
+        if size >= LARGE:
+            self.flush()
+            size = MAX_ENTRY_BYTES  # It gets an entry of its own, which avoids a copy.
+        now = self._clock()
+        if now <= self._time:
+            now = self._time + 1
+        self._time = now
+        topic.number += 1
+        if keep:
+            flags |= KEEP
+            self._keep(topic, Row(topic.name, now, topic.number, flags, data), keep)
+        self._batch += topic, now, flags, data
+        self._batch_bytes += size + ROW_OVERHEAD
+        if self._batch_bytes >= MAX_ENTRY_BYTES:
+            self.flush()
+        return now
+
+    def publish_many(self, topic: T, flags: int, data: Sequence[bytes]) -> None:
+        """Add messages of one topic to the batch, as `publish` adds each."""
+        largest = max(map(len, data), default=0)
+        if largest >= LARGE:
+            for content in data:
+                self.publish(topic, flags, content)
+            return
+        per_entry = MAX_ENTRY_BYTES // (largest + ROW_OVERHEAD)
+        for begin in range(0, len(data), per_entry):
+            run = data[begin : begin + per_entry]
+            size = sum(map(len, run)) + ROW_OVERHEAD * len(run)
+            if not self.fits_batch(size):
+                self.flush()
+            first = self.now()
+            self._time = first + len(run) - 1
+            self._batch += chain.from_iterable(
+                zip(repeat(topic), range(first, first + len(run)), repeat(flags), run)
+            )
+            self._batch_bytes += size
+            topic.number += len(run)
+
+    def fits_batch(self, size: int) -> bool:
+        """Return whether this many more bytes leave the batch open."""
+        return self._batch_bytes + size + ROW_OVERHEAD < MAX_ENTRY_BYTES
+
+    def publish_will(self, topic: T, flags: int, data: bytes) -> int:
+        """Publish last words. No cursor drops them, and they replace the kept values of their topic."""
+        now = self.publish(topic, flags | WILL, data)
+        if topic.kept:
+            topic.keep(Row(topic.name, now, topic.number, flags | WILL, data), 1)
+            topic.kept_since = now - 1
+        return now
+
+    def keep(self, topic: T, flags: int, data: bytes, time: int) -> None:
+        """Keep a value for later subscriptions without publishing it, unless the topic has a newer one."""
+        time = max(1, min(time, self.now()))
+        if not topic.has_kept_after(time - 1):
+            self._keep(topic, Row(topic.name, time, 0, flags | KEEP, data), 1)
+
+    def _keep(self, topic: T, row: Row, limit: int) -> None:
+        if not topic.kept:
+            self._set_evictable(topic, evictable=False)
+        topic.keep(row, limit)
+
+    def is_kept(self, row: Row) -> bool:
+        """Return whether a message is still a kept value."""
+        topic = self.topics.get(row.name)
+        if topic is None or not topic.kept or not row.flags & KEEP:
+            return False
+        return row.time >= topic.kept[0].time and row.time > topic.kept_since
+
+    def release_kept(self, topic: T) -> None:
+        """Stop keeping the values of a topic."""
+        topic.kept = ()
+        topic.kept_since = self._time
+        self._set_evictable(topic, evictable=True)
+
+    def forget(self, topic: T) -> int:
+        """Delete the kept values of a topic, tell its subscriptions, and return the timestamp of that."""
+        self.flush()
+        row = Row(topic.name, self.now(), 0, FORGET, b"")
+        self.release_kept(topic)
+        if self._deletions.pop(topic.name, None) is None:
+            self._deleted_bytes += len(topic.name)
+        self._deletions[topic.name] = row
+        while len(self._deletions) > _MAX_DELETIONS or self._deleted_bytes > _MAX_DELETED_NAME_BYTES:
+            oldest, _ = self._deletions.popitem(last=False)
+            self._deleted_bytes -= len(oldest)
+        entry = entry_of_rows(row.time, {}, [row], Reason.MISSED)
+        self._remember([entry])
+        self._distribute([(entry, topic.cursors)])
+        return row.time
+
+    def flush(self) -> None:
+        """Make entries of the batch, and append them to the cursors. Whatever needs a position calls this first."""
+        batch = self._batch
+        if not batch:
+            return
+        self._batch = []
+        self._batch_bytes = 0
+        self.on_flush(batch)
+        if len(batch) == _FIELDS:
+            topic, time, flags, data = batch
+            topic.last_time = time
+            entry = entry_of_one(topic.name, time, topic.number, flags, data)
+            self._remember((entry,))
+            self._distribute(((entry, topic.cursors),))
+            return
+        topics = batch[0::_FIELDS]
+        times = batch[1::_FIELDS]
+        last_times = dict(zip(topics, times, strict=True))
+        audiences: dict[tuple[Cursor, ...], list[T]] = {}
+        for topic, time in last_times.items():
+            topic.last_time = time
+            audiences.setdefault(topic.cursors, []).append(topic)
+        if len(audiences) == 1:
+            entry = _entry_of_batch(times[-1], batch, last_times)
+            self._remember((entry,))
+            self._distribute(((entry, topics[0].cursors),))
+        else:
+            self._flush_parts(batch, audiences)
+
+    def _flush_parts(self, batch: list[Any], audiences: dict[tuple[Cursor, ...], list[T]]) -> None:
+        """Divide a batch whose topics have different cursors. Each cursor gets one entry, in order of publication."""
+        until = batch[1 - _FIELDS]
+        groups = [*audiences.values()]
+        topics = batch[0::_FIELDS]
+        rows = [*zip(*[iter(batch)] * _FIELDS, strict=True)]
+        parts: list[list[Any]] = [[] for _ in groups]
+        part_of = {topic: part for part, group in zip(parts, groups, strict=True) for topic in group}
+        deque(
+            map(list.extend, map(part_of.__getitem__, topics), rows), maxlen=0
+        )  # This is a loop at C speed.
+        entries = [*map(_entry_of_batch, repeat(until), parts, groups)]
+        self._remember(entries)
+
+        wanted: dict[Cursor, tuple[int, ...]] = {}
+        for position, cursors in enumerate(audiences):
+            for cursor in cursors:
+                wanted[cursor] = (*wanted.get(cursor, ()), position)
+        readers: dict[tuple[int, ...], list[Cursor]] = {}
+        for cursor, positions in wanted.items():
+            readers.setdefault(positions, []).append(cursor)
+
+        def entry_for(positions: tuple[int, ...]) -> Entry:
+            if len(positions) == 1:
+                return entries[positions[0]]
+            selected = dict.fromkeys(topic for position in positions for topic in groups[position])
+            merged = chain.from_iterable(compress(rows, map(selected.__contains__, topics)))
+            return _entry_of_batch(until, [*merged], selected)
+
+        self._distribute([(entry_for(positions), cursors) for positions, cursors in readers.items()])
+
+    def _distribute(self, entries: Iterable[tuple[Entry, Iterable[Cursor]]]) -> None:
+        """Append entries to cursors. They are sent only then, so that the cursors of a connection can share them."""
+        outlets: dict[Outlet | None, None] = {}
+        for entry, cursors in entries:
+            for cursor in cursors:
+                cursor.append(entry)
+                outlets[cursor.outlet] = None
+        for outlet in outlets:
+            if outlet is not None:
+                outlet.send()
+
+    # -- recent entries
+
+    def _remember(self, parts: Sequence[Entry]) -> None:
+        self._history.append(parts)
+        for part in parts:
+            self.history_bytes += part.size
+        # The newest stays however large it is, because a request for it may be on its way.
+        while self.history_bytes > self.max_history_bytes and len(self._history) > 1:
+            self._release_oldest()
+
+    def _release_oldest(self) -> None:
+        for part in self._history.popleft():
+            self.history_bytes -= part.size
+            self.floor = part.until
+
+    def release(self, until: int) -> None:
+        """Release the recent entries up to a position, and those that exceed `max_history_bytes`."""
+        history = self._history
+        while history and (history[0][0].until <= until or self.history_bytes > self.max_history_bytes):
+            self._release_oldest()
+
+    def recent_names(self) -> set[str]:
+        """Return the topics of the recent entries, which may have been evicted since."""
+        return {name for parts in self._history for part in parts for name in part.last}
+
+    def past(self, owner: Owner, pattern: TopicPattern, since: int = 0) -> Past:
+        """Return the recent entries after a position that match a pattern, and that a subscriber may receive."""
+        self.flush()
+        numbers = {topic.name: topic.number for topic in self.matching(owner, pattern)}
+        if self.has_evicted:
+            evicted = self.recent_names().difference(self.topics)
+            numbers |= {name: 0 for name in evicted if _wants(owner, pattern, name)}
+        names = numbers.keys()
+        batches = takewhile(lambda parts: parts[0].until > since, reversed(self._history)) if numbers else ()
+        found = (
+            [select(one, names) for one in parts if not names.isdisjoint(one.last.keys())]
+            for parts in batches
+        )
+        entries = [merge_parts(parts) for parts in found if parts][::-1]
+        return Past(entries, max(self.floor, since), numbers | _numbers_before(entries))
+
+    # -- cursors
+
+    def matching(self, owner: Owner, pattern: TopicPattern) -> list[T]:
+        """Return the topics that match a pattern, and that a subscriber may receive."""
+        topics = self.index.matching(pattern)
+        return (
+            topics if owner.permits is None else [topic for topic in topics if owner.permits(topic.encoded)]
+        )
+
+    def catch_up(
+        self, owner: Owner, pattern: TopicPattern, start: Start, past: Past | None = None
+    ) -> list[Entry]:
+        """Return the entries with which a subscription begins. It then has the numbers of all its topics.
+
+        Args:
+            past: what was held for an invited subscriber, which reaches further back than the recent entries.
+        """
+        self.flush()
+        topics = self.matching(owner, pattern)
+        since = start.position if start.has_numbers else start.began - start.lookback
+        if not start.has_numbers and any(topic.has_kept_after(start.began) for topic in topics):
+            since = 0  # The values that it replaced may be older.
+        if past is None:
+            past = self.past(owner, pattern, since)
+        deletions = []
+        if start.is_keeper or max(since, start.position) < past.floor:
+            deletions = [row for row in self._deletions.values() if _wants(owner, pattern, row.name)]
+        self.now()  # The catch-up may take the position that follows `start.position`.
+        entries = [*catch_up(start, past, topics, deletions)]
+        if not start.has_numbers:
+            kept = (row for topic in topics for row in topic.kept)
+            entries += self.unnumbered(
+                row for row in kept if not row.number and row.time > _start_of(entries)
+            )
+        numbers = {topic.name: topic.number for topic in topics}
+        return [*entries, *summarize(self.now(), numbers, [], Reason.MISSED)]
+
+    def repeat_kept(self, owner: Owner, pattern: TopicPattern, position: int) -> list[Entry]:
+        """Return entries with the kept values of the topics that have had no newer one since a position."""
+        self.flush()
+        topics = [topic for topic in self.matching(owner, pattern) if not topic.has_kept_after(position)]
+        return self.unnumbered(row for topic in topics for row in topic.kept)
+
+    def unnumbered(self, rows: Iterable[Row]) -> list[Entry]:
+        """Return entries at new positions for kept values that have no place among the messages."""
+        marked = sorted((row._replace(number=0, flags=row.flags | EARLIER) for row in rows), key=time_of)
+        pages = paginate(marked) if marked else []
+        return [entry_of_rows(self.now(), {}, page, Reason.EARLIER, Retention.FIXED) for page in pages]
+
+    def append_frames(self, cursor: Cursor, frames: Sequence[bytes]) -> int:
+        """Append other frames to a cursor, behind all that was published, and return their position."""
+        self.flush()
+        pages = paginate(Row("", number, 0, 0, frame) for number, frame in enumerate(frames))
+        entries = [entry_of_frames(self.now(), [row.data for row in page]) for page in pages]
+        self._distribute((entry, [cursor]) for entry in entries)
+        return entries[-1].until
+
+    def add_cursor(self, owner: Owner, number: int, **options: Any) -> Cursor:
+        """Return a new cursor without patterns; the options are those of `Cursor`."""
+        cursor = Cursor(owner, number, self.is_kept, **options)
+        owner.cursors[number] = cursor
+        return cursor
+
+    def remove_cursor(self, cursor: Cursor) -> None:
+        """Remove the cursor of a subscription that has ended, or whose node has exited."""
+        cursor.clear()
+        for pattern in cursor.patterns:
+            self._followers.remove((cursor, pattern))
+        patterns = cursor.patterns
+        cursor.patterns = ()
+        del cursor.owner.cursors[cursor.id]
+        for pattern in patterns:
+            self._rematch(cursor, self.index.matching(pattern))
+
+    def follow(self, cursor: Cursor, pattern: TopicPattern) -> list[T]:
+        """Give a cursor the new messages that match a pattern, and return the topics that this adds."""
+        self.flush()
+        cursor.patterns += (pattern,)
+        self._followers.add((cursor, pattern), pattern)
+        added = [topic for topic in self.matching(cursor.owner, pattern) if cursor not in topic.cursors]
+        for topic in added:
+            topic.cursors += (cursor,)
+            self.on_topic(topic)
+        return added
+
+    def unfollow(self, cursor: Cursor, pattern: TopicPattern) -> None:
+        """Undo `follow`."""
+        self.flush()
+        cursor.patterns = tuple(other for other in cursor.patterns if other is not pattern)
+        self._followers.remove((cursor, pattern))
+        self._rematch(cursor, self.index.matching(pattern))
+
+    def apply_permissions(self, owner: Owner) -> None:
+        """Apply a change of `Owner.permits`. Messages for which it had no permission do not count as missed."""
+        self.flush()
+        for cursor in owner.cursors.values():
+            topics = dict.fromkeys(topic for one in cursor.patterns for topic in self.index.matching(one))
+            self.start_counting(cursor, self._rematch(cursor, topics))
+            cursor.restrict(lambda name: owner.may_receive(name.encode()))
+
+    def start_counting(self, cursor: Cursor, topics: Iterable[T]) -> None:
+        """Tell a subscription that the messages of these topics so far are no losses."""
+        if numbers := {topic.name: topic.number for topic in topics if topic.number}:
+            cursor.append(entry_of_rows(self.now(), numbers, [], Reason.EARLIER, Retention.FIXED))
+
+    def _rematch(self, cursor: Cursor, topics: Iterable[T]) -> list[T]:
+        """Update whether a cursor gets these topics, and return those that it did not get before."""
+        added = []
+        for topic in topics:
+            found = self._followers.find(topic.encoded) if cursor.patterns else ()
+            matches = any(follower is cursor for follower, _ in found)
+            is_wanted = matches and cursor.owner.may_receive(topic.encoded)
+            if is_wanted == (cursor in topic.cursors):
+                continue
+            if is_wanted:
+                topic.cursors += (cursor,)
+                added.append(topic)
+            else:
+                topic.cursors = tuple(other for other in topic.cursors if other is not cursor)
+            self.on_topic(topic)
+        return added
+
+
+def _start_of(entries: Iterable[Entry]) -> int:
+    """Return the position at which a first catch-up states its numbers."""
+    return next(entry.until for entry in entries if entry.reason is Reason.START)
+
+
+def _wants(owner: Owner, pattern: TopicPattern, name: str) -> bool:
+    topic = name.encode()
+    return pattern.matches(topic) and owner.may_receive(topic)
+
+
+def _entry_of_batch(until: int, batch: list[Any], topics: Iterable[Topic]) -> Entry:
+    last = {topic.name: topic.number for topic in topics}
+    names = [topic.name for topic in batch[0::_FIELDS]] if len(last) > 1 else ()
+    return entry_of(until, last, names, batch[1::_FIELDS], batch[2::_FIELDS], batch[3::_FIELDS])
+
+
+def _numbers_before(entries: Iterable[Entry]) -> dict[str, int]:
+    """Return the numbers that the topics of some recent entries had before them."""
+    numbers: dict[str, int] = {}
+    for entry in entries:
+        if entry.last.keys() <= numbers.keys():
+            continue
+        counts = entry.count_by_topic()
+        for name, number in entry.last.items():
+            if number:
+                numbers.setdefault(name, number - counts[name])
+    return numbers

@@ -1,0 +1,138 @@
+"""What one subscription has received from one publisher. This is the only place that counts its losses."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import repeat
+from typing import Final, NamedTuple
+
+from .entry import EARLIER, Columns, Reason
+from .frames import Data
+
+_MAX_TOPICS: Final = 1_000_000
+"""A publisher evicts topics long before a reader has this many, unless they have kept values."""
+_UNCOUNTED: Final = (Reason.EARLIER, Reason.START)
+
+
+class Gap(NamedTuple):
+    """Consecutive messages of a topic that the subscription does not get."""
+
+    reason: Reason
+    name: str
+    size: int
+
+
+ALL: Final = slice(None)
+_EVERYTHING: Final = (ALL,)
+
+
+class Reader:
+    """A position in a publisher's log, and the number of each topic at that position.
+
+    Attributes:
+        position: it has all messages up to this timestamp, or has counted them; 0 for none.
+        has_numbers: whether it knows where each topic started, so that a gap is a loss.
+    """
+
+    __slots__ = ("_pieces", "_pieces_end", "_pieces_until", "has_numbers", "numbers", "position")
+
+    def __init__(self) -> None:
+        self.position = 0
+        self.numbers: dict[str, int] = {}
+        self.has_numbers = False
+        self._pieces: list[bytes] = []
+        self._pieces_end = 0
+        self._pieces_until = 0
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether an entry has arrived in part."""
+        return bool(self._pieces) and self._pieces_until > self.position
+
+    def assemble(self, frame: Data, piece: bytes) -> Sequence[bytes] | None:
+        """Add a piece, and return all those of its entry if it was the last.
+
+        Raises:
+            ValueError: it does not continue the previous one.
+        """
+        if not frame.offset:
+            self.discard_pieces()  # A cursor that rewinds abandons an entry that is partly sent.
+            self._pieces_until = frame.until
+        if frame.offset != self._pieces_end or frame.offset + len(piece) > frame.total:
+            raise ValueError("a piece does not continue its entry")
+        pieces = self._pieces
+        pieces.append(piece)
+        self._pieces_end += len(piece)
+        if self._pieces_end < frame.total:
+            return None
+        self.discard_pieces()
+        return pieces
+
+    def discard_pieces(self) -> None:
+        """Forget an incomplete entry."""
+        self._pieces = []
+        self._pieces_end = 0
+
+    def take(self, after: int, until: int, columns: Columns) -> Sequence[slice | Gap]:
+        """Advance over an entry if it continues the position. Return its new messages and its gaps, in order."""
+        position = self.position
+        if not after <= position < until:
+            return ()
+        self.position = until
+        times = columns.times
+        if times and not columns.numbers and times[0] > position:
+            numbers = self.numbers
+            announced = sum(columns.last.values()) - sum(map(numbers.get, columns.last, repeat(0)))
+            if announced == len(times) and len(numbers) < _MAX_TOPICS:
+                numbers.update(columns.last)
+                return _EVERYTHING
+        return self._take_with_gaps(position, columns)
+
+    def _take_with_gaps(self, position: int, columns: Columns) -> Sequence[slice | Gap]:
+        reason = columns.reason
+        if reason is Reason.FRAMES:
+            return _EVERYTHING
+        steps: list[slice | Gap] = []
+        names = columns.names()
+        known: dict[str, int] = {}
+        rows = zip(names, columns.times, columns.all_numbers(names), columns.all_flags(), strict=True)
+        for at, (name, time, number, flags) in enumerate(rows):
+            is_repetition = not number and flags & EARLIER
+            if time <= position and not is_repetition:
+                known[name] = number
+                continue
+            if number:
+                steps += self._skip_to(name, number - 1, reason)
+                self.numbers[name] = number
+            previous = steps[-1] if steps else None
+            if isinstance(previous, slice) and previous.stop == at:
+                steps[-1] = slice(previous.start, at + 1)
+            else:
+                steps.append(slice(at, at + 1))
+        # Only a message that arrives can replace earlier ones.
+        at_end = Reason.MISSED if reason in (Reason.SKIPPED, Reason.EVICTED) else reason
+        for name, number in columns.last.items():
+            # After an exit, an entry may name a kept value that an earlier connection has overtaken meanwhile.
+            if number and number != known.get(name):
+                steps += self._skip_to(name, number, at_end)
+            if reason is Reason.EVICTED:
+                self.numbers.pop(name, None)
+        self.has_numbers |= reason is Reason.START
+        if len(self.numbers) > _MAX_TOPICS:
+            raise ValueError(f"a subscription has more than {_MAX_TOPICS} topics")
+        return steps
+
+    def _skip_to(self, name: str, number: int, reason: Reason) -> Sequence[Gap]:
+        """Account for the messages of a topic up to a number, and return the gap if that is a loss."""
+        known = self.numbers.get(name, 0)
+        if number < known:
+            known = 0  # The publisher has evicted the topic while it had no cursor for this subscription.
+        self.numbers[name] = number
+        if number == known or reason in _UNCOUNTED:
+            return ()
+        return (Gap(reason, name, number - known),)
+
+    def stop_counting(self) -> None:
+        """Discard the numbers. The next catch-up states new ones, and does not count what it lacks before them."""
+        self.numbers = {}
+        self.has_numbers = False

@@ -1,0 +1,48 @@
+"""One topic that a node publishes: its number, its kept values, and the cursors that get it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+
+from .cursor import Cursor
+from .entry import Row
+
+
+class Topic:
+    """One topic of a log.
+
+    Attributes:
+        born: a timestamp before its first message.
+        number, last_time: those of its last message; 0 before the first.
+        kept: the kept values, oldest first.
+        kept_since: those up to this timestamp were deleted.
+        cursors: those that match it, and may receive it.
+    """
+
+    __slots__ = ("born", "cursors", "encoded", "kept", "kept_since", "last_time", "name", "number")
+
+    def __init__(self, name: str, encoded: bytes, born: int) -> None:
+        self.name = name
+        self.encoded = encoded
+        self.born = born
+        self.number = 0
+        self.last_time = 0
+        self.kept: Sequence[Row] = ()
+        self.kept_since = 0
+        self.cursors: tuple[Cursor, ...] = ()
+
+    def keep(self, row: Row, limit: int) -> None:
+        """Keep a message, and discard all but the newest `limit`."""
+        if limit == 1:
+            self.kept = (row,)  # A tuple takes much less memory than a deque.
+            return
+        kept = self.kept if isinstance(self.kept, deque) else deque(self.kept)
+        kept.append(row)
+        while len(kept) > limit:
+            kept.popleft()
+        self.kept = kept
+
+    def has_kept_after(self, time: int) -> bool:
+        """Return whether its newest kept value is later than a timestamp."""
+        return bool(self.kept) and self.kept[-1].time > time

@@ -1,0 +1,517 @@
+"""Carries the entries of several subscriptions in one multicast feed.
+
+The feed has a cursor of its own, which matches the same topics as those of its members. What it sends counts as sent
+for their cursors too, and their reports acknowledge it. A member leaves by rewinding its cursor to its connection.
+
+::
+
+    YIELDING ── a member's backlog is delivered ──► SENDING ── a member has left ──► MOVING
+                                                       ▲                               │
+                                                       └──── the others have moved ────┘
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+import os
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import islice
+from math import inf
+from operator import itemgetter
+
+from covey.errors import ResourceError
+from covey.system.interface import Interface
+from covey.transports.link import message_size
+from covey.transports.stream import StreamLink
+
+from ..log.cursor import Cursor, Owner
+from ..log.entry import Reason, Retention
+from ..log.frames import Data, Join, encode
+from ..log.log import Log
+from ..publishing.batching import CountedTopic
+from ..publishing.progress import delivered_by
+from ..publishing.session import Session
+from ..wire import LARGE
+from . import tuning
+from .member import Failure, Member
+from .network import SendingSockets
+from .sender import FeedSender
+from .wire import MIN_DATAGRAM_SIZE, Report
+
+_LOOKAHEAD = 1 << 20
+"""The bytes that the sender gets in advance, so that it can fill records and knows that more will follow."""
+
+
+class State(enum.Enum):
+    """What a feed does with its entries."""
+
+    YIELDING = enum.auto()
+    """It leaves the link to the earlier frames on its members' connections, which they must deliver first."""
+    SENDING = enum.auto()
+    MOVING = enum.auto()
+    """It pauses while its members join another multicast group."""
+    CLOSED = enum.auto()
+
+
+def is_shareable(cursor: Cursor) -> bool:
+    """Return whether a cursor has nothing that only its own subscription gets, such as the rest of a catch-up."""
+    return not any(
+        one.retention is Retention.FIXED and one.reason is not Reason.EVICTED for one in cursor.unsent
+    )
+
+
+class Seat:
+    """One subscription's place in a feed. Implements `session.Seat`, and is its cursor's `Outlet` once admitted."""
+
+    def __init__(self, feed: Feed, session: Session, cursor: Cursor, member_id: int) -> None:
+        assert session.pipe is not None
+        self.feed = feed
+        self.session = session
+        self.pipe = session.pipe
+        self.cursor = cursor
+        self.member = Member(member_id)
+        self.backlog_end = 0
+        """The bytes that its connection must deliver before the member can take the feed's frames."""
+        self.polled_at = 0
+        """The time of a poll behind those. Until its answer, the member may hold frames that it cannot take."""
+
+    @property
+    def is_admitted(self) -> bool:
+        """Whether it gets the frames of the feed."""
+        return self.member.first_frame is not None
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether its connection has nearly delivered what precedes its first frame of the feed."""
+        return delivered_by(self.pipe) + tuning.SMALL_BACKLOG >= self.backlog_end
+
+    def wake(self, cursor: Cursor) -> None:
+        """Do nothing, because the feed's own cursor gets the same entries."""
+
+    def release(self, cursor: Cursor) -> None:
+        """Do nothing, because only `leave` ends a membership."""
+
+    def send(self) -> None:
+        """Do nothing, as `wake` does."""
+
+    def leave(self) -> None:
+        """Return the subscription to its connection."""
+        self.feed.dismiss(self)
+
+    def handle_report(self, frame: bytes) -> None:
+        """Handle a REPORT frame. Those for an earlier membership are ignored."""
+        report = Report.decode(frame)
+        if report.member == self.member.id:
+            self.feed.handle_report(self, report)
+
+
+class Feed:
+    """One multicast group on one interface, and its members. Implements `Outlet` for its own cursor.
+
+    Args:
+        on_change: called with the seat of a member that was admitted or has left.
+
+    Raises:
+        ResourceError: the socket cannot be opened.
+    """
+
+    def __init__(
+        self,
+        log: Log[CountedTopic],
+        link: Interface,
+        *,
+        is_protected: bool,
+        on_change: Callable[[Seat], None],
+    ) -> None:
+        self.link = link
+        self.seats: dict[Member, Seat] = {}
+        self.cursor: Cursor | None = None
+        """It exists while any member is admitted."""
+        self.state = State.YIELDING
+        self._log = log
+        self._on_change = on_change
+        self._loop = asyncio.get_running_loop()
+        self.opened_at = self._loop.time()
+        sealer = None
+        if is_protected:
+            from .sealing import Sealer
+
+            sealer = Sealer(os.urandom)
+        feed_id = _random_id()
+        self._sockets = SendingSockets(link, feed_id, self.send)
+        datagram_size = self._sockets.current.max_datagram_size
+        if datagram_size < MIN_DATAGRAM_SIZE:
+            self._sockets.close()
+            raise ResourceError(link.name, "its MTU is too small")
+        self.sender = FeedSender(feed_id, datagram_size, sealer)
+        self._starts: deque[tuple[int, int]] = deque()
+        """The number of each frame that a member may lack, and the position that it continues."""
+        self._state_ends_at = inf
+        self._must_move = False
+        """Whether a subscriber has left the group. A switch may go on flooding its port until the others move."""
+        self._is_sending = False
+        self._is_send_scheduled = False
+        self._records_at_once = 1
+        self._waiting_since: float | None = None
+        """When the last attempt to send ended, if it left frames unsent."""
+        self._starved_for = 0.0
+        """Seconds in which frames have waited while the link had room, minus those in which the link was busy."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._late_ticks = 0
+        """How much later than planned the last tick came."""
+
+    @property
+    def admitted(self) -> list[Seat]:
+        """The members that get its frames."""
+        return [seat for seat in self.seats.values() if seat.is_admitted]
+
+    @property
+    def age(self) -> float:
+        """The seconds for which the oldest unsent entry has waited."""
+        waited = self.sender.queue.age(self._loop.time())
+        if self.cursor is None or not self.cursor.unsent:
+            return waited
+        return max(waited, (self._log.now() - self.cursor.unsent[0].until) / 1e9)
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether anything is waiting to be sent."""
+        return bool(self.sender.queue) or (self.cursor is not None and bool(self.cursor.unsent))
+
+    @property
+    def is_link_busy(self) -> bool:
+        """Whether datagrams are waiting for the link."""
+        return self._sockets.is_busy
+
+    # -- members
+
+    def offer(self, session: Session, cursor: Cursor, member_id: int) -> None:
+        """Invite a subscription. It is admitted when its node has reported a probe."""
+        seat = Seat(self, session, cursor, member_id)
+        session.seat = seat
+        self.seats[seat.member] = seat
+        self.sender.offer(seat.member)
+        if self._sockets.group != self.sender.feed:
+            self.sender.move([seat.member], self._sockets.group)
+        self._write_output()
+
+    def admit(self, seat: Seat) -> None:
+        """Send a subscription's entries through the feed from now on, if it has all that the feed has sent."""
+        session = seat.session
+        if seat.is_admitted or session.seat is not seat or self.state is State.CLOSED:
+            return
+        if not is_shareable(seat.cursor):
+            return
+        cursor = self.cursor or self._start(seat)
+        if seat.cursor.position < cursor.position:
+            return
+        seat.cursor.hand_over(seat)
+        link = seat.pipe.link
+        unsent = [*link.messages_in_flight, *seat.pipe.outbox] if isinstance(link, StreamLink) else []
+        seat.backlog_end = sum(map(message_size, unsent)) + (link.sent if isinstance(link, StreamLink) else 0)
+        self.sender.admit(seat.member)
+        session.write(encode(Join(self.sender.feed, seat.cursor.id)))
+        self._on_change(seat)
+        self._send_soon()
+
+    def _start(self, seat: Seat) -> Cursor:
+        """Give the feed a copy of the cursor that is furthest behind, so that all others can follow it."""
+        topics = self._topics_of(seat.cursor)
+        for other in [other for other in self.seats.values() if self._topics_of(other.cursor) != topics]:
+            self.dismiss(other)  # A topic that is newer than its offer sets it apart.
+        candidates = [other.cursor for other in self.seats.values() if is_shareable(other.cursor)]
+        first = min(candidates, key=lambda cursor: cursor.position)
+        owner = Owner()
+        owner.permits = first.owner.permits
+        cursor = self._log.add_cursor(owner, self.sender.feed, position=first.position, latest=first.latest)
+        for entry in first.unsent:
+            cursor.append(entry)
+        for pattern in first.patterns:
+            self._log.follow(cursor, pattern)
+        cursor.attach(self)
+        self.cursor = cursor
+        self._enter(State.YIELDING)
+        return cursor
+
+    def _topics_of(self, cursor: Cursor) -> list[CountedTopic]:
+        return [topic for pattern in cursor.patterns for topic in self._log.matching(cursor.owner, pattern)]
+
+    def dismiss(self, seat: Seat) -> None:
+        """End a membership. The connection continues from what the member has acknowledged."""
+        if seat.member not in self.seats:
+            return
+        session = seat.session
+        self._acknowledge(seat)
+        self.sender.dismiss(seat.member, ())
+        self._write_output()
+        del self.seats[seat.member]
+        session.seat = None
+        self._must_move = True  # Even one that has not answered yet will read the offer, and join the group.
+        if seat.cursor.outlet is seat:
+            seat.cursor.attach(session.link)
+        if self.cursor is not None and not self.admitted:
+            cursor = self.cursor
+            self.cursor = None
+            self._starts.clear()
+            self._log.remove_cursor(cursor)
+        self._on_change(seat)
+        self._loop.call_soon(session.send)  # The caller may be in the middle of changing the session.
+        self._send_soon()
+
+    def check_topic(self, topic: CountedTopic) -> None:
+        """Dismiss the members for which a topic makes the feed's entries differ from their own."""
+        if self.cursor is None:
+            return
+        is_fed = self.cursor in topic.cursors
+        for seat in [seat for seat in self.seats.values() if (seat.cursor in topic.cursors) != is_fed]:
+            self.dismiss(seat)
+
+    def handle_report(self, seat: Seat, report: Report) -> None:
+        """Handle a member's report: admit or dismiss it, repair its gaps, and send what it has made room for."""
+        member = seat.member
+        has_made_room = self.sender.handle_report(member, report)
+        if sum(map(message_size, seat.pipe.outbox)) > tuning.MAX_URGENT_BYTES:
+            member.fail(Failure.LOSSY)
+        if member.failure is not None:
+            self.dismiss(seat)
+        elif seat.is_admitted:
+            self._acknowledge(seat)
+        elif member.is_reached:
+            self.admit(seat)
+        self._write_output()
+        if report.gaps:
+            self._sockets.handle_loss()
+        if has_made_room:
+            self.send()  # The program may block the event loop before its next iteration.
+        elif self._timer is None or not self.sender.is_at_rest:
+            self._send_soon()
+
+    def _acknowledge(self, seat: Seat) -> None:
+        """Release the entries of the frames that a member has reported."""
+        link = seat.session.link
+        if self.cursor is None or link is None or not 0 < seat.polled_at <= link.answered:
+            return
+        position = self.cursor.position
+        if (lacking := next(self.sender.unacknowledged(seat.member), None)) is not None:
+            _, position = self._starts[bisect_left(self._starts, lacking.number, key=itemgetter(0))]
+        seat.cursor.acknowledge(min(position, seat.cursor.position))
+
+    def _write_output(self) -> None:
+        """Send the frames that control the feed. They go ahead of all entries."""
+        sessions: dict[Session, None] = {}
+        while self.sender.output:
+            member, frame, *_ = self.sender.output.popleft()
+            session = self.seats[member].session
+            session.write(frame)
+            sessions[session] = None
+        for session in sessions:
+            session.flush()
+
+    # -- entries
+
+    def wake(self, cursor: Cursor) -> None:
+        """Do nothing, because there is only one cursor."""
+
+    def release(self, cursor: Cursor) -> None:
+        """Do nothing, because there is only one cursor."""
+
+    def _take_entries(self) -> None:
+        """Give the sender what it can send next. With `latest`, an entry would only age there."""
+        cursor = self.cursor
+        queue = self.sender.queue
+        while (
+            cursor is not None
+            and cursor.unsent
+            and (not queue or (queue.size < _LOOKAHEAD and not cursor.latest))
+        ):
+            cursor.refresh(0)
+            entry = cursor.unsent[0]
+            content = entry.content
+            after = cursor.position
+            cursor.advance(len(content))
+            cursor.acknowledge(entry.until)
+            is_large = len(content) >= LARGE
+            head = encode(
+                Data(
+                    {cursor.id: after}, entry.until, 0, len(content), entry.head, b"" if is_large else content
+                )
+            )
+            self.sender.write([head, content] if is_large else head, 1, self._loop.time())
+            self._starts.append((queue.frames - 1, after))
+            for seat in self.seats.values():
+                if seat.is_admitted:
+                    seat.cursor.skip_sent(entry.until)
+            if self.sender.output:
+                self._poll_newcomers()
+
+    def _poll_newcomers(self) -> None:
+        """Let new members pass the start of the feed, and find out when they have."""
+        self._write_output()
+        for seat in self.admitted:
+            if not seat.polled_at and seat.session.link is not None:
+                seat.polled_at = seat.session.link.poll([seat.cursor])
+
+    def _forget_starts(self) -> None:
+        lacking = [next(self.sender.unacknowledged(member), None) for member in self.seats]
+        first = min((entry.number for entry in lacking if entry is not None), default=inf)
+        while self._starts and self._starts[0][0] < first:
+            self._starts.popleft()
+
+    # -- datagrams
+
+    def _send_soon(self) -> None:
+        if not self._is_send_scheduled:
+            self._is_send_scheduled = True
+            self._loop.call_soon(self.send)
+
+    def send(self) -> None:
+        """Send datagrams for as long as the members' windows and the socket have room."""
+        self._is_send_scheduled = False
+        if self.state is State.CLOSED or self._is_sending:
+            return
+        now = self._loop.time()
+        self._update_state(now)
+        self._update_starvation(now)
+        self.sender.is_current = self.age < tuning.CURRENT_FOR
+        self._is_sending = True
+        try:
+            self._send_records()
+        finally:
+            self._is_sending = False
+        is_waiting = self.state is State.SENDING and bool(self.sender.queue)
+        self._waiting_since = self._loop.time() if is_waiting else None
+        # A feed that always has something to send is not starved as long as its entries are young.
+        if self._starved_for > tuning.MAX_STARVED and self.age > tuning.MAX_STARVED:
+            for seat in self.admitted:
+                seat.member.fail(Failure.STARVED)
+                self.dismiss(seat)
+                seat.session.send()  # The program may block the event loop before its next iteration.
+        self._start_timer()
+
+    def _send_records(self) -> None:
+        """Send what is due, several records at a time.
+
+        Records that leave together wake the members only once. So their number doubles whenever the link takes them
+        at once. On a slower link, they would wait outside the cursor, where `latest` cannot skip them.
+        """
+        socket = self._sockets.current
+        due = self._due_records()
+        while not socket.is_blocked and (records := [*islice(due, self._records_at_once)]):
+            self._write_output()  # Behind a burst, a key would wait at a slow port, or be dropped there.
+            socket.send(records[0], self.sender.size, records[1:])
+            size = sum(map(len, records))
+            is_link_slower = socket.is_blocked or (size > tuning.LARGE_RECORD and socket.is_busy)
+            if is_link_slower:
+                self._records_at_once = 1
+            elif size > self._records_at_once * tuning.LARGE_RECORD:
+                self._records_at_once = min(2 * self._records_at_once, tuning.MAX_RECORDS_AT_ONCE)
+        self._write_output()
+
+    def _due_records(self) -> Iterator[bytes]:
+        """Yield the datagrams of each record that may be sent now. Probes and heartbeats are also sent in pauses."""
+        is_sending = self.state is State.SENDING
+        while True:
+            if is_sending:
+                self._take_entries()
+            if (datagrams := self.sender.next_datagrams(has_room=is_sending)) is None:
+                return
+            yield datagrams
+
+    def _update_starvation(self, now: float) -> None:
+        """Account for the time since the last attempt to send."""
+        if self._waiting_since is None:
+            self._starved_for = 0.0
+        elif self._sockets.is_busy:  # The members' connections would have waited for a busy link too.
+            self._starved_for = max(0.0, self._starved_for - (now - self._waiting_since))
+        else:
+            self._starved_for += now - self._waiting_since
+
+    # -- states
+
+    def _enter(self, state: State, seconds: float = inf) -> None:
+        self.state = state
+        self._state_ends_at = self._loop.time() + seconds
+        self._waiting_since = None
+
+    def _update_state(self, now: float) -> None:
+        """Make the transitions that are due."""
+        if self.state is State.YIELDING:
+            drained = [seat.is_drained for seat in self.admitted]
+            if drained and all(drained):
+                self._state_ends_at = now
+            elif any(drained):
+                # The first member is now waiting for the feed, so the others get only a little more time.
+                self._state_ends_at = min(self._state_ends_at, now + tuning.DRAIN_GRACE)
+        if now >= self._state_ends_at:
+            self._enter(State.SENDING)
+        if self.state is State.SENDING and self._must_move and not self._sockets.current.is_blocked:
+            self._must_move = False
+            group = _random_id()
+            with suppress(ResourceError):
+                self._sockets.move(group)
+                self.sender.move(self.sender.members, group)
+                self._enter(State.MOVING, tuning.JOIN_TIME)
+
+    # -- the timer
+
+    def _start_timer(self) -> None:
+        if self._timer is not None:
+            return
+        is_waiting_to_admit = any(
+            seat.member.is_reached and not seat.is_admitted for seat in self.seats.values()
+        )
+        if is_waiting_to_admit or (self.state is not State.SENDING and self.cursor is not None):
+            ticks = 1  # No event marks the end of a backlog or of a move, so each tick looks for it.
+        elif self.sender.needs_ticks:
+            ticks = self.sender.ticks_to_sleep
+        else:
+            self._late_ticks = 0
+            return
+        self._timer = self._loop.call_later(ticks * tuning.TICK, self._tick, ticks)
+
+    def _tick(self, planned_ticks: int) -> None:
+        """Let time pass for the sender, dismiss the members that have failed, and admit those that have caught up."""
+        assert self._timer is not None
+        # Time in which the event loop was blocked counts only at the next tick, after its reports have been read.
+        ticks = planned_ticks + self._late_ticks
+        self._late_ticks = max(0, int((self._loop.time() - self._timer.when()) / tuning.TICK))
+        self._timer = None
+        self._sockets.close_drained()
+
+        # The sender does no I/O, so it needs the state of the link and the connections to judge those that lag.
+        lagging = self.sender.lagging()
+        for member in lagging:
+            seat = self.seats[member]
+            member.has_lanes = len(seat.session.patterns) > 1
+            member.awaits_backlog = self.age > tuning.REVIEW_INTERVAL and not seat.is_drained
+        can_send = self.state is State.SENDING and not self._sockets.current.is_blocked
+        is_link_busy = bool(lagging) and self._sockets.is_busy
+        for member in self.sender.tick(ticks, can_send=can_send, is_link_busy=is_link_busy):
+            if member in self.seats:
+                self.dismiss(self.seats[member])
+        for seat in [seat for seat in self.seats.values() if seat.member.is_reached]:
+            self.admit(seat)
+        self._forget_starts()
+        self.send()
+
+    def stop_sending(self) -> None:
+        """Send no more datagrams. `close` must follow."""
+        self._enter(State.CLOSED)
+
+    def close(self) -> None:
+        """Return all members to their connections, and close the socket."""
+        self.stop_sending()
+        self._sockets.close()
+        if self._timer is not None:
+            self._timer.cancel()
+        for seat in [*self.seats.values()]:
+            self.dismiss(seat)
+
+
+def _random_id() -> int:
+    """Return a 32-bit identifier for a feed, or for the group to which it moves."""
+    return int.from_bytes(os.urandom(4))

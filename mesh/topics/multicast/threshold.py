@@ -1,0 +1,35 @@
+"""Loads the multicast code of a publisher when it has enough subscribers on other machines. Most never do."""
+
+from __future__ import annotations
+
+import logging
+
+from ..host import TopicHost
+from ..log.log import Log
+from ..publishing.batching import CountedTopic
+from ..publishing.xpub import Multicast
+from . import tuning
+
+_log = logging.getLogger("covey.mesh.topics.multicast")
+
+
+class Threshold:
+    """Decides when a publisher begins to watch for busy topics."""
+
+    def __init__(self, host: TopicHost) -> None:
+        self._host = host
+        self._has_explained = False
+
+    def start(self, log: Log[CountedTopic], remote: int) -> Multicast | None:
+        """Return the feeds of a log, if this many connections to other machines may be enough for one."""
+        if self._host.multicast is False:
+            return None
+        min_members = tuning.MIN_REMAINING if self._host.multicast else tuning.MIN_MEMBERS
+        if remote >= min_members:
+            from .choice import Choice
+
+            return Choice(log, self._host, min_members)
+        if remote and not self._has_explained:
+            self._has_explained = True
+            _log.info("topics are sent over TCP until %d subscribers share a link", min_members)
+        return None

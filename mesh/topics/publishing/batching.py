@@ -1,0 +1,297 @@
+"""The hot path of publishing: decides when the log's batch becomes an entry, and counts what is published.
+
+The first message of an iteration of the event loop is sent immediately, because it is often the only one. The following
+ones form a batch, which is sent when the iteration ends. After a millisecond or 2 MiB, the caller must yield to the
+event loop, and a burst continues in periods that are twice as long.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from time import perf_counter_ns
+from typing import Any, Final
+
+from covey.errors import MessageTooLarge, OptionError
+from covey.system.clocks import wall_clock_offset
+from covey.system.loops import check_loop
+
+from ...headers import MAX_FRAME_SIZE
+from ..log import log as log_module
+from ..log.entry import ENCODING
+from ..log.log import Log
+from ..log.topic import Topic
+from ..pattern import TopicPattern
+from ..properties import KEEP, WAITED, split
+from ..wire import LARGE, PREVIEW_BYTES
+
+_PERIOD: Final = 1_000_000
+_PERIOD_BYTES: Final = 2 << 20
+"""How long a program may publish without yielding, in nanoseconds and in bytes."""
+_MIN_BURST: Final = 32
+"""A period that runs out with this many messages is continued by the next one."""
+_BURST_PERIODS: Final = 2
+"""That one is this many times as long, because a burst needs throughput, and each write costs both ends a wake-up."""
+_FULL_VALUE_TOPICS = 2000
+_SMALL_VALUE: Final = 1024
+"""With more topics than that, new ones retain their newest value for reports only if it has at most this size."""
+MAX_EXPANDED_BYTES = 32 << 20
+"""The size of the recent entries while a subscriber without a cursor is expected."""
+_SWEEP_INTERVAL = 30.0
+"""A recent entry is released by the second sweep that follows it, so a stall of the event loop does not age it."""
+
+
+class CountedTopic(Topic):
+    """A topic with its counters for traffic reports.
+
+    Attributes:
+        receivers: the number of subscribers that `publish` reports.
+        last: timestamp, encoding, size and data of the newest message. Large data is truncated.
+        is_watched: whether a node views this topic, so that `last` is not truncated.
+        may_be_own: whether a subscription of this node may match it.
+    """
+
+    __slots__ = ("dropped", "is_watched", "last", "max_last", "may_be_own", "receivers", "size_bytes")
+
+    def __init__(self, name: str, encoded: bytes, born: int, max_last: int) -> None:
+        super().__init__(name, encoded, born)
+        self.max_last = max_last
+        self.receivers = 0
+        self.size_bytes = 0
+        self.dropped = 0
+        self.last: tuple[int, int, int, bytes] = (0, 0, 0, b"")
+        self.is_watched = False
+        self.may_be_own = True
+
+    @property
+    def messages(self) -> int:
+        """How many messages it has had."""
+        return self.number
+
+    def note_last(self, time: int, flags: int, content: bytes) -> None:
+        """Remember the newest message for reports."""
+        encoding = flags & ENCODING & ~KEEP
+        if encoding >= KEEP:  # The only flag that can be left is the one for properties.
+            encoding, content, *_ = split(encoding, content)
+        size = len(content)
+        if size > self.max_last and not self.is_watched:
+            content = content[:PREVIEW_BYTES]
+        self.last = time, encoding, size, content
+
+
+class Batcher:
+    """Publishes to the log of one node.
+
+    Attributes:
+        must_yield: whether the caller of `publish` must let the event loop run.
+        has_reliable: whether any message was published with `wait=True`.
+        copies: the number of messages times their receivers.
+        local_sink: gives topic, data, encoding and timestamp to the node's own subscriptions, and returns whether any
+            match.
+        on_load: called with each topic of a batch and its bytes, before they are sent.
+        is_awaited: returns whether a subscriber has yet to connect. The recent entries do not expire meanwhile.
+    """
+
+    def __init__(self) -> None:
+        self._epoch = wall_clock_offset()
+        epoch = self._epoch
+        self.log = Log(lambda: perf_counter_ns() + epoch, self._new_topic)
+        self.log.on_flush = self._count
+        self.topics = self.log.topics
+        self.must_yield = False
+        self.has_reliable = False
+        self.copies = 0
+        self.local_sink: Callable[[str, bytes, int, int], bool] | None = None
+        self.is_awaited: Callable[[], bool] = lambda: False
+        self.on_load: Callable[[CountedTopic, int], None] | None = None
+        self._loop = asyncio.get_running_loop()
+        self._published = 0
+        self._period_ends_at = 0
+        """A timestamp; 0 between periods."""
+        self._bytes_left = _PERIOD_BYTES
+        self._sweep: asyncio.TimerHandle | None = None
+
+    @property
+    def has_evicted(self) -> bool:
+        """Whether `topics` lacks some that were published."""
+        return self.log.has_evicted
+
+    @property
+    def published(self) -> int:
+        """The number of published messages."""
+        self.log.flush()
+        return self._published
+
+    def now(self) -> int:
+        """Return a new timestamp in nanoseconds."""
+        return self.log.now()
+
+    def _new_topic(self, name: str, encoded: bytes, born: int) -> CountedTopic:
+        is_large_table = len(self.topics) >= _FULL_VALUE_TOPICS
+        return CountedTopic(name, encoded, born, _SMALL_VALUE if is_large_table else LARGE - 1)
+
+    # -- publishing
+
+    def publish(self, name: str, data: bytes, flags: int = 0, keep: int = 0, is_alone: bool = False) -> int:  # noqa: FBT001, FBT002
+        """Queue a message for all subscribers, and return their number. The caller must then check `must_yield`.
+
+        Args:
+            name: the topic.
+            data: the encoded content.
+            flags: the encoding byte, possibly with flags (`properties.py`).
+            keep: number of the topic's messages to keep, including this one.
+            is_alone: whether no further message is expected, so that none would join its batch.
+
+        Raises:
+            MessageTooLarge: the message is larger than receivers accept.
+        """
+        size = len(data)
+        if size > MAX_FRAME_SIZE:
+            raise MessageTooLarge(size, MAX_FRAME_SIZE, "a message between nodes")
+        if keep < 0:
+            raise OptionError("keep", f"must be at least 0; got {keep}")
+        ends_at = self._period_ends_at
+        if not ends_at:
+            check_loop(self._loop)
+        topic = self.topics.get(name) or self.log.topic(name)
+        if flags >= WAITED:
+            self.has_reliable = True
+
+        now = self.log.publish(topic, flags, data, keep)
+        if ends_at:
+            self._bytes_left -= size
+            if now >= ends_at or self._bytes_left <= 0:
+                self.must_yield = True
+        else:
+            self.log.flush()
+            # The period starts only now, because the message may have gone to many subscribers.
+            if not is_alone:
+                self._start_period(_PERIOD)
+            elif self._sweep is None:
+                self._schedule_sweep()
+        if topic.may_be_own:
+            self._deliver_locally(topic, data, flags | KEEP if keep else flags, now)
+        return topic.receivers
+
+    def _deliver_locally(self, topic: CountedTopic, data: bytes, flags: int, now: int) -> None:
+        sink = self.local_sink
+        topic.may_be_own = sink is not None and sink(topic.name, data, flags & ENCODING, now)
+
+    def publish_many(self, name: str, data: Sequence[bytes], flags: int = 0) -> int:
+        """Queue messages of one topic in one step; see `publish`. There must be at least one, and none too large."""
+        self.publish(name, data[0], flags)
+        topic = self.topics[name]
+        rest = data[1:]
+        if topic.may_be_own:
+            for content in rest:
+                self.publish(name, content, flags)
+            return topic.receivers
+        self.log.publish_many(topic, flags, rest)
+        self._bytes_left -= sum(map(len, rest))
+        self.must_yield = self.now() >= self._period_ends_at or self._bytes_left <= 0
+        return topic.receivers
+
+    def collect(self, name: str, data: bytes, encoding: int, keep: int) -> int | None:
+        """Publish a message if it can join the batch, which needs no running loop. Else return None.
+
+        As after `publish`, the caller must then check `must_yield`.
+        """
+        topic = self.topics.get(name)
+        if topic is None or topic.may_be_own:
+            return None
+        size = len(data)
+        if size >= LARGE or not self.log.fits_batch(size):
+            return None
+        if not self._period_ends_at:
+            return None  # Only the loop can begin a period.
+        return self.publish(name, data, encoding, keep)
+
+    def publish_will(self, name: str, data: bytes, encoding: int) -> None:
+        """Publish last words as the node leaves."""
+        topic = self.log.topic(name)
+        now = self.log.publish_will(topic, encoding, data)
+        self.log.flush()
+        self._deliver_locally(topic, data, encoding, now)
+
+    def _start_period(self, duration: int) -> None:
+        self._bytes_left = _PERIOD_BYTES
+        self._period_ends_at = perf_counter_ns() + self._epoch + duration
+        self._loop.call_soon(self._end_period, self._published)
+        if self._sweep is None:
+            self._schedule_sweep()
+
+    def _end_period(self, published_before: int) -> None:
+        has_run_out = self.must_yield
+        self._period_ends_at = 0
+        self.must_yield = False
+        self.log.flush()
+        # A burst that had to yield goes on at once, so its next message needs no write of its own.
+        is_burst = has_run_out and self._published - published_before >= _MIN_BURST
+        if is_burst and not self._period_ends_at:
+            self._start_period(_BURST_PERIODS * _PERIOD)
+
+    def _count(self, batch: list[Any]) -> None:
+        """Update the counters for the topics, times, flags and data of messages that are being sent."""
+        topics = batch[0::4]
+        self._published += len(topics)
+        first = topics[0]
+        if topics.count(first) == len(topics):
+            size = sum(map(len, batch[3::4]))
+            first.size_bytes += size
+            first.note_last(*batch[-3:])
+            self.copies += first.receivers * len(topics)
+            if self.on_load is not None:
+                self.on_load(first, size)
+            return
+        for topic, size in zip(topics, map(len, batch[3::4]), strict=True):
+            topic.size_bytes += size
+        counts = Counter(topics)
+        for topic, end in dict(zip(topics, range(4, len(batch) + 1, 4), strict=True)).items():
+            topic.note_last(*batch[end - 3 : end])
+            self.copies += topic.receivers * counts[topic]
+            if self.on_load is not None:
+                self.on_load(topic, counts[topic] * len(batch[end - 1]))
+
+    # -- this node's own subscriptions
+
+    def tap_matching(self, pattern: TopicPattern) -> None:
+        """Note that this node has subscribed to a pattern. The next message of each topic finds out."""
+        for topic in self.log.index.matching(pattern):
+            topic.may_be_own = True
+
+    def kept(self, pattern: TopicPattern) -> Iterator[tuple[str, bytes, int, int]]:
+        """Yield topic, data, encoding and time of the kept messages for a pattern."""
+        for topic in self.log.index.matching(pattern):
+            for row in topic.kept:
+                yield topic.name, row.data, row.flags & ENCODING, row.time
+
+    # -- the recent entries
+
+    def expect_subscriber(self) -> None:
+        """Hold more recent entries for a while, because a subscriber may soon ask for them."""
+        self.log.max_history_bytes = MAX_EXPANDED_BYTES
+        self._schedule_sweep()
+
+    def is_filling(self, size: int) -> bool:
+        """Return whether this many more bytes would take the recent entries beyond half of their limit."""
+        return 2 * (self.log.history_bytes + size) > self.log.max_history_bytes
+
+    def _schedule_sweep(self) -> None:
+        if self._sweep is not None:
+            self._sweep.cancel()
+        self._sweep = self._loop.call_later(_SWEEP_INTERVAL, self._release_old, self.now())
+
+    def _release_old(self, until: int) -> None:
+        self._sweep = None
+        if not self.is_awaited():
+            self.log.max_history_bytes = log_module.MAX_HISTORY_BYTES
+            self.log.release(until)
+        if self.log.history_bytes or self.log.max_history_bytes > log_module.MAX_HISTORY_BYTES:
+            self._schedule_sweep()
+
+    def close(self) -> None:
+        """Release the recent entries."""
+        self.log.release(self.now())
+        if self._sweep is not None:
+            self._sweep.cancel()

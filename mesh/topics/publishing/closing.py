@@ -1,0 +1,192 @@
+"""Waits until subscribers have what was published, and accounts for the rest when the node leaves."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Iterable
+from math import inf
+
+from covey.messaging.pipe import Pipe
+from covey.transports.stream import StreamLink
+
+from ..log.cursor import Cursor
+from ..log.entry import Reason
+from .progress import delivered_by, has_unsent
+from .recipient import Recipient
+from .recipients import Recipients
+from .session import Session
+
+_log = logging.getLogger(__name__)
+
+_STABLE_AFTER = 1.0
+"""Seconds for which a new connection must last before its traffic counts as progress."""
+_POLL_INTERVAL = 0.005
+_ACK_POLL_INTERVAL = 0.001
+_REPORT_STALL_TIMEOUT = 0.2
+_REPORT_TIMEOUT = 5.0
+"""The stall timeout and total timeout, in seconds, for passing the final numbers to the kernel."""
+
+
+class Barrier:
+    """Tracks which subscribers have everything that their cursors had when it first saw them.
+
+    Args:
+        is_awaited: returns whether a subscriber's cursor matters.
+        needs_answer: whether such a subscriber must also prove that it is reachable now. It may have opened another
+            subscription during an outage, and must not miss the goodbye.
+    """
+
+    def __init__(
+        self,
+        recipients: Recipients,
+        is_awaited: Callable[[Recipient, Cursor], bool],
+        *,
+        needs_answer: bool = False,
+    ) -> None:
+        self._recipients = recipients
+        self._is_awaited = is_awaited
+        self._targets: dict[Cursor, int] = {}
+        self._answer_after = recipients.now() if needs_answer else 0
+
+    def poll(self) -> list[Recipient]:
+        """Ask for the acknowledgements that are due, and return the subscribers that are behind."""
+        self._recipients.flush()
+        behind = []
+        for recipient in self._recipients:
+            lacking = [cursor for cursor in recipient.cursors.values() if self._is_behind(recipient, cursor)]
+            if lacking:
+                behind.append(recipient)
+            sent = [one for one in lacking if one.outlet is not None and one.position >= self._targets[one]]
+            if sent:
+                recipient.confirm(sent)
+        return behind
+
+    def _is_behind(self, recipient: Recipient, cursor: Cursor) -> bool:
+        target = self._targets.setdefault(cursor, cursor.messages_until)
+        if not target or not self._is_awaited(recipient, cursor):
+            return False
+        return not (recipient.has_confirmed(cursor, target) and recipient.has_answered(self._answer_after))
+
+
+async def wait_while_progressing(pending: Callable[[], Collection[Recipient]], stall_timeout: float) -> None:
+    """Wait until no subscriber is pending, or none of them has made progress for some seconds."""
+    clock = asyncio.get_running_loop().time
+    started_at = clock()
+    last_progress = started_at
+    marks: dict[Recipient, tuple[int, int]] = {}
+    pause = _ACK_POLL_INTERVAL  # On a LAN, this is enough for the acknowledgements.
+    while recipients := pending():
+        now = clock()
+        earlier = marks
+        marks = {recipient: _progress_of(recipient, started_at, now) for recipient in recipients}
+        if any(_has_advanced(earlier.get(recipient, mark), mark) for recipient, mark in marks.items()):
+            last_progress = now
+        if now >= last_progress + stall_timeout:
+            return
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, _POLL_INTERVAL)
+
+
+def _progress_of(recipient: Recipient, started_at: float, now: float) -> tuple[int, int]:
+    """Return the sum of a subscriber's acknowledged positions, and the bytes that its connection has delivered.
+
+    The bytes of a new connection count only once it has lasted a while. Otherwise a subscriber that keeps dropping its
+    connection would be waited for indefinitely.
+    """
+    acknowledged = sum(cursor.acknowledged for cursor in recipient.cursors.values())
+    pipe = recipient.pipe
+    is_stable = pipe is not None and (pipe.created_at <= started_at or now >= pipe.created_at + _STABLE_AFTER)
+    is_busy = pipe is not None and (has_unsent(pipe) or _is_behind(recipient))
+    return acknowledged, delivered_by(pipe) if pipe is not None and is_stable and is_busy else -1
+
+
+def _has_advanced(earlier: tuple[int, int], later: tuple[int, int]) -> bool:
+    return later[0] > earlier[0] or later[1] > earlier[1] >= 0
+
+
+def _is_behind(recipient: Recipient) -> bool:
+    return any(cursor.unsent for cursor in recipient.cursors.values() if cursor.outlet is not None)
+
+
+async def close_in_order(
+    recipients: Recipients, sending_until: float, deadline: float, refuse_requests: Callable[[], None]
+) -> None:
+    """Send what is queued until a loop time, replace the rest with its numbers, and send those until the deadline."""
+    clock = asyncio.get_running_loop().time
+    connected = recipients.subscribers.values()
+    while True:
+        is_last_round = clock() >= deadline
+        if is_last_round:
+            refuse_requests()
+        await _finish(connected, sending_until)
+        await _wait_acknowledged(recipients.subscribers, deadline)
+        # A subscription that has arrived meanwhile needs another round.
+        if is_last_round or all(one.has_ended for one in connected if isinstance(one, Session)):
+            refuse_requests()
+            return
+
+
+async def _finish(connected: Collection[Recipient], deadline: float) -> None:
+    clock = asyncio.get_running_loop().time
+
+    def behind() -> list[Recipient]:
+        return [one for one in connected if _is_behind(one) or one.is_blocked()]
+
+    if clock() < deadline:
+        for recipient in [*connected]:
+            recipient.begin_closing()
+    while behind() and clock() < deadline:  # noqa: ASYNC110 - several events can empty a queue
+        await asyncio.sleep(_POLL_INTERVAL)
+    slow = behind()
+    for recipient in slow:
+        _drop_unsent(recipient)
+    for recipient in [*connected]:
+        recipient.finish()
+    await _wait_for_reports(slow, clock() + _REPORT_TIMEOUT)
+
+
+def _drop_unsent(recipient: Recipient) -> None:
+    pipe = recipient.pipe
+    if pipe is None:
+        return
+    dropped_before = pipe.dropped
+    for cursor in recipient.cursors.values():
+        if cursor.outlet is not None:
+            cursor.compact(Reason.MISSED, cursor.end, is_final=True)
+    if lost := pipe.dropped - dropped_before:
+        _log.warning("leaving: a subscriber at %s is too slow, and will miss %d messages", pipe.address, lost)
+    if isinstance(pipe.link, StreamLink):
+        pipe.link.release_send_buffer()  # The reserved part makes room for the final numbers.
+
+
+async def _wait_for_reports(slow: Collection[Recipient], deadline: float = inf) -> None:
+    """Wait until the kernel has the final numbers, except for subscribers that do not read or are cut off."""
+    clock = asyncio.get_running_loop().time
+
+    def pending() -> list[Recipient]:
+        return [one for one in slow if one.pipe is not None and one.pipe.unsent and clock() < deadline]
+
+    while True:
+        await wait_while_progressing(pending, _REPORT_STALL_TIMEOUT)
+        if not any(map(_waits_for_network, pending())):
+            return
+
+
+def _waits_for_network(recipient: Recipient) -> bool:
+    """Return whether data is on its way to a reachable subscriber. On a slow link, acknowledgements are far apart."""
+    link = None if recipient.pipe is None else recipient.pipe.link
+    if not isinstance(link, StreamLink) or link.unanswered_for <= 0:
+        return False
+    return not (link.is_retransmitting and link.is_unacknowledged)
+
+
+async def _wait_acknowledged(pipes: Iterable[Pipe], deadline: float) -> None:
+    """Wait until the subscribers' machines have acknowledged everything, or until the deadline (loop time)."""
+    clock = asyncio.get_running_loop().time
+
+    def is_in_transit(pipe: Pipe) -> bool:
+        return isinstance(pipe.link, StreamLink) and pipe.link.reports_silence and has_unsent(pipe)
+
+    while any(map(is_in_transit, pipes)) and clock() < deadline:  # noqa: ASYNC110 - the kernel has no such event
+        await asyncio.sleep(_ACK_POLL_INTERVAL)

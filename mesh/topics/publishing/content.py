@@ -1,0 +1,76 @@
+"""Everything that a publisher has for its subscribers, and the parts of serving them that all protocols share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from covey.errors import ProtocolError
+
+from ..host import AccessPolicy
+from ..log.log import Log
+from ..pattern import TopicPattern
+from ..tombstones import TombstoneLog
+from ..wire import MAX_SUBSCRIPTIONS, MAX_TOTAL_PATTERN_BYTES, MAX_WATCHES
+from .batching import CountedTopic
+from .history import HistoryServer
+from .recipient import Recipient
+from .reporter import CounterReporter
+from .wills import Wills
+
+_MAX_REQUEST_DELAY = 60 * 10**9
+"""Nanoseconds that a request can take to arrive. An even older time means that one of the clocks was set."""
+
+
+class Content(NamedTuple):
+    """The sources from which subscriptions are served."""
+
+    log: Log[CountedTopic]
+    wills: Wills
+    tombstones: TombstoneLog
+    stored: HistoryServer
+    reporter: CounterReporter
+    access: AccessPolicy
+
+    def watch(self, recipient: Recipient, number: int, pattern: TopicPattern, flags: int) -> None:
+        """Start reporting counters to a subscriber. Raises ProtocolError if it has too many such watches."""
+        if self.reporter.watches(recipient) >= MAX_WATCHES:
+            raise ProtocolError(f"one node watches counters more than {MAX_WATCHES} times")
+        self.reporter.watch(recipient, number, pattern, flags)
+
+    def admit(self, recipient: Recipient, number: int, pattern: TopicPattern) -> None:
+        """Add a subscription, or replace one. Raises ProtocolError if the subscriber exceeds a limit."""
+        patterns = recipient.patterns
+        patterns[number] = pattern
+        if len(patterns) > MAX_SUBSCRIPTIONS:
+            raise ProtocolError(f"more than {MAX_SUBSCRIPTIONS} subscriptions of one node")
+        # Adding up the sizes for every new pattern would take quadratic time.
+        is_check_due = len(patterns).bit_count() == 1 or len(patterns) % 256 == 0
+        if is_check_due and sum(one.size for one in patterns.values()) > MAX_TOTAL_PATTERN_BYTES:
+            raise ProtocolError(
+                f"the patterns of one node take more than {MAX_TOTAL_PATTERN_BYTES >> 20} MiB"
+            )
+
+    def report_if_denied(self, recipient: Recipient, prefix: bytes) -> None:
+        """Report a subscription that matches none of its subscriber's permitted topics."""
+        is_denied = recipient.permitted is not None and not recipient.permitted.overlaps(prefix)
+        if is_denied and recipient.pipe is not None and recipient.pipe.properties is not None:
+            self.access.on_subscription_denied(recipient.pipe.properties, prefix)
+
+    def foreign_tombstones(self, recipient: Recipient, pattern: TopicPattern) -> Iterator[bytes]:
+        """Yield the frames that tell a subscription what other nodes have deleted."""
+        for tombstone in self.tombstones.entries():
+            is_wanted = pattern.matches(tombstone.topic) and recipient.may_receive(tombstone.topic)
+            if is_wanted and tombstone.publisher != self.tombstones.uuid:
+                yield tombstone.frame
+
+    def time_of_request(self, recipient: Recipient, stated: int, *, is_synchronized: bool) -> int:
+        """Return when a request was sent: at the stated time if that is possible, or else as early as possible."""
+        assert recipient.pipe is not None
+        now = self.log.now()
+        connection_age = int(1e9 * (asyncio.get_running_loop().time() - recipient.pipe.created_at))
+        earliest = now - min(connection_age, _MAX_REQUEST_DELAY)
+        if is_synchronized:
+            return max(earliest, min(stated, now))
+        return stated if earliest <= stated <= now else earliest

@@ -1,0 +1,330 @@
+"""Answers the interests of unconnected subscribers, and invites each as soon as this node has something for it.
+
+A node that has ever stated an interest is in one of these states until it says goodbye:
+
+| state | this node has | and sends |
+| --- | --- | --- |
+| waiting | its patterns | nothing |
+| invited | its patterns, and a cursor for each | the invitation, until the node has connected |
+| connected | a cursor for each subscription | its messages |
+| forgotten, after an exit or a closed connection | only the version | a request for its patterns, while it is a peer |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import lru_cache
+from typing import TYPE_CHECKING, NamedTuple
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+from covey.errors import OptionError, ProtocolError
+
+from ..host import TopicHost
+from ..interest import Answer, Interest, RetryTimers, Use, digest_of
+from ..pattern import PatternIndex, TopicPattern
+from .batching import CountedTopic
+from .content import Content
+from .recipients import Recipients
+from .session import Session
+
+if TYPE_CHECKING:
+    from covey.security.trust.patterns import Patterns
+
+_FIRST_RETRY = 0.1
+"""Seconds until an invitation is first repeated."""
+_RETRIES_WITHOUT_MAILBOX = 4
+"""After this many retries, datagrams probably do not arrive, and an invitation is worth a connection to the mailbox."""
+_MAX_VERSIONS = 20_000
+_MIN_PRUNED = 1000
+"""Up to this many prospects, those of unknown nodes are not searched for and removed."""
+
+
+class _Prospect(NamedTuple):
+    """A subscriber without a connection: its lasting patterns, and the topics that it may receive; None for all."""
+
+    patterns: list[TopicPattern]
+    permitted: Patterns | None
+
+    def may_receive(self, topic: bytes) -> bool:
+        return self.permitted is None or self.permitted.allows(topic)
+
+
+class Prospects:
+    """The unconnected subscribers of one publisher. No answer reveals a topic that a subscriber may not receive.
+
+    Args:
+        session_of: returns the session of a node, creating it if necessary.
+        release: removes a session if it has neither a connection, nor subscriptions, nor an invitation.
+    """
+
+    def __init__(
+        self,
+        content: Content,
+        recipients: Recipients,
+        host: TopicHost,
+        *,
+        session_of: Callable[[UUID], Session],
+        release: Callable[[Session], None],
+    ) -> None:
+        self._content = content
+        self._log = content.log
+        self._sessions = recipients.sessions
+        self._host = host
+        self._session_of = session_of
+        self._release = release
+        self._prospects: dict[UUID, _Prospect] = {}
+        self._index: PatternIndex[tuple[UUID, int]] = PatternIndex()
+        self._versions: BoundedTable[UUID, int] = BoundedTable(_MAX_VERSIONS)
+        self._early_interests: dict[UUID, Interest] = {}
+        """The interests that came on connections while their node was unknown, and so could not be invited."""
+        self._prune_at = _MIN_PRUNED
+        self._retries = RetryTimers(host, _FIRST_RETRY, self._retry)
+        recipients.waiting = self._prospects
+        content.stored.on_keeper = self._handle_keeper
+
+    # -- interests
+
+    def answer(self, uuid: UUID, interest: Interest) -> Answer | None:
+        """Return the answer to an interest that came without a connection; None if it is outdated.
+
+        Raises:
+            ProtocolError: a pattern is invalid.
+        """
+        if interest.version < self._versions.get(uuid, 0):
+            return None
+        if not self._host.knows(uuid):
+            return None  # An invitation could not reach it later.
+        self._versions[uuid] = interest.version
+        if interest.patterns and self._is_connected(uuid):
+            # Its messages still go to a connection that it may have given up. The invitation makes it open another.
+            return Answer(interest.version, self._log.now(), is_invitation=True)
+
+        prospect = self._prospect_for(uuid, interest)
+        session = self._sessions.get(uuid)
+        # A node that was invited to hold tombstones stays invited for as long as it subscribes to anything.
+        is_replica = session is not None and bool(session.tombstones and prospect.patterns)
+        is_needed = is_replica or self._needs_connection(uuid, interest, prospect)
+        self._wait(uuid, prospect)
+        if is_needed and prospect.patterns:
+            if not self._is_invited(uuid):
+                self._retries.stop(
+                    uuid
+                )  # This node may have been asking for the patterns that have now arrived.
+            self._hold(uuid)
+            return self._invitation_for(uuid)
+        # Snapshots need no later messages, so nothing is held for them.
+        if session is not None and session.pipe is None and not is_needed:
+            session.close_all()
+        self._withdraw(uuid)
+        return Answer(interest.version, self._log.now(), is_invitation=is_needed)
+
+    def dismiss_if_needless(self, session: Session, interest: Interest) -> None:
+        """Answer an interest that came on a connection if its subscriber can do without that.
+
+        Raises:
+            ProtocolError: a pattern is invalid.
+        """
+        uuid = session.uuid
+        self._early_interests.pop(uuid, None)
+        if not self._host.knows(uuid):
+            self._early_interests[uuid] = interest
+            return
+        prospect = self._prospect_for(uuid, interest)
+        if interest.version < self._versions.get(uuid, 0) or self._needs_connection(uuid, interest, prospect):
+            return
+        self._versions[uuid] = interest.version
+        session.is_dismissed = True
+        session.close_all()
+        self._withdraw(uuid)
+        self._wait(uuid, prospect)
+        session.send_control(Answer(interest.version, self._log.now(), is_invitation=False).encode())
+
+    def _prospect_for(self, uuid: UUID, interest: Interest) -> _Prospect:
+        lasting = [_pattern(text, use) for text, use in interest.patterns if not use & Use.SNAPSHOT]
+        return _Prospect(lasting, self._permitted_to(uuid))
+
+    def _permitted_to(self, uuid: UUID) -> Patterns | None:
+        return self._content.access.topics_permitted_to_key(self._host.public_key_of(uuid))
+
+    def _needs_connection(self, uuid: UUID, interest: Interest, prospect: _Prospect) -> bool:
+        """Return whether a connection would deliver anything."""
+        content = self._content
+        patterns = [_pattern(text, use) for text, use in interest.patterns]
+        if any(self._matching(patterns, prospect)) or any(map(content.stored.may_hold, patterns)):
+            return True
+        names: list[bytes] = []
+        if self._log.has_evicted:  # Messages and last words can outlive their topics.
+            session = self._sessions.get(uuid)
+            cursors = () if session is None else session.cursors.values()
+            if any(cursor.messages_until > cursor.acknowledged for cursor in cursors):
+                return True
+            names = [*map(str.encode, (*self._log.recent_names(), *content.wills))]
+        if _matches_any(prospect.patterns, names, prospect):
+            return True
+        # A keeper may have stored what was forgotten while it was away.
+        stored = [_pattern(text, use) for text, use in interest.patterns if use & Use.KEEPER]
+        return bool(stored) and _matches_any(
+            stored, [one.topic for one in content.tombstones.entries()], prospect
+        )
+
+    def _matching(self, patterns: Iterable[TopicPattern], prospect: _Prospect) -> Iterable[CountedTopic]:
+        found = (topic for pattern in patterns for topic in self._log.index.matching(pattern))
+        return (topic for topic in found if prospect.may_receive(topic.encoded))
+
+    def _is_connected(self, uuid: UUID) -> bool:
+        session = self._sessions.get(uuid)
+        return session is not None and session.pipe is not None and bool(session.patterns)
+
+    def _is_invited(self, uuid: UUID) -> bool:
+        return uuid in self._sessions and self._sessions[uuid].invited_at > 0
+
+    def _wait(self, uuid: UUID, prospect: _Prospect) -> None:
+        """Replace a node's patterns, so that it is invited when something comes to match them."""
+        self._remove_patterns(uuid)
+        self._prospects[uuid] = prospect
+        for position, pattern in enumerate(prospect.patterns):
+            self._index.add((uuid, position), pattern)
+        if len(self._prospects) > self._prune_at:
+            # A node that was never reached has no exit, so nothing else would remove its patterns.
+            for other in [other for other in self._prospects if not self._host.knows(other)]:
+                self._forget(other)
+            self._prune_at = max(_MIN_PRUNED, 2 * len(self._prospects))
+
+    def _remove_patterns(self, uuid: UUID) -> None:
+        if (prospect := self._prospects.pop(uuid, None)) is not None:
+            for position in range(len(prospect.patterns)):
+                self._index.remove((uuid, position))
+
+    # -- reasons to invite
+
+    def handle_new_topic(self, topic: CountedTopic) -> None:
+        """Invite the subscribers whose patterns match a topic."""
+        if not self._prospects:
+            return
+        for uuid in dict.fromkeys(uuid for uuid, _ in self._index.find(topic.encoded)):
+            if self._prospects[uuid].may_receive(topic.encoded):
+                self._invite(uuid)
+
+    def _handle_keeper(self) -> None:
+        """Invite the subscribers for which a keeper that has started may have messages."""
+        for uuid, prospect in list(self._prospects.items()):
+            if any(map(self._content.stored.may_hold, prospect.patterns)):
+                self._invite(uuid)
+
+    def replicate(self, tombstone: bytes, topic: bytes, count: int) -> None:
+        """Invite up to `count` subscribers to hold a tombstone, preferring those that are about to connect anyway."""
+        replicas = [
+            uuid
+            for uuid, prospect in self._prospects.items()
+            if prospect.patterns and prospect.may_receive(topic) and self._host.is_responsive(uuid)
+        ]
+        for uuid in sorted(replicas, key=self._is_invited, reverse=True)[:count]:
+            self._invite(uuid)
+            self._sessions[uuid].hold_tombstone(tombstone)
+
+    def apply_permissions(self) -> None:
+        """Invite the subscribers of topics that have become permitted."""
+        for uuid, former in list(self._prospects.items()):
+            prospect = former._replace(permitted=self._permitted_to(uuid))
+            self._prospects[uuid] = prospect
+            if prospect.permitted != former.permitted and any(self._matching(prospect.patterns, prospect)):
+                self._invite(uuid, has_permission_changed=True)
+
+    # -- invitations
+
+    def _invite(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
+        """Invite a node unasked, unless it has an invitation."""
+        if not self._is_invited(uuid):
+            self._hold(uuid, has_permission_changed=has_permission_changed)
+            self._host.send_datagram(uuid, self._invitation_for(uuid).encode())
+
+    def _hold(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
+        """Hold a node's messages, and repeat its invitation. The caller must send that the first time."""
+        prospect = self._prospects[uuid]
+        session = self._session_of(uuid)
+        if session.permit(prospect.permitted):
+            self._log.apply_permissions(session)
+        session.hold(prospect.patterns, has_permission_changed=has_permission_changed)
+        self._retries.start(uuid)
+
+    def _invitation_for(self, uuid: UUID) -> Answer:
+        if uuid not in self._prospects:
+            return Answer(
+                0, self._log.now(), is_invitation=True
+            )  # This asks for the patterns, which were forgotten.
+        owed = self._sessions[uuid].patterns_with_messages() if uuid in self._sessions else []
+        digests = tuple(digest_of(text, is_exact=is_exact) for text, is_exact in owed)
+        return Answer(self._versions.get(uuid, 0), self._log.now(), is_invitation=True, owed=digests)
+
+    def _retry(self, uuid: UUID, number: int) -> None:
+        """Repeat an invitation, or the request for the patterns of a node that was forgotten."""
+        has_sent_patterns = not self._is_invited(uuid) and self._is_connected(uuid)
+        if has_sent_patterns or not self._host.knows(uuid):
+            self._forget(uuid)
+            return
+        frame = self._invitation_for(uuid).encode()
+        self._host.send_datagram(uuid, frame)
+        may_connect = self._host.is_responsive(uuid) and number > _RETRIES_WITHOUT_MAILBOX
+        self._host.whisper(uuid, frame, may_connect=may_connect)
+
+    def _withdraw(self, uuid: UUID) -> None:
+        self._retries.stop(uuid)
+        if (session := self._sessions.get(uuid)) is not None:
+            session.end_invitation()
+            self._release(session)
+
+    def _forget(self, uuid: UUID) -> None:
+        self._withdraw(uuid)
+        self._remove_patterns(uuid)
+
+    # -- connections and peers
+
+    def handle_subscribed(self, session: Session) -> None:
+        """Leave a node to its new connection, on which it has opened all its subscriptions."""
+        for tombstone in session.tombstones:
+            session.write(tombstone)
+        self._forget(session.uuid)
+
+    def discard_early_interest(self, uuid: UUID) -> None:
+        """Forget the unanswered interest of a connection that has ended or has opened another subscription."""
+        self._early_interests.pop(uuid, None)
+
+    def handle_entered(self, uuid: UUID) -> None:
+        """Answer an interest that has preceded its node, or ask for patterns that were forgotten.
+
+        Raises:
+            ProtocolError: a pattern of that interest is invalid.
+        """
+        if uuid in self._versions and uuid not in self._prospects:
+            self._retries.start(uuid)
+        if (interest := self._early_interests.pop(uuid, None)) is not None and self._is_connected(uuid):
+            self.dismiss_if_needless(self._sessions[uuid], interest)
+
+    def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
+        """Release what is held for a node. One that returns gets what the log still has."""
+        self._forget(uuid)
+        # A node that was wrongly declared dead still waits for an invitation. Its version lets `handle_entered` ask it.
+        if not has_died:
+            self._versions.pop(uuid, None)
+
+    def close(self) -> None:
+        """Release everything, and stop inviting."""
+        for uuid in list(self._prospects):
+            self._forget(uuid)
+        self._versions.clear()
+        self._retries.close()
+
+
+def _matches_any(patterns: Iterable[TopicPattern], topics: list[bytes], prospect: _Prospect) -> bool:
+    return any(
+        pattern.matches(topic) and prospect.may_receive(topic) for pattern in patterns for topic in topics
+    )
+
+
+@lru_cache(1024)  # Most interests repeat the patterns of earlier ones.
+def _pattern(text: str, use: int) -> TopicPattern:
+    try:
+        return TopicPattern(text, exact=bool(use & Use.EXACT))
+    except OptionError as cause:
+        raise ProtocolError(f"an invalid interest: {cause}") from cause

@@ -1,0 +1,325 @@
+"""`Publication`, which implements the publishing methods of a node on its log.
+
+| module | responsibility |
+| --- | --- |
+| `batching.py` | the hot path from `Node.publish` into the log |
+| `xpub.py` | the socket: connections, permissions, and subscribers that are gone |
+| `session.py` | a subscribing node, with a cursor for each subscription |
+| `adapters.py`, `old_nodes.py` | plain SUB sockets, and nodes of earlier releases |
+| `recipient.py`, `recipients.py`, `content.py` | what those share, and who has yet to connect |
+| `prospects.py` | answers subscribers without a connection, and invites them |
+| `wills.py`, `will_confirmation.py` | last words |
+| `closing.py` | waits for delivery, and sends the final numbers |
+| `history.py`, `reporter.py` | a keeper's messages, and traffic reports |
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from typing import Any
+from uuid import UUID
+
+from covey import timeouts, timers
+from covey.errors import ProtocolError
+
+from ..host import AccessPolicy, NodeCounters, TopicHost
+from ..interest import Answer, Interest
+from ..log.cursor import Cursor
+from ..log.frames import Will
+from ..tombstones import TombstoneLog
+from .adapters import ZmqSubscriber
+from .closing import Barrier, wait_while_progressing
+from .recipient import FROZEN_AFTER, Recipient
+from .recipients import recipients_of
+from .session import Session
+from .will_confirmation import WillConfirmation
+from .xpub import PublisherSocket
+
+STALL_TIMEOUT = 10.0
+"""Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages."""
+_NEWCOMER_TIMEOUT = 3.0
+"""Seconds for which a leaving node waits for current subscribers that have not connected yet."""
+_TOMBSTONE_REPLICAS = 8
+"""The number of subscribers that get a copy of each tombstone, in case this node is gone when a keeper returns."""
+_BYTES_PER_MESSAGE = 250
+"""The most that a message takes in the log besides its data."""
+
+
+class Publication:
+    """The publishing half of a node's topics.
+
+    Attributes:
+        socket: the one that subscribers connect to. The node's listener binds and closes it.
+        table: takes the messages.
+        lost_receivers: the number of peers that had not confirmed all messages with `wait=True` when they died or when
+            `drain` gave up.
+    """
+
+    def __init__(
+        self,
+        tasks: asyncio.TaskGroup,
+        host: TopicHost,
+        access: AccessPolicy,
+        tombstones: TombstoneLog,
+        node_counters: Callable[[], NodeCounters],
+        **socket_options: Any,
+    ) -> None:
+        self.socket = PublisherSocket(host, access, tombstones, node_counters, **socket_options)
+        self.table = self.socket.batcher
+        self.stored = self.socket.content.stored
+        self.reporter = self.socket.content.reporter
+        self.will_waiter = WillConfirmation(self.socket, host)
+        self.lost_receivers = 0
+        self._tasks = tasks
+        self._host = host
+        self._log = self.socket.log
+        self._recipients = self.socket.recipients
+        self._wills = self.socket.content.wills
+        self._published_wills: list[str] = []
+        self._loop = asyncio.get_running_loop()
+        self._expects_newcomers_until = 0.0
+        self._is_holding = False
+        self._has_drained = False
+        """Whether `drain` has ended. Each subscriber then has its messages, or has been counted as lost."""
+        self._first_subscribers: asyncio.Task[None] | None = None
+        """Shared by all callers, so that cancelling one of them does not restart the timeout."""
+        self.table.is_awaited = lambda: self._is_holding or self.lacks_subscribers()
+
+    # -- messages
+
+    def keep(self, topic: str, content: bytes, encoding: int, sent: int) -> None:
+        """Keep a value with a given timestamp, unless the topic has a newer one."""
+        self._log.keep(self._log.topic(topic), encoding, content, sent)
+
+    def kept_at(self, name: str) -> int:
+        """Return the timestamp of a topic's newest kept value; 0 if it has none."""
+        kept = self._log.topic(name).kept
+        return kept[-1].time if kept else 0
+
+    def release(self, name: str) -> None:
+        """Stop keeping the values of a topic, without telling anybody."""
+        if name in self._log.topics:
+            self._log.release_kept(self._log.topics[name])
+
+    async def wait_for_room(self, name: str, size: int, count: int = 1) -> None:
+        """Wait until every subscriber of a topic has room, before `count` messages with `size` bytes in total."""
+        first = self._first_subscribers
+        has_waited = first is not None and first.done()
+        if not has_waited and self.table.is_filling(size + count * _BYTES_PER_MESSAGE):
+            # The log is about to release messages for which connecting subscribers have no cursor yet.
+            if first is None:
+                first = self._tasks.create_task(self._wait_for_first_subscribers(), name="first subscribers")
+                self._first_subscribers = first
+            await asyncio.wait([first])
+        while self._is_congested(name):
+            # No event reports that a subscriber has stopped reading.
+            timer = self._loop.call_later(FROZEN_AFTER / 2, self.socket.changed.wake_all)
+            try:
+                await self.socket.changed.wait()
+            finally:
+                timer.cancel()
+
+    def _is_congested(self, name: str) -> bool:
+        for cursor in self._log.topic(name).cursors:
+            if isinstance(cursor.owner, Recipient) and cursor.owner.is_congested(cursor):
+                return True
+        return False
+
+    async def _wait_for_first_subscribers(self) -> None:
+        await self._host.wait_for_discovery()
+        await self._host.list_gate.wait()
+        round_trip = max(map(self._host.round_trip, self._recipients.peers()), default=0.0)
+        with suppress(TimeoutError):
+            async with timers.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):
+                await self.socket.wait_while(self.lacks_subscribers)
+
+    async def flush(self) -> None:
+        """Wait until all subscribers have what was published so far, including those that are connecting."""
+        barrier = Barrier(self._recipients, lambda recipient, _: self._may_answer(recipient))
+        await self.socket.wait_while(lambda: bool(barrier.poll()) or self.count_unflushed() > 0)
+
+    def _may_answer(self, recipient: Recipient) -> bool:
+        if recipient.pipe is not None:
+            return not recipient.was_cut_off
+        return recipient.is_counted or self._host.may_subscribe(recipient.uuid)
+
+    def count_unflushed(self) -> int:
+        """Return the number of subscribers that may lack messages, and have no connection."""
+        recipients = self._recipients
+        unconnected = {*recipients.missing(includes_away=True), *recipients.unheard(self._log.topics)}
+        for uuid, session in recipients.sessions.items():
+            if session.pipe is not None:
+                continue
+            if self._may_answer(session) and _lacks_messages(session):
+                unconnected.add(uuid)
+            elif session.invited_at:
+                unconnected.discard(uuid)  # It is invited for a tombstone, or for a topic without messages.
+        return len(unconnected)
+
+    def forget(self, name: str) -> None:
+        """Delete the kept values and the last words of a topic, and give some subscribers its tombstone."""
+        topic = self._log.topic(name)
+        self.withdraw_will(name)
+        until = self._log.forget(topic)
+        self.stored.forget(name)
+        tombstone = self.socket.content.tombstones.create(topic.encoded, until)
+        replicas = [one for one in self._recipients.subscribers.values() if _may_hold(one, topic.encoded)]
+        for recipient in replicas[:_TOMBSTONE_REPLICAS]:
+            recipient.send_control(tombstone)
+        self.socket.prospects.replicate(tombstone, topic.encoded, max(0, _TOMBSTONE_REPLICAS - len(replicas)))
+
+    # -- last words
+
+    def set_will(self, name: str, encoding: int, data: bytes, *, always: bool) -> None:
+        """Set the last words of a topic. Subscribers that have yet to connect get them later."""
+        self._send_will(self._wills.set(name, encoding, data, always=always))
+
+    def withdraw_will(self, name: str) -> None:
+        """Delete the last words of a topic, but nothing that was published."""
+        if (withdrawal := self._wills.withdraw(name)) is not None:
+            self._send_will(withdrawal)
+
+    def _send_will(self, will: Will) -> None:
+        self._log.flush()
+        topic = will.topic.encode()
+        for recipient in [*self._recipients.subscribers.values()]:
+            if recipient.wants(topic):
+                recipient.send_will(will)
+
+    def publish_wills(self, *, has_failed: bool) -> None:
+        """Publish last words as the node leaves: all of them after a failure, or else those with `always`."""
+        for will in self._wills.due(has_failed=has_failed):
+            self.table.publish_will(will.topic, will.content or b"", will.encoding)
+            self._published_wills.append(will.topic)
+
+    # -- subscribers
+
+    async def wait_subscribed(self, name: str, count: int) -> None:
+        """Wait until at least `count` connections get a topic."""
+        while self._recipients.count_connected(self._log.topic(name)) < count:
+            await self.socket.changed.wait()
+
+    async def wait_for_listeners(self) -> None:
+        """Wait until all peers that subscribe to anything have connected, or are known to need nothing."""
+        await self.socket.wait_while(self._recipients.expects_listeners)
+
+    def is_sending(self, uuid: UUID, name: str) -> bool:
+        """Return whether a node has a cursor for a topic."""
+        return any(recipient.uuid == uuid for recipient, _ in recipients_of(self._log.topic(name)))
+
+    def lacks_subscribers(self) -> bool:
+        """Return whether a peer announces subscriptions but has not connected yet."""
+        return bool(self._recipients.missing())
+
+    def unconnected(self, peers: Iterable[UUID], *, includes_away: bool = False) -> list[UUID]:
+        """See `Recipients.unconnected`."""
+        return self._recipients.unconnected(peers, includes_away=includes_away)
+
+    def invited(self, *, with_messages: bool = False) -> Collection[UUID]:
+        """Return the invited nodes that have not connected, or only those for which messages are waiting."""
+        invited = self._recipients.invited()
+        return [uuid for uuid, one in invited.items() if not with_messages or one.patterns_with_messages()]
+
+    def answer(self, uuid: UUID, interest: Interest) -> Answer | None:
+        """See `Prospects.answer`."""
+        return self.socket.prospects.answer(uuid, interest)
+
+    def restart_settling(self, seconds: float) -> None:
+        """Expect new subscribers for a while. A leaving node waits for them."""
+        self._expects_newcomers_until = max(self._expects_newcomers_until, self._loop.time() + seconds)
+        self.table.expect_subscriber()
+
+    def handle_entered(self, uuid: UUID) -> None:
+        """Settle whether a new peer needs a connection."""
+        with suppress(ProtocolError):  # With an invalid pattern, it keeps its connection.
+            self.socket.prospects.handle_entered(uuid)
+
+    def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
+        """Stop serving a peer that has left, died or was expelled."""
+        self._log.flush()
+        theirs = (one for one in self._recipients if one.uuid == uuid)
+        if has_died and not self._has_drained and any(map(_lacks_waited, theirs)):
+            self.lost_receivers += 1
+        self.socket.handle_exited(uuid, has_died=has_died)
+
+    def apply_permissions(self) -> None:
+        """Apply changed permissions to all subscribers."""
+        self.socket.apply_permissions()
+
+    def counters(self) -> tuple[int, int, int, int]:
+        """Return the numbers of published messages, of their copies, of dropped ones, and of multicast subscribers."""
+        multicast = self.socket.multicast
+        by_multicast = 0 if multicast is None else multicast.subscriber_count()
+        return self.table.published, self.table.copies, self.socket.statistics().dropped, by_multicast
+
+    # -- leaving
+
+    def hold_recent(self) -> None:
+        """Let no more messages expire, because the node is leaving and waits for distant subscribers."""
+        self._is_holding = True
+
+    async def wait_for_newcomers(self, may_join: Callable[[], bool]) -> None:
+        """Before leaving, wait for subscribers that are still connecting; `may_join` says whether more may enter."""
+        clock = self._loop.time
+        deadline = clock() + _NEWCOMER_TIMEOUT
+
+        def expects_newcomer() -> bool:
+            may_enter = clock() < self._expects_newcomers_until and may_join()
+            return clock() < deadline and (self.lacks_subscribers() or may_enter)
+
+        self._log.flush()
+        if self._log.history_bytes and clock() < self._expects_newcomers_until:
+            await self.socket.wait_while(expects_newcomer)
+        await self.socket.wait_while(lambda: any(map(self._host.is_responsive, self.invited())))
+        if self._published_wills:  # The goodbye makes subscribers discard their copy.
+            await self.socket.wait_while(self._lacks_last_words)
+
+    def _lacks_last_words(self) -> bool:
+        """Return whether a subscriber of the published last words is reconnecting."""
+        for name in self._published_wills:
+            for recipient, cursor in recipients_of(self._log.topic(name)):
+                if cursor.outlet is None and self._host.may_subscribe(recipient.uuid):
+                    return True
+        return False
+
+    async def drain(self) -> None:
+        """Before leaving, wait until subscribers have the `wait=True` messages, for as long as they make progress."""
+
+        def is_awaited(recipient: Recipient, cursor: Cursor) -> bool:
+            is_present = recipient.pipe is not None or self._host.may_subscribe(recipient.uuid)
+            return cursor.waited_until > 0 and is_present and self._may_answer(recipient)
+
+        self.socket.is_leaving = True
+        if not self.table.has_reliable:
+            return
+        barrier = Barrier(self._recipients, is_awaited, needs_answer=True)
+        slowest = max((self._host.round_trip(recipient.uuid) for recipient in barrier.poll()), default=0.0)
+        await wait_while_progressing(barrier.poll, STALL_TIMEOUT + timeouts.STALL.at(slowest))
+        self.lost_receivers += len(barrier.poll())
+        self._has_drained = True
+
+    def close(self) -> None:
+        """Stop waiting for subscribers."""
+        if self._first_subscribers is not None:
+            self._first_subscribers.cancel()
+
+
+def _lacks_messages(session: Session) -> bool:
+    return any(
+        one.messages_until > max(one.acknowledged, session.invited_at) for one in session.cursors.values()
+    )
+
+
+def _lacks_waited(recipient: Recipient) -> bool:
+    cursors = recipient.cursors.values()
+    return any(one.waited_until and not recipient.has_confirmed(one, one.messages_until) for one in cursors)
+
+
+def _may_hold(recipient: Recipient, topic: bytes) -> bool:
+    """Return whether a subscriber can pass the tombstone of a topic on to keepers."""
+    if isinstance(recipient, ZmqSubscriber) or recipient.is_legacy:
+        return False
+    is_closing = isinstance(recipient, Session) and recipient.is_dismissed
+    return not is_closing and recipient.may_receive(topic)

@@ -1,0 +1,168 @@
+"""What a publisher knows of any subscriber, whichever protocol it speaks."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+from uuid import UUID
+
+from covey.messaging.pipe import Pipe
+from covey.transports.link import Message
+from covey.transports.stream import StreamLink
+
+from ..log.cursor import MAX_QUEUED_BYTES, Cursor, Owner
+from ..log.frames import Will
+from ..pattern import TopicPattern
+from .progress import delivered_by
+
+if TYPE_CHECKING:
+    from covey.security.trust.patterns import Patterns
+
+ANONYMOUS: Final = UUID(int=0)
+"""Stands for a subscriber that does not say which node it is."""
+MAX_WAITED_BYTES = 16 << 20
+"""A publisher waits while a cursor has this many unsent bytes with `wait=True`."""
+FROZEN_AFTER: Final = 1.0
+"""A subscriber that reads nothing for this many seconds may be waiting for the publisher, and gets the whole queue."""
+_DELAY_LIFETIME: Final = 3.0
+"""Seconds for which a reported delay holds. Subscribers repeat it every second."""
+
+
+class Recipient(Owner, ABC):
+    """A subscriber with its cursors.
+
+    Attributes:
+        pipe: its connection; None while it has none.
+        patterns: those of its subscriptions, by number.
+        paused: the subscriptions whose queues are so long that messages with `wait=True` must wait.
+        dropped: by topic, the messages that its cursors have dropped.
+        delays: by subscription, the nanoseconds that its messages take, and the monotonic time of that report.
+        was_cut_off: whether this node has closed its connection, or given it up, because it has stopped answering.
+        is_legacy: whether it understands no flags in the encoding byte.
+        reads_deletions: whether it knows the messages that delete a topic's value, and does not take them for values.
+    """
+
+    is_legacy = False
+    reads_deletions = False
+
+    def __init__(self, uuid: UUID) -> None:
+        super().__init__()
+        self.uuid = uuid
+        self.pipe: Pipe | None = None
+        self.permitted: Patterns | None = None
+        self.patterns: dict[int, TopicPattern] = {}
+        self.paused: set[int] = set()
+        self.dropped = Counter[str]()
+        self.delays: dict[int, tuple[int, float]] = {}
+        self.was_cut_off = False
+        self._delivered = 0
+        self._delivered_at = monotonic()
+
+    def permit(self, permitted: Patterns | None) -> bool:
+        """Set the topics that it may receive, None for all, and return whether they have changed."""
+        if permitted is not None and permitted.is_everything:
+            permitted = None
+        has_changed = permitted != self.permitted
+        self.permitted = permitted
+        self.permits = None if permitted is None else permitted.allows
+        return has_changed
+
+    @property
+    def is_counted(self) -> bool:
+        """Whether `publish` counts it."""
+        return self.pipe is not None
+
+    def wants(self, topic: bytes) -> bool:
+        """Return whether one of its subscriptions matches a topic that it may receive."""
+        return self.may_receive(topic) and any(pattern.matches(topic) for pattern in self.patterns.values())
+
+    def delay_of(self, cursor: Cursor) -> int:
+        """Return the nanoseconds that a subscription's messages have recently taken; 0 if they are prompt."""
+        delay, reported_at = self.delays.get(cursor.id, (0, 0.0))
+        return delay if monotonic() < reported_at + _DELAY_LIFETIME else 0
+
+    def is_congested(self, cursor: Cursor) -> bool:
+        """Return whether a message with `wait=True` must wait for one of its cursors."""
+        if cursor.id in self.paused:
+            return True
+        if cursor.waited_bytes < MAX_WAITED_BYTES:
+            return False
+        return cursor.waited_bytes >= MAX_QUEUED_BYTES or not self._is_frozen()
+
+    def _is_frozen(self) -> bool:
+        """Return whether its program has stopped reading, although its machine still answers."""
+        link = None if self.pipe is None else self.pipe.link
+        if self.pipe is not None and isinstance(link, StreamLink):
+            delivered = delivered_by(self.pipe)
+            if delivered != self._delivered or link.is_retransmitting:
+                self._delivered = delivered
+                self._delivered_at = monotonic()
+        elif not self.is_counted:
+            return False
+        return monotonic() >= self._delivered_at + FROZEN_AFTER
+
+    def write(self, frame: Message) -> None:
+        """Add a frame to the next `flush`, ahead of all unsent entries."""
+        if self.pipe is not None:
+            self.pipe.outbox.append(frame)
+
+    def flush(self) -> None:
+        """Pass the written frames to the kernel, as far as it takes them."""
+        if self.pipe is not None:
+            self.pipe.flush()
+
+    def is_blocked(self) -> bool:
+        """Return whether written frames are waiting for the kernel."""
+        return self.pipe is None or self.pipe.unsent > 0
+
+    def send_control(self, frame: Message) -> None:
+        """Send a frame ahead of all unsent entries."""
+        self.write(frame)
+        self.flush()
+
+    @abstractmethod
+    def receive(self, requests: list[Message]) -> None:
+        """Handle the requests that have arrived together.
+
+        Raises:
+            ProtocolError, struct.error, IndexError, ValueError: one is invalid, or exceeds a limit.
+        """
+
+    @abstractmethod
+    def send(self) -> None:
+        """Send as much as the connection takes."""
+
+    @abstractmethod
+    def confirm(self, cursors: Iterable[Cursor]) -> None:
+        """Find out whether the subscriber has what these cursors have sent."""
+
+    @abstractmethod
+    def has_confirmed(self, cursor: Cursor, position: int) -> bool:
+        """Return whether a subscription is known to have reached a position."""
+
+    def has_answered(self, time: int) -> bool:
+        """Return whether it has answered a request for confirmation that is not older than a timestamp."""
+        return True
+
+    def send_will(self, will: Will) -> None:
+        """Send last words or their withdrawal, ahead of all unsent entries."""
+
+    def send_stored(self, number: int, frames: Sequence[bytes]) -> None:
+        """Send a keeper's frames for a subscription, behind its unsent entries."""
+
+    def is_sending_to(self, number: int) -> bool:
+        """Return whether such frames are still waiting."""
+        return False
+
+    def request_backpressure(self) -> None:
+        """Make the subscriber slow this node down instead of dropping stored messages."""
+
+    def begin_closing(self) -> None:
+        """Send as much as the kernel takes from now on."""
+
+    @abstractmethod
+    def finish(self) -> None:
+        """Write all that is left of its cursors, whether the kernel takes it or not, and say that nothing follows."""

@@ -1,0 +1,147 @@
+"""All subscribers of a publisher, and the peers that subscribe to topics but have not connected."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from itertools import islice
+from uuid import UUID
+
+from covey.messaging.pipe import Pipe
+
+from ..host import TopicHost
+from ..log.cursor import Cursor
+from ..log.entry import ENCODING
+from ..log.log import Log
+from .adapters import ZmqSubscriber
+from .batching import CountedTopic
+from .held import NewestKept
+from .recipient import ANONYMOUS, Recipient
+from .reporter import Receivers
+from .session import Session
+
+
+def recipients_of(topic: CountedTopic) -> Iterator[tuple[Recipient, Cursor]]:
+    """Yield the cursors of a topic that belong to subscribers, each with its owner."""
+    for cursor in topic.cursors:
+        if isinstance(cursor.owner, Recipient):
+            yield cursor.owner, cursor
+
+
+class Recipients:
+    """Compares what peers announce with the connections and invitations of a publisher.
+
+    Attributes:
+        subscribers: those with a connection.
+        sessions: the nodes that have cursors or an invitation, with a connection or without.
+        waiting: the nodes whose patterns are known to match nothing here.
+    """
+
+    def __init__(self, log: Log[CountedTopic], host: TopicHost) -> None:
+        self.subscribers: dict[Pipe, Recipient] = {}
+        self.sessions: dict[UUID, Session] = {}
+        self.waiting: Collection[UUID] = ()
+        self.topics = log.topics
+        self.now = log.now
+        self.flush = log.flush
+        self._log = log
+        self._host = host
+
+    def __iter__(self) -> Iterator[Recipient]:
+        return iter(dict.fromkeys([*self.subscribers.values(), *self.sessions.values()]))
+
+    def recount(self, topic: CountedTopic) -> None:
+        """Update the number of subscribers that `publish` reports for a topic."""
+        topic.receivers = len({owner for owner, _ in recipients_of(topic) if owner.is_counted})
+
+    def recount_for(self, recipient: Recipient) -> None:
+        """Update that number for the topics of a subscriber that has connected or gone."""
+        for cursor in recipient.cursors.values():
+            for pattern in cursor.patterns:
+                for topic in self._log.index.matching(pattern):
+                    self.recount(topic)
+
+    def count_connected(self, topic: CountedTopic) -> int:
+        """Return the number of connections that get a topic."""
+        return len({owner for owner, cursor in recipients_of(topic) if cursor.outlet is not None})
+
+    # -- traffic reports
+
+    def receivers_of(self, name: str) -> Receivers:
+        """Implement `ReportedTable.receivers_of`."""
+        topic = self.topics[name]
+        attached = [(owner, cursor) for owner, cursor in recipients_of(topic) if cursor.outlet is not None]
+        owners = dict.fromkeys(owner for owner, _ in attached)
+        nodes = tuple(
+            (b"" if owner.uuid == ANONYMOUS else owner.uuid.bytes, owner.dropped[topic.name])
+            for owner in owners
+            if not isinstance(owner, ZmqSubscriber)
+        )
+        fed = {
+            owner
+            for owner, cursor in attached
+            if isinstance(owner, Session) and cursor.outlet is not owner.link
+        }
+        delay = max((owner.delay_of(cursor) for owner, cursor in attached), default=0)
+        return Receivers(nodes, len(owners) - len(nodes), len(fed), delay)
+
+    def newest_kept(self, name: str) -> NewestKept | None:
+        """Implement `ReportedTable.newest_kept`."""
+        topic = self.topics[name]
+        if not topic.kept:
+            return None
+        row = topic.kept[-1]
+        return NewestKept(name, row.time, row.flags & ENCODING, row.data, row.time == topic.last_time)
+
+    # -- peers without a connection
+
+    def invited(self) -> dict[UUID, Session]:
+        """Return the nodes that are invited, and have not opened their subscriptions yet."""
+        return {uuid: session for uuid, session in self.sessions.items() if session.invited_at}
+
+    def away(self) -> dict[UUID, Session]:
+        """Return the nodes whose connection has broken."""
+        return {uuid: one for uuid, one in self.sessions.items() if one.patterns and one.pipe is None}
+
+    def peers(self) -> Collection[UUID]:
+        """Return the peers that may subscribe. An invited one may be evasive, or its announcement may be late."""
+        return dict.fromkeys([*self._host.subscribing_peers(), *self.invited()])
+
+    def missing(self, *, includes_away: bool = False) -> list[UUID]:
+        """Return those of `peers` that are `unconnected`."""
+        return self.unconnected(self.peers(), includes_away=includes_away)
+
+    def expects_listeners(self) -> bool:
+        """Return whether a peer, or a node that is about to enter, has yet to connect."""
+        # A node that vanishes before it enters has no exit, and stays invited for half a minute.
+        peers = [*self._host.subscribing_peers(), *filter(self._host.is_peer, self.invited())]
+        return bool(self.unconnected(peers, includes_away=True))
+
+    def unheard(self, topics: Collection[str]) -> list[UUID]:
+        """Return the likely subscribers of these topics that became evasive before they could send their patterns."""
+        evasive = self._host.evasive_subscribers(topics)
+        return self.unconnected(uuid for uuid in evasive if uuid not in self.sessions)
+
+    def unconnected(self, peers: Iterable[UUID], *, includes_away: bool = False) -> list[UUID]:
+        """Return those of these peers that have no subscription at this node, unless they are known to need none.
+
+        Args:
+            includes_away: whether to include peers whose connection has broken.
+        """
+        subscribed = [one for one in self.subscribers.values() if one.patterns and not _is_opening(one)]
+        known = {one.uuid for one in subscribed}
+        if not includes_away:
+            known.update(uuid for uuid, session in self.sessions.items() if session.patterns)
+        invited = self.invited()
+        known.difference_update(invited)
+        missing = [
+            uuid for uuid in peers if uuid not in known and (uuid in invited or uuid not in self.waiting)
+        ]
+        # The oldest nodes do not say who they are, so each anonymous connection stands for any one of them.
+        anonymous = sum(one.uuid == ANONYMOUS for one in subscribed)
+        older = (uuid for uuid in missing if not self._host.answers_interests(uuid))
+        matched = set(islice(older, anonymous))
+        return [uuid for uuid in missing if uuid not in matched]
+
+
+def _is_opening(recipient: Recipient) -> bool:
+    return isinstance(recipient, Session) and bool(recipient.unopened)

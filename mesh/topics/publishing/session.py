@@ -1,0 +1,446 @@
+"""The publisher's end of the protocol in `log/frames.py`: one subscribing node, whose cursors outlive connections."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from time import monotonic
+from typing import TYPE_CHECKING, Protocol
+from uuid import UUID
+
+from covey.errors import ProtocolError
+from covey.messaging.pipe import Pipe
+from covey.transports.link import Message
+from covey.transports.shared_memory import MemoryPool, MemoryWriter
+from covey.transports.stream import StreamLink
+
+from ..log.catch_up import Past, Start
+from ..log.cursor import Cursor
+from ..log.frames import (
+    FIRST_BYTE,
+    Ack,
+    Clock,
+    Close,
+    End,
+    Hello,
+    Memory,
+    Open,
+    Opened,
+    Will,
+    encode,
+    read_request,
+)
+from ..log.link import Link
+from ..pattern import TopicPattern
+from ..wire import WANTS_BATCHES, WANTS_COUNTERS, WANTS_HISTORY, Kind
+from .content import Content
+from .recipient import Recipient
+
+if TYPE_CHECKING:
+    from covey.security.trust.patterns import Patterns
+
+_log = logging.getLogger(__name__)
+
+_MAX_TOMBSTONES = 1000
+"""The number of tombstones that an invited node is asked to hold."""
+
+
+class Seat(Protocol):
+    """The place of one subscription in a multicast feed."""
+
+    cursor: Cursor
+
+    def handle_report(self, frame: bytes) -> None:
+        """Handle a REPORT frame."""
+        ...
+
+    def leave(self) -> None:
+        """Return the subscription to its connection."""
+        ...
+
+
+class Session(Recipient):
+    """A node that has cursors here, or is invited to open some.
+
+    Args:
+        on_interest: called with the content of an INTEREST frame.
+        on_subscribed: called when a new connection has opened all its subscriptions.
+
+    Attributes:
+        link: sends its cursors; None while it has no connection.
+        seat: its place in a multicast feed, if it has been offered one.
+        attempt: that of its latest connection; see `Hello`.
+        unopened: the subscriptions that this connection has announced, but not opened yet.
+        invited_at: the timestamp of its invitation; 0 if it has none.
+        tombstones: the frames that it is invited to hold.
+        may_resume: whether it keeps its cursors when its connection ends.
+        has_ended: whether it has been sent `End`, and has opened nothing since.
+        is_dismissed: whether it was told that it needs no connection, so that its further requests are ignored.
+    """
+
+    reads_deletions = True
+
+    def __init__(
+        self,
+        uuid: UUID,
+        content: Content,
+        memory_pool: MemoryPool,
+        *,
+        on_interest: Callable[[Session, bytes], None],
+        on_subscribed: Callable[[Session], None],
+    ) -> None:
+        super().__init__(uuid)
+        self.link: Link | None = None
+        self.seat: Seat | None = None
+        self.is_local = False
+        self.attempt = 0
+        self.unopened: set[int] = set()
+        self.invited_at = 0
+        self.tombstones: list[bytes] = []
+        self.may_resume = True
+        self.has_ended = False
+        self.is_dismissed = False
+        self._content = content
+        self._log = content.log
+        self._memory_pool = memory_pool
+        self._on_interest = on_interest
+        self._on_subscribed = on_subscribed
+        self._held: dict[tuple[str, bool], tuple[Cursor, Past]] = {}
+        """While it is invited, a cursor for each of its patterns, and where that has begun."""
+        self._last_held_id = 0
+        self._memory: MemoryWriter | None = None
+        self._stored_until: dict[int, int] = {}
+        """For each subscription, the position of the last frames of a keeper."""
+        self._sent_wills: dict[str, Will] = {}
+        self._confirmation = 0
+        """The time of the last poll for `confirm`."""
+        self._is_finishing = False
+
+    @property
+    def is_counted(self) -> bool:
+        """Whether it is connected or invited."""
+        return self.pipe is not None or self.invited_at > 0
+
+    def permit(self, permitted: Patterns | None) -> bool:
+        """Implement `Recipient.permit`."""
+        has_changed = super().permit(permitted)
+        if has_changed:
+            self.leave_feed()
+        return has_changed
+
+    # -- connections
+
+    def connect(self, pipe: Pipe, hello: Hello, round_trip: float) -> None:
+        """Continue on a new connection. The subscriptions that it does not list have ended meanwhile."""
+        self.pipe = pipe
+        self.is_local = pipe.endpoint.startswith("ipc:")
+        self.link = Link(self, self._log.now, round_trip)
+        self.attempt = hello.attempt
+        self.unopened = set(hello.subscriptions)
+        self.was_cut_off = False
+        self.is_dismissed = False
+        self.has_ended = False
+        self.may_resume = True
+        for number in self.patterns.keys() - self.unopened:
+            self._close(number)
+        if not self.unopened:
+            self._on_subscribed(self)
+
+    def disconnect(self, *, keeps_memory: bool) -> None:
+        """Rewind all cursors, because the connection has ended. With `keeps_memory`, unread frames stay valid."""
+        self.pipe = None
+        self.leave_feed()
+        for cursor in self.cursors.values():
+            cursor.attach(None)
+        if self._memory is not None:
+            self._memory.close_descriptor()
+            if not keeps_memory:
+                self._memory.close()
+        self._content.reporter.unwatch_all(self)
+        self._memory = None
+        self.link = None
+        self.unopened = set()
+        self.paused.clear()
+        self._sent_wills.clear()
+        self._confirmation = 0
+        self._is_finishing = False
+
+    def close_all(self) -> None:
+        """End all its subscriptions."""
+        for number in [*self.patterns]:
+            self._close(number)
+
+    # -- requests
+
+    def receive(self, requests: list[Message]) -> None:
+        """Implement `Recipient.receive`."""
+        for frame in requests:
+            if not isinstance(frame, bytes):
+                raise ProtocolError("a request has several parts")
+            if self.link is None:
+                return  # A write has revealed that the connection is broken.
+            if frame[0] < FIRST_BYTE:
+                self._handle_other(frame)
+                continue
+            match request := read_request(frame):
+                case Ack():
+                    self._handle_ack(self.link, request)
+                case Open() if not self.is_dismissed:
+                    self._open(self.link, request)
+                case Close():
+                    self._close(request.id)
+                case Clock():
+                    self.write(encode(Clock(request.asked_at, self._log.now())))
+                case Memory():
+                    self._use_memory()
+                case Hello():
+                    raise ProtocolError("a subscriber sent a second HELLO on one connection")
+        self.flush()
+
+    def _handle_other(self, frame: bytes) -> None:
+        if frame[0] == Kind.CURSOR_INTEREST:
+            self._on_interest(self, frame[1:])
+        elif frame[0] == Kind.REPORT and self.seat is not None:
+            self.seat.handle_report(frame)
+
+    def leave_feed(self, cursor: Cursor | None = None) -> None:
+        """Take a subscription, or any, out of its feed, because its entries are about to differ from the feed's."""
+        if self.seat is not None and cursor in (None, self.seat.cursor):
+            self.seat.leave()
+
+    def _handle_ack(self, link: Link, ack: Ack) -> None:
+        self.paused = self.patterns.keys() & ack.paused
+        for number in self.patterns.keys() & ack.delays.keys():
+            self.delays[number] = ack.delays[number], monotonic()
+        was_often_stalled = link.window.is_often_stalled
+        link.handle_ack(ack, self.cursors)
+        has_begun_to_stall = link.window.is_often_stalled and not was_often_stalled
+        if has_begun_to_stall and self.pipe is not None and isinstance(self.pipe.link, StreamLink):
+            self.pipe.link.widen_send_buffer()  # Only the kernel sends while an event loop is blocked.
+
+    def _open(self, link: Link, request: Open) -> None:
+        pattern = TopicPattern(request.pattern, exact=request.exact)
+        if request.wants & WANTS_COUNTERS:
+            self._content.watch(self, request.id, pattern, request.wants)
+        else:
+            self._subscribe(link, request, pattern)
+        if request.id in self.unopened:
+            self.unopened.remove(request.id)
+            if not self.unopened:
+                self._on_subscribed(self)
+
+    def _subscribe(self, link: Link, request: Open, pattern: TopicPattern) -> None:
+        """Start or resume a subscription. One that is opened again on its connection only gets the stored values."""
+        content = self._content
+        _log.debug("subscriber %s subscribes to %r", self.uuid.hex, pattern.text)
+        if request.position > self._log.now():
+            raise ProtocolError("a subscription has a position in the future")
+        cursor = self.cursors.get(request.id)
+        is_repeated = cursor is not None and cursor.outlet is not None
+        if cursor is not None and not is_repeated:
+            has_lost_place = request.position < cursor.acknowledged or (
+                cursor.acknowledged > 0 and not request.has_numbers
+            )
+            if (
+                has_lost_place
+            ):  # It has discarded what it knew of this node, so the cursor lacks what it needs.
+                self._close(request.id)
+                cursor = None
+        content.admit(self, request.id, pattern)
+        if not request.is_barrier:  # A barrier asks for no messages, so it needs no permission.
+            content.report_if_denied(self, pattern.prefix)
+        if cursor is None:
+            cursor = self._new_cursor(request, pattern)
+        if not is_repeated:
+            self._resume(link, cursor, request, pattern)
+
+        waited_for = self.cursors.values() if request.is_barrier else [cursor]
+        positions = {one.id: one.end for one in waited_for if one.id in self.patterns}
+        has_keeper = bool(content.stored.keepers) and not request.is_barrier
+        self.write(encode(Opened(request.id, positions, has_keeper)))
+        self.has_ended = False
+        if has_keeper:
+            since = request.stored_since if request.wants & WANTS_HISTORY else 0
+            content.stored.serve(
+                self, request.id, pattern, since, batched=bool(request.wants & WANTS_BATCHES)
+            )
+
+    def _new_cursor(self, request: Open, pattern: TopicPattern) -> Cursor:
+        log = self._log
+        log.flush()
+        follows = not (request.is_snapshot or request.is_barrier)
+        began = log.now()
+        if follows:
+            sent_at = self._content.time_of_request(
+                self, request.sent_at, is_synchronized=request.is_synchronized
+            )
+            began = max(1, sent_at - request.age)
+        start = Start(began, request.lookback, request.position, request.has_numbers, request.is_keeper)
+        past = None
+        if follows and (held := self._held.get((pattern.text, pattern.is_exact))) is not None:
+            held_cursor, origin = held
+            past = origin._replace(entries=[*held_cursor.unsent])
+        cursor = log.add_cursor(
+            self, request.id, position=request.position, latest=request.latest, max_age=request.max_age
+        )
+        cursor.wants_behind = request.wants_behind
+        for entry in log.catch_up(self, pattern, start, past):
+            cursor.append(entry)
+        if follows:
+            log.follow(cursor, pattern)
+        return cursor
+
+    def _resume(self, link: Link, cursor: Cursor, request: Open, pattern: TopicPattern) -> None:
+        """Attach a cursor to the connection, after the frames that must precede its messages."""
+        content = self._content
+        for will in content.wills.changes_for(pattern, request.position):
+            if self.may_receive(will.topic.encode()) and self._sent_wills.get(will.topic) != will:
+                self._write_will(will)
+        if request.is_keeper or request.position:
+            for frame in content.foreign_tombstones(self, pattern):
+                self.write(frame)
+        if request.repeats_kept:
+            for entry in self._log.repeat_kept(self, pattern, request.position):
+                cursor.append(entry)
+        cursor.acknowledge(request.position)
+        shares_path = not self.is_local and (len(self.patterns) > 1 or len(self.unopened) > 1)
+        needs_window = request.latest or request.max_age > 0 or shares_path
+        if needs_window and not link.takes_turns:
+            link.takes_turns = True
+            link.poll()  # This measures the round trip before any data is queued on the path.
+        cursor.attach(link)
+
+    def _close(self, number: int) -> None:
+        if self._content.reporter.unwatch(self, number):
+            return
+        self.patterns.pop(number, None)
+        self.paused.discard(number)
+        self.delays.pop(number, None)
+        self._stored_until.pop(number, None)
+        if (cursor := self.cursors.get(number)) is not None:
+            self.leave_feed(cursor)
+            self._log.remove_cursor(cursor)
+
+    # -- invitations
+
+    def hold(self, patterns: Iterable[TopicPattern], *, has_permission_changed: bool = False) -> None:
+        """Invite the node, and give each of its patterns a cursor. Its subscriptions continue from those."""
+        log = self._log
+        self.invited_at = self.invited_at or log.now()
+        wanted = {(pattern.text, pattern.is_exact): pattern for pattern in patterns}
+        for key in self._held.keys() - wanted.keys():
+            log.remove_cursor(self._held.pop(key)[0])
+        for key, pattern in wanted.items():
+            if key in self._held:
+                continue
+            self._last_held_id -= 1  # No subscription has a negative number.
+            cursor = log.add_cursor(self, self._last_held_id)
+            past = Past((), 0, {}) if has_permission_changed else log.past(self, pattern)
+            self._held[key] = cursor, past._replace(entries=())
+            for entry in past.entries:
+                cursor.append(entry)
+            topics = log.follow(cursor, pattern)
+            if has_permission_changed:
+                log.start_counting(cursor, topics)
+
+    def hold_tombstone(self, frame: bytes) -> None:
+        """Send a tombstone once the invited node has connected."""
+        self.tombstones = [*self.tombstones[1 - _MAX_TOMBSTONES :], frame]
+
+    def end_invitation(self) -> None:
+        """Release what was held for the invited node."""
+        self.invited_at = 0
+        self.tombstones = []
+        while self._held:
+            _, (cursor, _) = self._held.popitem()
+            self._log.remove_cursor(cursor)
+
+    def patterns_with_messages(self) -> list[tuple[str, bool]]:
+        """Return the patterns, each with whether it is exact, that have had a message since the invitation."""
+        self._log.flush()
+        return [key for key, (cursor, _) in self._held.items() if cursor.messages_until > self.invited_at]
+
+    # -- sending
+
+    def write(self, frame: Message) -> None:
+        """Implement `Carrier.write`. The first large frame on this machine offers shared memory."""
+        if self.pipe is None:
+            return
+        if self.is_local and self._memory is None and type(frame) is list:
+            with suppress(OSError):
+                self._memory = MemoryWriter(self._memory_pool)
+                self.pipe.outbox.append(encode(Memory(self._memory.descriptor)))
+        self.pipe.outbox.append(frame)
+
+    def _use_memory(self) -> None:
+        if self._memory is not None and self.pipe is not None and isinstance(self.pipe.link, StreamLink):
+            self._memory.close_descriptor()
+            self.pipe.link.memory = self._memory
+
+    def is_blocked(self) -> bool:
+        """Implement `Carrier.is_blocked`."""
+        return self.pipe is None or (self.pipe.unsent > 0 and not self._is_finishing)
+
+    def is_still_sending(self, size: int) -> bool:
+        """Implement `Carrier.is_still_sending`. A blocked event loop at either end cannot make this true."""
+        link = None if self.pipe is None else self.pipe.link
+        return isinstance(link, StreamLink) and link.unacknowledged > size and link.unanswered_for > 0
+
+    def send(self) -> None:
+        """Implement `Recipient.send`."""
+        if self.link is not None:
+            self.link.send()
+
+    def send_will(self, will: Will) -> None:
+        """Implement `Recipient.send_will`."""
+        self._write_will(will)
+        self.flush()  # The program may die before its event loop runs again.
+
+    def _write_will(self, will: Will) -> None:
+        if will.content is None:
+            self._sent_wills.pop(will.topic, None)
+        elif self.pipe is not None:
+            self._sent_wills[will.topic] = will
+        self.write(encode(will))
+
+    def send_stored(self, number: int, frames: Sequence[bytes]) -> None:
+        """Implement `Recipient.send_stored`."""
+        if (cursor := self.cursors.get(number)) is not None:
+            self.leave_feed(cursor)
+            self._stored_until[number] = self._log.append_frames(cursor, frames)
+
+    def is_sending_to(self, number: int) -> bool:
+        """Implement `Recipient.is_sending_to`."""
+        cursor = self.cursors.get(number)
+        return cursor is not None and cursor.position < self._stored_until.get(number, 0)
+
+    def confirm(self, cursors: Iterable[Cursor]) -> None:
+        """Poll, unless the previous such poll is unanswered."""
+        if self.link is not None and self.link.answered >= self._confirmation:
+            self._confirmation = self.link.poll(cursors)
+
+    def has_confirmed(self, cursor: Cursor, position: int) -> bool:
+        """Implement `Recipient.has_confirmed`."""
+        return cursor.acknowledged >= position
+
+    def has_answered(self, time: int) -> bool:
+        """Implement `Recipient.has_answered`."""
+        return not time or (self.link is not None and not self.unopened and self.link.answered >= time)
+
+    def begin_closing(self) -> None:
+        """Implement `Recipient.begin_closing`."""
+        if self.link is not None:
+            self.link.is_closing = True
+            self.link.send()
+
+    def finish(self) -> None:
+        """Implement `Recipient.finish`."""
+        if self.has_ended:
+            return
+        self.has_ended = True
+        self._is_finishing = True
+        self.begin_closing()
+        self._is_finishing = False
+        served = [cursor.id for cursor in self.cursors.values() if cursor.outlet is not None]
+        self.send_control(encode(End(served)))

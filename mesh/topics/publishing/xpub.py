@@ -1,0 +1,505 @@
+"""The socket to which subscribers connect. Its peers see an XPUB.
+
+Messages do not name their sender. It is the node at the other end of the connection, which proves its key in a
+protected mesh.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol
+from uuid import UUID
+
+from covey import timeouts, timers
+from covey.errors import OptionError, ProtocolError, SocketClosed
+from covey.messaging.pipe import Pipe
+from covey.messaging.socket import Socket
+from covey.messaging.waiting import WaitQueue
+from covey.transports.link import Message
+from covey.transports.shared_memory import MemoryPool
+from covey.transports.stream import StreamLink
+
+from ..host import AccessPolicy, NodeCounters, TopicHost
+from ..interest import read_interest
+from ..log.entry import Reason
+from ..log.frames import CURSORS_PROPERTY, Hello, read_request
+from ..log.log import Log
+from ..tombstones import TombstoneLog
+from ..wire import FLAGS_PROPERTY, NODE_PROPERTY, PROPERTY, PROTOCOL, Kind
+from .adapters import ZmqSubscriber
+from .batching import Batcher, CountedTopic
+from .closing import close_in_order
+from .content import Content
+from .history import HistoryServer
+from .old_nodes import OldSubscriber
+from .prospects import Prospects
+from .recipient import ANONYMOUS, Recipient
+from .recipients import Recipients
+from .reporter import CounterReporter
+from .session import Session
+from .wills import Wills
+
+_log = logging.getLogger(__name__)
+
+_CHECK_INTERVAL = 2.0
+_MAX_SILENT_CHECKS = 3
+"""A connection is closed if its data stays unacknowledged for this many checks, this many seconds apart. TCP itself
+would retry for a quarter of an hour. A node that no longer subscribes loses its cursors after as many."""
+_POLL_INTERVAL = 0.01
+"""The polling interval in seconds for conditions that no event signals."""
+_MAX_HELD_BYTES = 16 << 20
+"""The limit for one subscriber's held requests. One that exceeds it is disconnected, and asks again."""
+_SENDING_SHARE = 0.9
+"""The fraction of the time for closing that is spent sending messages. The rest is for the final numbers."""
+_MIN_LINGER = 20
+"""The milliseconds that are always reserved for closing."""
+_INVALID = (struct.error, IndexError, ValueError, OptionError)
+
+
+class Multicast(Protocol):
+    """The feeds of a publisher (`multicast/choice.py`)."""
+
+    def add_load(self, topic: CountedTopic, size: int) -> None:
+        """Count messages that are about to be sent. This may start a feed."""
+        ...
+
+    def check_topic(self, topic: CountedTopic) -> None:
+        """Handle a new topic, which may match only some members of a feed."""
+        ...
+
+    def forget(self, session: Session) -> None:
+        """Forget a connection that has ended."""
+        ...
+
+    def subscriber_count(self) -> int:
+        """Return how many subscribers get a topic by multicast."""
+        ...
+
+    async def leave(self, deadline: float) -> None:
+        """Send what is queued until the deadline (loop time), and then `close`."""
+        ...
+
+    def close(self) -> None:
+        """Return all members to their connections."""
+        ...
+
+
+class PublisherSocket(Socket):
+    """Gives each connection its protocol, and each subscribing node its session.
+
+    Args:
+        host: the node's network and identity.
+        access: decides which topics each subscriber may receive.
+        tombstones: what this node and others have forgotten.
+        node_counters: returns the node's counters for traffic reports.
+        start_multicast: returns the feeds of a log, if this many connections may be enough for one.
+        options: socket options.
+
+    Attributes:
+        changed: wakes tasks when subscriptions have changed, or a cursor may have room again.
+        is_leaving: whether the node has begun to leave. It then keeps the connections of peers that it takes for dead.
+        accepts_requests: whether there is time to answer further requests.
+    """
+
+    socket_type = "XPUB"
+    peer_types = frozenset(("SUB", "XSUB"))
+    takes_subscriptions = True
+    __setattr__ = object.__setattr__  # The base class checks option names, which is slow.
+
+    def __init__(
+        self,
+        host: TopicHost,
+        access: AccessPolicy,
+        tombstones: TombstoneLog,
+        node_counters: Callable[[], NodeCounters],
+        *,
+        start_multicast: Callable[[Log[CountedTopic], int], Multicast | None],
+        **options: Any,
+    ) -> None:
+        super().__init__(metadata={PROPERTY: PROTOCOL, CURSORS_PROPERTY: b"1"}, **options)
+        self.batcher = Batcher()
+        self.log = self.batcher.log
+        self.recipients = Recipients(self.log, host)
+        stored = HistoryServer(self.recipients)
+        reporter = CounterReporter(self.recipients, node_counters)
+        reporter.keepers = stored.keepers
+        self.content = Content(self.log, Wills(self.log), tombstones, stored, reporter, access)
+        self.prospects = Prospects(
+            self.content, self.recipients, host, session_of=self._session_of, release=self._release
+        )
+        self.changed = WaitQueue()
+        self.is_leaving = False
+        self.accepts_requests = True
+        self.multicast: Multicast | None = None
+        self.log.on_topic = self.recipients.recount
+        self.log.on_new_topic = self._handle_new_topic
+        self._start_multicast = start_multicast
+        self._host = host
+        self._memory_pool = MemoryPool()
+        self._held: dict[Pipe, list[Message]] = {}
+        """The requests that wait until this node knows the current revocation list."""
+        self._silent: dict[Pipe, int] = {}
+        """For each TCP connection, the number of consecutive checks that found its data unacknowledged."""
+        self._absent = Counter[UUID]()
+        """For each session without a connection, the number of consecutive checks that found it unneeded."""
+        self._check_timer: asyncio.TimerHandle | None = None
+        host.list_gate.when_open(self._answer_held)
+
+    async def wait_while(self, condition: Callable[[], bool]) -> None:
+        """Check a condition after each request from a subscriber, and periodically because the peers may change too."""
+        while condition():
+            self._check_open()
+            with suppress(TimeoutError):
+                async with timers.timeout(_POLL_INTERVAL):
+                    await self.changed.wait()
+
+    def _handle_new_topic(self, topic: CountedTopic) -> None:
+        self.prospects.handle_new_topic(topic)
+        if self.multicast is not None:
+            self.multicast.check_topic(topic)
+
+    def _consider_multicast(self) -> None:
+        if self.multicast is None:
+            remote = sum(not pipe.endpoint.startswith("ipc:") for pipe in self.recipients.subscribers)
+            self.multicast = self._start_multicast(self.log, remote)
+        if self.multicast is not None:
+            self.batcher.on_load = self.multicast.add_load
+
+    # -- sessions
+
+    def _session_of(self, uuid: UUID) -> Session:
+        session = self.recipients.sessions.get(uuid)
+        if session is None:
+            session = Session(
+                uuid,
+                self.content,
+                self._memory_pool,
+                on_interest=self._handle_interest,
+                on_subscribed=self.prospects.handle_subscribed,
+            )
+            session.on_drop = partial(self._count_dropped, session)
+            self.recipients.sessions[uuid] = session
+            self._schedule_check()
+        return session
+
+    def _release(self, session: Session) -> None:
+        if session.pipe is None and not session.cursors and not session.invited_at:
+            self.recipients.sessions.pop(session.uuid, None)
+            self._absent.pop(session.uuid, None)
+        else:
+            self.recipients.recount_for(session)
+
+    def _handle_interest(self, session: Session, content: bytes) -> None:
+        self.prospects.dismiss_if_needless(session, read_interest(content))
+
+    def _count_dropped(self, recipient: Recipient, dropped: Counter[str]) -> None:
+        for name, count in dropped.items():
+            if (topic := self.log.topics.get(name)) is not None:
+                topic.dropped += count
+                recipient.dropped[name] += count
+        if len(recipient.dropped) > 2 * len(self.log.topics):  # Most of its topics were evicted.
+            recipient.dropped = Counter(
+                {name: n for name, n in recipient.dropped.items() if name in self.log.topics}
+            )
+        if recipient.pipe is None:
+            self._connections.dropped += dropped.total()
+        elif dropped:
+            self.count_dropped(recipient.pipe, dropped.total(), "the subscriber is too slow")
+
+    def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
+        """Release the cursors of a peer that is gone, so that nobody waits for it."""
+        self.prospects.handle_exited(uuid, has_died=has_died)
+        if has_died:
+            self.batcher.expect_subscriber()  # If it returns, only the recent entries have its messages.
+        if (session := self.recipients.sessions.get(uuid)) is not None:
+            session.may_resume = False
+            if session.pipe is None:
+                self._end(session)
+        for recipient in [
+            one for one in self.recipients.subscribers.values() if one.uuid == uuid and has_died
+        ]:
+            if self.is_leaving:
+                recipient.was_cut_off = (
+                    True  # If the peer is only frozen, it can still read the final numbers later.
+                )
+            else:
+                self._cut_off(recipient, "the peer is gone")
+        self.changed.wake_all()
+
+    def _end(self, session: Session) -> None:
+        session.close_all()
+        self._release(session)
+
+    def apply_permissions(self) -> None:
+        """Apply changed permissions to all subscribers."""
+        access = self.content.access
+        for recipient in self.recipients:
+            properties = None if recipient.pipe is None else recipient.pipe.properties
+            if properties is None:
+                permitted = access.topics_permitted_to_key(self._host.public_key_of(recipient.uuid))
+            else:
+                permitted = access.topics_permitted_to(properties)
+            if recipient.permit(permitted):
+                self.log.apply_permissions(recipient)
+                recipient.send()
+        self.prospects.apply_permissions()
+        self.changed.wake_all()
+
+    # -- connections
+
+    def pipe_opened(self, pipe: Pipe) -> None:
+        """Give a connection its adapter. A node that knows cursors gets its session with its first request."""
+        properties = pipe.properties
+        if properties is None:
+            return
+        metadata = properties.metadata
+        if metadata.get(PROPERTY) != PROTOCOL:
+            self._add(pipe, ZmqSubscriber(pipe, self.content, self.tell_missed))
+        elif CURSORS_PROPERTY not in metadata:
+            is_legacy = FLAGS_PROPERTY not in metadata
+            self._add(pipe, OldSubscriber(_node_of(pipe), pipe, self.content, is_legacy=is_legacy))
+            self._host.warn_of_old_release(_node_of(pipe))
+        if not isinstance(pipe.link, StreamLink):
+            return
+        pipe.link.reserve_send_buffer()  # The final numbers need room.
+        if pipe.link.reports_silence:
+            self._silent[pipe] = 0
+            self._schedule_check()
+
+    def _add(self, pipe: Pipe, recipient: Recipient) -> None:
+        assert pipe.properties is not None
+        recipient.on_drop = partial(self._count_dropped, recipient)
+        if recipient.permit(self.content.access.topics_permitted_to(pipe.properties)):
+            self.log.apply_permissions(recipient)
+        self.recipients.subscribers[pipe] = recipient
+
+    def _greet(self, pipe: Pipe, request: Message) -> Session:
+        """Handle the first request of a node that knows cursors, and return its session."""
+        hello = read_request(request) if isinstance(request, bytes) else None
+        uuid = _node_of(pipe)
+        if not isinstance(hello, Hello) or uuid == ANONYMOUS:
+            raise ProtocolError("a subscriber did not begin with its node and HELLO")
+        session = self.recipients.sessions.get(uuid)
+        if session is not None and hello.attempt <= session.attempt:
+            raise ProtocolError("a subscriber has already replaced this connection")
+        if session is not None and (former := session.pipe) is not None:
+            # This node has not noticed yet that the old connection is gone.
+            session.may_resume = True
+            self._detach(former)
+            self.pipe_refused(former, "the subscriber connected again")
+        session = self._session_of(uuid)
+        self._add(pipe, session)
+        session.connect(pipe, hello, self._host.round_trip(uuid))
+        self.recipients.recount_for(session)
+        self._consider_multicast()
+        return session
+
+    def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
+        """Handle subscriptions and other requests."""
+        if not self._host.list_gate.is_open:
+            self._hold(pipe, messages)
+            return []
+        if not self.accepts_requests:
+            return []
+        self.log.flush()
+        try:
+            recipient = self.recipients.subscribers.get(pipe)
+            if recipient is None:
+                recipient = self._greet(pipe, messages[0])
+                messages = messages[1:]
+            subscriptions = len(recipient.patterns)
+            recipient.receive(messages)
+        except _INVALID as cause:
+            raise ProtocolError(f"a subscriber sent an invalid request: {cause}") from cause
+        if len(recipient.patterns) > subscriptions and messages[-1][0] != Kind.CURSOR_INTEREST:
+            self.prospects.discard_early_interest(recipient.uuid)
+        self.content.stored.flushed(pipe)
+        self.changed.wake_all()
+        return []
+
+    def _hold(self, pipe: Pipe, requests: list[Message]) -> None:
+        self._held.setdefault(pipe, []).extend(requests)
+        self.batcher.expect_subscriber()
+        if pipe.link is not None and pipe.link.received > _MAX_HELD_BYTES:
+            self.pipe_refused(pipe, "it has sent too many requests to a node that is still starting")
+
+    def _answer_held(self) -> None:
+        while self._held:
+            pipe = next(iter(self._held))
+            try:
+                self.pipe_received(pipe, self._held.pop(pipe))
+            except ProtocolError as error:
+                self.pipe_refused(pipe, str(error))
+
+    def give_out(self) -> None:
+        """Send the batch that the log has collected."""
+        self.log.flush()
+
+    def pipe_flushed(self, pipe: Pipe) -> None:
+        """Send more, now that the kernel has taken everything."""
+        super().pipe_flushed(pipe)
+        if (recipient := self.recipients.subscribers.get(pipe)) is not None:
+            recipient.send()
+            self.content.stored.flushed(pipe)
+            if self.changed:
+                self.changed.wake_all()
+
+    def pipe_lost(self, pipe: Pipe, error: Exception | None, lost: int) -> None:
+        """Handle a broken connection. The frames in transit to a node are no losses, because its cursors have them."""
+        is_plain = isinstance(self.recipients.subscribers.get(pipe), ZmqSubscriber)
+        super().pipe_lost(pipe, error, lost if is_plain else 0)
+
+    def pipe_closing(self, pipe: Pipe) -> None:
+        """Keep the socket from counting unsent frames as messages, unless they are."""
+        if not isinstance(self.recipients.subscribers.get(pipe), ZmqSubscriber):
+            self._connections.dropped -= pipe.unsent
+
+    def pipe_detached(self, pipe: Pipe) -> None:
+        """Remove a connection."""
+        self._silent.pop(pipe, None)
+        self._held.pop(pipe, None)
+        self._detach(pipe)
+
+    def _detach(self, pipe: Pipe) -> None:
+        recipient = self.recipients.subscribers.pop(pipe, None)
+        if recipient is None:
+            return
+        if isinstance(recipient, Session):
+            # The subscriber of a closing publisher cannot resume, so its unread frames must stay valid.
+            recipient.disconnect(keeps_memory=self.closed or pipe.leaving)
+            if self.multicast is not None:
+                self.multicast.forget(recipient)
+            if not recipient.may_resume:
+                recipient.close_all()
+            self._release(recipient)
+            self.prospects.discard_early_interest(recipient.uuid)
+            if not self.closed:  # It may have been a late connection that its node had long given up.
+                self.prospects.handle_entered(recipient.uuid)
+        else:
+            recipient.pipe = None
+            self.content.reporter.unwatch_all(recipient)
+            self.log.remove_cursor(recipient.cursors[0])
+            if isinstance(recipient, OldSubscriber) and not self.closed:
+                self.batcher.expect_subscriber()
+        self.content.stored.flushed(pipe)
+        self.changed.wake_all()
+
+    # -- subscribers that are gone
+
+    def _schedule_check(self) -> None:
+        if self._check_timer is None and not self.closed:
+            self._check_timer = asyncio.get_running_loop().call_later(_CHECK_INTERVAL, self._check)
+
+    def _check(self) -> None:
+        """Close the connections to machines that no longer answer, and let cursors release what is not needed."""
+        self._check_timer = None
+        for pipe in list(self._silent):
+            self._check_path(pipe)
+        for uuid, session in list(self.recipients.sessions.items()):
+            is_unneeded = (
+                session.pipe is None and not session.invited_at and not self._host.may_subscribe(uuid)
+            )
+            self._absent[uuid] = self._absent[uuid] + 1 if is_unneeded else 0
+            if self._absent[uuid] >= _MAX_SILENT_CHECKS:
+                self._end(session)
+            elif session.link is not None:
+                session.link.poll_if_needed()
+        if self._silent or self.recipients.sessions:
+            self._schedule_check()
+
+    def _check_path(self, pipe: Pipe) -> None:
+        link = pipe.link
+        recipient = self.recipients.subscribers.get(pipe)
+        if not isinstance(link, StreamLink) or recipient is None:
+            return
+        if not self.is_leaving:  # A leaving node releases the reserve for its final numbers.
+            link.reserve_send_buffer()
+        if not link.is_unacknowledged:
+            self._silent[pipe] = 0
+            return
+        self._silent[pipe] += 1
+        self.batcher.expect_subscriber()  # It may be declared dead, and return later.
+        # On a slow path, acknowledgements come in bursts, and every check may fall between two of them.
+        is_overdue = link.unanswered_for >= timeouts.DEAD_PATH.at(self._host.round_trip(recipient.uuid))
+        if self._silent[pipe] >= _MAX_SILENT_CHECKS and is_overdue:
+            self._cut_off(recipient, "its machine has stopped acknowledging data")
+
+    def _cut_off(self, recipient: Recipient, reason: str) -> None:
+        pipe = recipient.pipe
+        assert pipe is not None
+        recipient.was_cut_off = True
+        if isinstance(pipe.link, StreamLink):
+            # Otherwise the kernel would keep retransmitting the remaining data, and the subscriber would wait for it.
+            pipe.link.reset_on_close()
+        self.pipe_refused(pipe, reason)
+
+    # -- closing
+
+    async def close(self, linger: int | None = None) -> int:
+        """Send queued messages for `linger` milliseconds, tell subscribers how many are left over, and close."""
+        if linger is None or linger <= 0 or self.closed:
+            return await super().close(linger)
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + linger / 1000
+        self.is_leaving = True
+        self.log.flush()
+        try:
+            sending_until = clock() + _SENDING_SHARE * linger / 1000
+            if self.multicast is not None:
+                await self.multicast.leave(sending_until)
+            await close_in_order(self.recipients, sending_until, deadline, self._refuse_requests)
+        except BaseException:
+            await super().close(0)
+            raise
+        self._count_abandoned()
+        return await super().close(max(_MIN_LINGER, int(1000 * (deadline - clock()))))
+
+    def _refuse_requests(self) -> None:
+        self.accepts_requests = False
+
+    def _count_abandoned(self) -> None:
+        """Count the messages of subscribers that are cut off. Nothing can tell them once this node has left."""
+        for uuid, session in self.recipients.sessions.items():
+            link = None if session.pipe is None else session.pipe.link
+            if session.pipe is None:
+                is_cut_off = session.invited_at > 0 or session.was_cut_off or self._host.may_subscribe(uuid)
+            else:
+                is_cut_off = isinstance(link, StreamLink) and (
+                    link.is_retransmitting or link.is_unacknowledged
+                )
+            if not is_cut_off:
+                continue
+            dropped_before = self._connections.dropped
+            for cursor in session.cursors.values():
+                cursor.acknowledge(session.invited_at if cursor.id < 0 else 0)
+                cursor.attach(None)
+                cursor.compact(Reason.MISSED, cursor.end, is_final=True)
+            if (lost := self._connections.dropped - dropped_before) and not session.invited_at:
+                _log.warning(
+                    "leaving: subscriber %s is cut off, and has not received %d messages", uuid.hex, lost
+                )
+
+    def socket_closed(self, error: SocketClosed) -> None:
+        """Fail the waiting calls, and release everything."""
+        self._held.clear()
+        self.changed.fail(error)
+        self.prospects.close()
+        if self.multicast is not None:
+            self.multicast.close()
+        for session in list(self.recipients.sessions.values()):
+            self._end(session)
+        self.batcher.close()
+        self._memory_pool.close()
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+
+
+def _node_of(pipe: Pipe) -> UUID:
+    claimed = b"" if pipe.properties is None else pipe.properties.metadata.get(NODE_PROPERTY, b"")
+    return UUID(bytes=claimed) if len(claimed) == len(ANONYMOUS.bytes) else ANONYMOUS

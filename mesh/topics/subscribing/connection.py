@@ -1,0 +1,430 @@
+"""The socket over which a node receives the topics of one publisher: it reconnects, and reads a peer that has left."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import struct
+from enum import Enum, auto
+from math import inf
+from time import monotonic
+from typing import Any
+
+from msgspec.structs import replace
+
+from covey.errors import ProtocolError, SocketClosed
+from covey.messaging.pipe import Pipe
+from covey.messaging.socket import Socket
+from covey.system.unix_sockets import HAS_ABSTRACT_NAMES
+from covey.timers import wait_event
+from covey.transports.link import Message
+from covey.transports.nearby import NearbyTransport
+from covey.transports.stream import StreamLink
+from covey.transports.transport import StreamTransport
+from covey.transports.zmtp.connection import ConnectionConfig
+from covey.transports.zmtp.constants import LISTENER
+
+from ...peer import Peer
+from ..log.frames import CURSORS_PROPERTY
+from ..message import TopicMessage
+from ..subscription import Subscription
+from ..wire import FLAGS_PROPERTY, LARGE, MULTICAST_PROPERTY, NODE_PROPERTY, PROPERTY, PROTOCOL, nearby_name
+from .progress import Progress
+from .protocol import MAX_FRAME_BYTES, CursorProtocol, Protocol
+from .sinks import Subscriptions
+from .state import State
+
+_log = logging.getLogger(__name__)
+
+_FLOW_TIME = 1.0
+"""Seconds without a message after which a dead peer is taken to have no more on their way."""
+_DRAIN_INTERVAL = 2.0
+_MAX_DRAIN_TIME = 120.0
+"""A goodbye travels separately and may overtake messages, so a peer that has left is read until it has been silent for
+`_DRAIN_INTERVAL` seconds, but for at most `_MAX_DRAIN_TIME`."""
+_MAX_SILENT_INTERVALS = 5
+"""How many such intervals a peer gets while its final numbers are due. On a full link, TCP backs off for seconds."""
+_KEEPALIVE: dict[str, Any] = {
+    "tcp_keepalive": 1,
+    "tcp_keepalive_idle": 5,
+    "tcp_keepalive_intvl": 1,
+    "tcp_keepalive_cnt": 10,
+    "tcp_maxrt": 12_000,
+}
+"""These settings quickly detect a connection that the publisher dropped during an outage, or whose packets are
+blackholed."""
+_QUEUE_LIMIT = 10_000
+"""Maximum number of frames decoded in one step."""
+CLOCK_INTERVAL = 30.0
+"""Seconds between comparisons of the clocks."""
+_GOODBYE_WAIT = 0.1
+_MAX_GOODBYE_WAITS = 3
+"""Seconds without a stall that precede a request for the clock, and how often a busy process tries to get them."""
+
+
+class _Stage(Enum):
+    """A connection's part in its session, which others may use before and after it. It only moves down this list."""
+
+    STANDBY = auto()
+    """It may be connecting, but does not have the session yet."""
+    ACTIVE = auto()
+    """It has the session, and reconnects when necessary."""
+    ENDING = auto()
+    """The peer has exited, and the rest of the current connection is being read."""
+    RELEASED = auto()
+    """It has given up the session, or will never get it."""
+    REPLACED = auto()
+    """A standby has taken over the session while the peer was present."""
+
+
+_ATTACHED = (_Stage.ACTIVE, _Stage.ENDING)
+_RETIRED = (_Stage.ENDING, _Stage.RELEASED, _Stage.REPLACED)
+
+
+class Connection(Socket):
+    """An XSUB socket that subscribes to one publisher, and resumes all subscriptions on every reconnect.
+
+    Attributes:
+        said_goodbye: whether the peer has said goodbye.
+    """
+
+    socket_type = "XSUB"
+    peer_types = frozenset(("PUB", "XPUB"))
+    warns_of_unsent = False  # It only sends requests, and repeats them on the next connection.
+    __setattr__ = object.__setattr__  # The base class checks option names, which is slow.
+
+    def __init__(self, peer: Peer, endpoint: str, reader: Subscriptions, session: Progress) -> None:
+        metadata = {
+            PROPERTY: PROTOCOL,
+            CURSORS_PROPERTY: b"1",
+            FLAGS_PROPERTY: b"1",
+            NODE_PROPERTY: reader.host.uuid.bytes,
+            LISTENER: peer.uuid.bytes,
+        }
+        if reader.host.multicast is not False:
+            metadata[MULTICAST_PROPERTY] = b"2"
+        super().__init__(
+            security=reader.host.client_security(peer.public_key),
+            linger=0,
+            rcvhwm=_QUEUE_LIMIT,
+            reconnect_ivl_max=1000,
+            **_KEEPALIVE,
+            metadata=metadata,
+        )
+        self.report_to(reader.host.on_connection_event)
+        self.peer = peer
+        self.endpoint = endpoint
+        self.session = session
+        self.said_goodbye = False
+        self._reader = reader
+        self._protocol: Protocol | None = None
+        """That of the current connection, or of the one that has just ended."""
+        self._last_link: StreamLink | None = None
+        self._expects_end = False
+        """Whether the peer says when it has sent everything."""
+        self._stage = _Stage.STANDBY
+        self._disconnected = asyncio.Event()
+        self._retired = asyncio.Event()
+        self._count_at_start = session.count
+
+    def transport_to(self, endpoint: str) -> StreamTransport:
+        """Prefer a Unix socket if the peer is on this machine."""
+        is_tcp = HAS_ABSTRACT_NAMES and endpoint.startswith("tcp:")
+        direct = NearbyTransport(nearby_name(self.peer.uuid)) if is_tcp else super().transport_to(endpoint)
+        return self._reader.host.transport_to(self.peer.uuid, direct)
+
+    def connection_config(self, usual: ConnectionConfig) -> ConnectionConfig:
+        """Limit the frame size without announcing the limit, which the peer would check for every message.
+
+        A frame that does not fit into memory is skipped, because the peer would send it on every new connection.
+        """
+        return replace(usual, max_message_size=MAX_FRAME_BYTES, skips_oversized=True)
+
+    # -- state
+
+    @property
+    def _link(self) -> StreamLink | None:
+        return None if self._protocol is None else self._protocol.link
+
+    @property
+    def _is_blocking(self) -> bool:
+        return self._protocol is not None and self._protocol.backpressure.is_blocking
+
+    @property
+    def _is_detached(self) -> bool:
+        """Whether it must leave the session alone."""
+        return self._stage not in _ATTACHED
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether it has a connection, which may be dead without having failed yet."""
+        return self._link is not None and not self.closed
+
+    @property
+    def is_broken(self) -> bool:
+        """Whether the connection was lost, which is the first sign that a program was killed."""
+        return self._disconnected.is_set()
+
+    @property
+    def has_seen_end(self) -> bool:
+        """Whether the peer has sent or counted everything."""
+        return self._protocol is not None and self._protocol.has_seen_end
+
+    @property
+    def is_still_receiving(self) -> bool:
+        """Whether more messages are likely. The kernel of a killed publisher goes on sending what was queued."""
+        if self._is_detached or self._protocol is None or self._link is None:
+            return False
+        # If this node has stopped reading, silence proves nothing.
+        return self._is_blocking or monotonic() < self._protocol.received_at + _FLOW_TIME
+
+    @property
+    def heard_at(self) -> float:
+        """The event loop's time of the last frame; minus infinity if that may have outlived its sender in a buffer."""
+        if self._protocol is None or self.is_broken:
+            return -inf
+        received_at = self._protocol.received_at
+        if received_at < self._protocol.backpressure.resumed_at + _FLOW_TIME:
+            return -inf
+        return received_at + asyncio.get_running_loop().time() - monotonic()
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether the peer has said goodbye, and its last messages are still being read."""
+        return self.said_goodbye and not (self._is_detached or self.has_seen_end) and self._link is not None
+
+    @property
+    def has_partial_frame(self) -> bool:
+        """Whether a frame has arrived in part, on the current connection or the one that has just ended."""
+        return self._last_link is not None and self._last_link.is_receiving
+
+    def is_replacement_due(self, message: TopicMessage[Any]) -> bool:
+        """Return whether the peer may be in the middle of sending a newer message."""
+        if self._protocol is None or self._link is None or len(message.data) < LARGE:
+            return False
+        return self._protocol.is_receiving
+
+    @property
+    def received(self) -> int:
+        """Number of messages that this socket has received."""
+        return self.session.count - self._count_at_start
+
+    # -- lifetime
+
+    def attach(self, predecessor: object = None) -> None:
+        """Take over the session, and a retired predecessor's duty to warn if the peer sends no final numbers."""
+        self._stage = _Stage.ACTIVE
+        self._count_at_start = self.session.count
+        if isinstance(predecessor, Connection):
+            predecessor._stage = _Stage.REPLACED
+            self._expects_end = predecessor._expects_end
+
+    async def run(self) -> None:
+        """Read until retired.
+
+        Cancel: closes at once.
+        """
+        async with self:
+            await self.connect(self.endpoint)
+            while self._stage not in _RETIRED:
+                await wait_event(self._retired, CLOCK_INTERVAL)
+                await self._wait_for_unread_goodbye()
+                if self._protocol is not None:
+                    self._protocol.request_clock()
+            if self._stage is _Stage.REPLACED and self.only_link() is not None:
+                # The peer closes this connection when the new one resumes, and so never lacks this subscriber.
+                await wait_event(self._disconnected, _DRAIN_INTERVAL)
+            await self._drain()
+            self._interrupt()
+
+    async def _wait_for_unread_goodbye(self) -> None:
+        """Let a goodbye that arrived while this process was stalled mute the requests."""
+        clock = asyncio.get_running_loop().time
+        for _ in range(_MAX_GOODBYE_WAITS):
+            started_at = clock()
+            await wait_event(self._retired, _GOODBYE_WAIT)
+            if clock() - started_at < 2 * _GOODBYE_WAIT:
+                break
+
+    async def _drain(self) -> None:
+        """Read the last messages of a peer that has left."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + _MAX_DRAIN_TIME
+        received = -1
+        silent_intervals = 0
+        while not self._is_detached and clock() < deadline:
+            protocol = self._protocol
+            if protocol is None or protocol.link is None:
+                break
+            is_silent = protocol.received_bytes == received and not self._is_blocking
+            received = protocol.received_bytes
+            silent_intervals = silent_intervals + 1 if is_silent else 0
+            patience = _MAX_SILENT_INTERVALS if self._expects_end and not self.has_seen_end else 1
+            if silent_intervals >= patience:
+                break
+            protocol.backpressure.drain()
+            await wait_event(self._disconnected, _DRAIN_INTERVAL)
+            if not self.said_goodbye:  # A peer that was wrongly declared dead would never stop sending.
+                break
+        if not (self.has_seen_end or self._is_detached):
+            self._report_unknown_loss()
+
+    def _report_unknown_loss(self) -> None:
+        """Handle a peer that is gone without its final numbers. An entry that was cut short counts as one message."""
+        session = self.session
+        if not self.said_goodbye:  # It may come back, and then replays or counts everything.
+            if session.has_received:
+                _log.warning(
+                    "lost publisher %r; unless it returns, an unknown number of its last messages may be lost",
+                    self.peer.name,
+                )
+            return
+        if not self._expects_end:
+            return
+        streams = [stream for stream in session.streams.values() if stream.state is not State.STARTING]
+        truncated = [stream for stream in streams if stream.reader.is_receiving]
+        if self.has_partial_frame and len(session.streams) == 1:
+            truncated = streams
+        for stream in truncated:
+            stream.subscription.lose(1, publisher=self.peer.uuid)
+        if truncated or self.has_partial_frame or session.has_received:
+            _log.warning("%r left, and an unknown number of its last messages may be lost", self.peer.name)
+
+    def retire(self, *, at_once: bool = False, said_goodbye: bool = False) -> None:
+        """End when the peer has closed the connection, or at once so that another socket can take over the session."""
+        self.said_goodbye = said_goodbye
+        self._retired.set()
+        if self._stage is _Stage.STANDBY:
+            self._stage = _Stage.RELEASED
+        if self._is_detached:
+            return
+        self._stage = _Stage.ENDING
+        protocol = self._protocol
+        if protocol is not None:
+            if (
+                not self._reader.by_number
+            ):  # Otherwise the peer would hold messages for the last subscription.
+                for stream in [*self.session.streams.values()]:
+                    protocol.unsubscribe(stream.subscription)
+                protocol.flush()
+            protocol.is_muted = True
+            protocol.is_retired = True
+            protocol.accepts_wills = not said_goodbye
+        if at_once:
+            self._interrupt()
+            self._stage = _Stage.RELEASED
+        elif protocol is not None:
+            protocol.report_behind(self.session.streams.values())
+
+    def give_up(self) -> None:
+        """End at once instead of draining the connection, unless the peer has said goodbye."""
+        if not (self.said_goodbye or self._is_detached):
+            self._report_unknown_loss()
+            self.retire(at_once=True)
+
+    def _interrupt(self) -> None:
+        if self._is_detached:
+            return
+        if self._protocol is not None:
+            self._protocol.close()
+        self.session.interrupt()
+        if self._protocol is not None:
+            self._protocol.report_behind(self.session.streams.values())
+
+    # -- connections
+
+    def pipe_opened(self, pipe: Pipe) -> None:
+        """Choose the protocol, and resume all subscriptions."""
+        if self._stage is _Stage.STANDBY:
+            self._reader.switch_over(self.peer.uuid)
+        if self._stage is _Stage.ENDING:  # Only the previous connection had the peer's last messages.
+            self._stage = _Stage.RELEASED
+        if self._stage in _RETIRED:
+            return
+        _log.debug("connected to the topics of %r at %s", self.peer.name, pipe.address)
+        self._interrupt()
+        if self._protocol is not None:
+            self._protocol.backpressure.reset()
+        self._disconnected.clear()
+        self.session.leaving_at = 0
+        for stream in self.session.streams.values():
+            stream.reader.discard_pieces()
+
+        protocol = self._protocol_for(pipe)(pipe, self.peer, self.session, self._reader)
+        self._protocol = protocol
+        self._last_link = protocol.link
+        self._expects_end = protocol.has_acks
+        protocol.report_behind(self.session.streams.values())
+        protocol.begin(self._reader.subscriptions)
+        self._reader.handle_connected(self.peer.uuid)
+
+    def _protocol_for(self, pipe: Pipe) -> type[Protocol]:
+        metadata = {} if pipe.properties is None else pipe.properties.metadata
+        if CURSORS_PROPERTY in metadata:
+            return CursorProtocol
+        from .old_nodes import OldProtocol, PlainProtocol
+
+        if metadata.get(PROPERTY) != PROTOCOL:
+            return PlainProtocol
+        self._reader.host.warn_of_old_release(self.peer.uuid)
+        return OldProtocol
+
+    def pipe_interrupted(self, pipe: Pipe) -> None:
+        """Handle a broken connection. The socket reconnects by itself."""
+        _log.debug("lost the connection to the topics of %r", self.peer.name)
+        pipe.reset()  # All requests are made again.
+        self._interrupt()
+        self._disconnected.set()
+        if not self._is_detached:
+            self._reader.switch_over(self.peer.uuid)
+
+    def socket_closed(self, error: SocketClosed) -> None:
+        """Release what belongs to the connection."""
+        self._last_link = None
+        if self._protocol is not None:
+            self._protocol.close()
+            self._protocol.backpressure.reset()
+
+    def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
+        """Deliver messages to their subscriptions, and handle all other frames."""
+        protocol = self._protocol
+        if protocol is None or protocol.pipe is None:
+            return []
+        protocol.received_at = monotonic()
+        protocol.delays.tick(protocol.received_at)
+        try:
+            protocol.receive(messages)
+        except (struct.error, IndexError, ValueError) as cause:
+            raise ProtocolError(f"{self.peer.name} published invalid data: {cause}") from cause
+        return []
+
+    # -- subscriptions
+
+    def subscribe(self, subscription: Subscription[Any]) -> None:
+        """Send a new subscription to the peer, if connected."""
+        if self._protocol is not None and self._protocol.pipe is not None:
+            self._protocol.subscribe(subscription)
+            self._protocol.flush()
+
+    def unsubscribe(self, subscription: Subscription[Any]) -> None:
+        """Cancel a subscription at the peer."""
+        if self._protocol is not None and self._protocol.pipe is not None:
+            self._protocol.unsubscribe(subscription)
+        self.session.remove(subscription)
+
+    def refetch_stored(self, subscription: Subscription[Any]) -> None:
+        """Ask for stored values again, because another publisher was lost before it sent its kept values."""
+        stream = self.session.cursor(subscription)
+        stream.needs_refetch = True
+        if self._protocol is not None:
+            self._protocol.refetch_if_due(stream)
+
+    def state_interest(self, frame: bytes) -> None:
+        """Ask the peer whether the connection is needed, if there is one."""
+        if isinstance(self._protocol, CursorProtocol):
+            self._protocol.write(frame)
+
+    def invalidate_cache(self) -> None:
+        """Check the permissions and last words of all topics again."""
+        if self._protocol is not None:
+            self._protocol.invalidate_cache()

@@ -1,0 +1,220 @@
+"""Gives one publisher's messages, losses and stored values to subscriptions, whichever protocol has brought them."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Collection
+from itertools import groupby
+from operator import attrgetter
+from typing import Any
+
+from msgspec.structs import replace
+
+from ...peer import Peer
+from ..log.entry import Reason
+from ..log.reader import Gap
+from ..message import TopicMessage, message_of
+from ..stored_frames import read_history, read_stored
+from ..subscription import MAX_DELAY, Subscription
+from ..wire import HEAD, STAMP, WITH_NUMBER, Kind
+from .backpressure import Backpressure
+from .delays import DelayMonitor
+from .progress import Progress, Stream
+from .sinks import Subscriptions
+from .state import State
+from .traffic import TrafficWatch
+from .wills import WillFilter
+
+_log = logging.getLogger(__name__)
+
+_MAX_PLAIN_TOPICS = 100_000
+_MAX_PLAIN_LENGTH = 200
+"""The number and the length of the topics whose checks a stream remembers."""
+_topic_of = attrgetter("topic")
+
+Messages = list[TopicMessage[Any]]
+
+
+class Delivery:
+    """Applies permissions, last words and the ledger to what has arrived from a publisher."""
+
+    def __init__(
+        self,
+        peer: Peer,
+        progress: Progress,
+        reader: Subscriptions,
+        backpressure: Backpressure,
+        delays: DelayMonitor,
+    ) -> None:
+        self._peer = peer
+        self._progress = progress
+        self._reader = reader
+        self._backpressure = backpressure
+        self._delays = delays
+
+    # -- messages
+
+    def deliver(
+        self,
+        stream: Stream,
+        messages: Messages,
+        topics: Collection[str],
+        *,
+        has_kept: bool,
+        waits: bool,
+        at_once: bool,
+    ) -> None:
+        """Deliver new messages on some of these topics.
+
+        Args:
+            has_kept: whether any of them may have been published with `keep`.
+            waits: whether their publisher would rather wait than have them dropped.
+            at_once: whether a task that waits for them may run before this returns.
+        """
+        subscription = stream.subscription
+        if not stream.plain_topics.issuperset(topics):
+            messages = self._admit(stream, messages, topics)
+        if self._progress.leaving_at:
+            messages = WillFilter(subscription, self._progress).admit(messages)
+        elif stream.last_words:
+            for message in messages:
+                stream.note_value(message.topic)
+        if not messages:
+            return
+
+        if not subscription.is_snapshot:
+            self._progress.has_received = True
+        if messages[-1].published < self._delays.late_before:
+            self._note_delay(stream, messages[-1], waits=waits)
+        if stream.state is State.LIVE:
+            if has_kept and (kept := {message.topic: message for message in messages if message.keep}):
+                subscription.ledger.note_all_kept([*kept.values()])
+            subscription.put_many(messages, at_once=at_once, waits=waits)
+        else:
+            self._replay(stream, messages, waits=waits)
+        if waits:
+            self._backpressure.apply(subscription)
+
+    def _admit(self, stream: Stream, messages: Messages, topics: Collection[str]) -> Messages:
+        """Return the messages that match and are permitted, and track those that may supersede last words."""
+        wills = self._reader.wills
+        refused = set()
+        for name in topics:
+            if name in stream.plain_topics:
+                continue
+            topic = name.encode()
+            if not self._may_receive(stream.subscription, topic):
+                refused.add(name)
+                continue
+            stream.subscription.note_topic(topic)
+            if len(stream.plain_topics) >= _MAX_PLAIN_TOPICS:
+                stream.plain_topics.clear()
+            if not wills.covers(name) and len(name) <= _MAX_PLAIN_LENGTH:
+                stream.plain_topics.add(name)
+        if refused:
+            messages = [message for message in messages if message.topic not in refused]
+        wills.put_many(messages)
+        return messages
+
+    def _may_receive(self, subscription: Subscription[Any], topic: bytes) -> bool:
+        return subscription.matcher.matches(topic) and self._reader.access.may_receive(self._peer, topic)
+
+    def _replay(self, stream: Stream, messages: Messages, *, waits: bool) -> None:
+        """Deliver messages of a catch-up. A keeper or last words may have overtaken them, which the ledger knows."""
+        for _, group in groupby(messages, _topic_of):
+            run = [*group]
+            stream.subscription.put_replayed(run, stream.resumed_at, ignore_position=run[0].kept, waits=waits)
+
+    def _note_delay(self, stream: Stream, message: TopicMessage[Any], *, waits: bool) -> None:
+        """Report a late message. A short replay is not reported, however old its messages are."""
+        is_short_replay = (
+            stream.state is not State.LIVE and time.monotonic() < stream.requested_at + MAX_DELAY
+        )
+        if not message.kept and not is_short_replay:
+            self._delays.note([stream.subscription], message.topic, message.published, waits=waits)
+
+    def count(self, stream: Stream, gap: Gap) -> None:
+        """Count messages that a subscription does not get. An empty topic means any."""
+        subscription = stream.subscription
+        if (
+            gap.name
+            and gap.name not in stream.plain_topics
+            and not self._may_receive(subscription, gap.name.encode())
+        ):
+            return
+        size = self._progress.clamp_loss_count(gap.size)
+        if gap.reason is Reason.SKIPPED:
+            subscription.skipped += size
+        elif gap.reason is Reason.EXPIRED:
+            subscription.expired += size
+        else:
+            _log.debug("%d messages of %r on %r are lost", size, self._peer.name, gap.name)
+            subscription.lose(size, gap.name, self._peer.uuid)
+
+    def forget(self, name: str, until: int) -> None:
+        """Handle the deletion of what the peer has published on a topic up to a timestamp."""
+        topic = name.encode()
+        if self._reader.access.may_receive(self._peer, topic):
+            self._reader.notify_forgotten(self._peer.uuid, topic, until)
+
+    def forget_for(self, stream: Stream, name: str, until: int) -> None:
+        """Handle such a deletion for one subscription, at its place among the messages."""
+        subscription = stream.subscription
+        if self._may_receive(subscription, name.encode()):
+            self._reader.forget_for(subscription, self._peer.uuid, name, until)
+
+    def note_leaving(self, time: int) -> None:
+        """Record that the peer's messages after a timestamp are its last words."""
+        if not self._progress.leaving_at or time < self._progress.leaving_at:
+            self._progress.leaving_at = time
+            self._reader.note_successors(self._peer.uuid)
+
+    def read_message(self, frame: bytes, body: bytes | None = None) -> TopicMessage[Any]:
+        """Decode a MESSAGE frame, as keepers and earlier releases send it."""
+        _, length = HEAD.unpack_from(frame)
+        end = HEAD.size + length
+        published, encoding = STAMP.unpack_from(frame, end)
+        data = frame[end + STAMP.size :] if body is None else body
+        topic = frame[HEAD.size : end].decode()
+        return message_of(topic, data, self._peer, published, self._progress.clock.shift, encoding)
+
+    # -- keepers and traffic reports
+
+    def handle_stored(self, subscription: Subscription[Any], frame: bytes) -> None:
+        """Handle a STORED or HISTORY frame."""
+
+        def is_wanted(topic: bytes) -> bool:
+            if not self._may_receive(subscription, topic):
+                return False
+            subscription.note_topic(topic)
+            return True
+
+        shift = self._progress.clock.shift
+        # A keeper cannot prove who has published a message, so where nodes have keys it is named as the sender.
+        keeper = self._peer if self._reader.tombstones.is_signed else None
+        if frame[0] == Kind.HISTORY:
+            subscription.put_many(
+                read_history(frame[WITH_NUMBER.size :], shift, is_wanted, keeper), waits=True
+            )
+        else:
+            publisher, sent, content = read_stored(frame, WITH_NUMBER.size)
+            message = self.read_message(content)
+            if not is_wanted(message.topic.encode()):
+                return
+            # Only the keeper's clock is known here, by which `sent` is the time of publication.
+            shift += sent - message.published
+            stored = replace(
+                message, sender=keeper or publisher, shift=shift, kept=True, stored=True, _publisher=publisher
+            )
+            subscription.put_stored(
+                stored, self._reader.prepare_for_stored(subscription, publisher.uuid, message.published)
+            )
+        self._backpressure.apply(subscription)
+
+    def handle_report(self, subscription: Subscription[Any], frame: bytes) -> None:
+        """Handle a COUNTERS or NODE frame."""
+        if isinstance(subscription, TrafficWatch):
+            subscription.handle_report(
+                self._peer, frame, self._progress.clock.shift, self._reader.access.may_receive
+            )

@@ -1,0 +1,161 @@
+"""What a node has received from one publisher. It outlives connections, and the publisher's exit."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+from ..log.reader import Reader
+from ..message import TopicMessage
+from ..subscription import Subscription
+from ..wire import MAX_WILLS
+from .clock import PublisherClock
+from .state import State
+
+_MAX_MESSAGE_RATE = 10_000_000
+"""No node publishes more messages per second, which bounds the losses that it can plausibly report."""
+_MAX_REACH = 60.0
+"""Seconds before the first contact from which a publisher may report losses."""
+
+
+class Stream:
+    """The messages of one publisher for one subscription.
+
+    Attributes:
+        reader: has its position, and counts its losses.
+        resumed_at: the position from which its current catch-up began.
+        requested_at: the monotonic time of the request for that.
+        is_complete: whether it also has the values that the publisher's keepers store.
+        needs_kept: whether its next catch-up repeats the kept values, which last words may have replaced.
+        needs_refetch: whether to ask for stored values again once it is complete.
+        is_overtaken: whether the publisher has said that the frames of other subscriptions overtake its own.
+        plain_topics: those that are known to match, to be permitted, and to have no last words.
+        last_words: by the hash of each topic, that of the last words which no value of the publisher has followed.
+    """
+
+    __slots__ = (
+        "is_complete", "is_overtaken", "last_words", "needs_kept", "needs_refetch", "plain_topics", "reader",
+        "requested_at", "resumed_at", "state", "subscription",
+    )  # fmt: skip
+
+    def __init__(self, subscription: Subscription[Any]) -> None:
+        self.subscription = subscription
+        self.reader = Reader()
+        self.state = State.STARTING
+        self.resumed_at = 0
+        self.requested_at = 0.0
+        self.is_complete = False
+        self.needs_kept = False
+        self.needs_refetch = False
+        self.is_overtaken = False
+        self.plain_topics: set[str] = set()
+        self.last_words: dict[int, int] = {}
+
+    def note_will(self, will: TopicMessage[Any]) -> bool:
+        """Record last words, and return whether they are new. They can come both as a copy and as a message."""
+        key = hash(will.topic)
+        content = hash((will.encoding, bytes(will.data), *will.properties.items()))
+        is_new = self.last_words.pop(key, None) != content
+        if len(self.last_words) < MAX_WILLS:
+            self.last_words[key] = content
+        return is_new
+
+    def note_value(self, topic: str) -> None:
+        """Record an ordinary message, after which the last words of its topic are due again."""
+        self.last_words.pop(hash(topic), None)
+
+
+class Progress:
+    """The streams of all subscriptions from one publisher. One `Connection` at a time uses it.
+
+    Attributes:
+        streams: by the number of each subscription that the publisher has been told of.
+        count: the number of messages received.
+        has_received: whether any was for a subscription that awaits further ones.
+        leaving_at: the publisher's messages after this timestamp are its last words; 0 until it leaves.
+    """
+
+    __slots__ = ("_created_at", "_lost", "clock", "count", "has_received", "leaving_at", "streams")
+
+    def __init__(self) -> None:
+        self.streams: dict[int, Stream] = {}
+        self.clock = PublisherClock()
+        self.count = 0
+        self.has_received = False
+        self.leaving_at = 0
+        self._lost = 0
+        self._created_at = time.monotonic()
+
+    def cursor(self, subscription: Subscription[Any]) -> Stream:
+        """Return the stream of a subscription, creating it if necessary."""
+        stream = self.streams.get(subscription.number)
+        if stream is None:
+            stream = Stream(subscription)
+            self.streams[subscription.number] = stream
+        return stream
+
+    def remove(self, subscription: Subscription[Any]) -> None:
+        """Forget a subscription that was closed."""
+        self.streams.pop(subscription.number, None)
+
+    def state(self, subscription: Subscription[Any]) -> State:
+        """Return the state of a subscription."""
+        stream = self.streams.get(subscription.number)
+        return State.STARTING if stream is None else stream.state
+
+    def position(self, subscription: Subscription[Any]) -> int:
+        """Return the timestamp up to which a subscription has the publisher's messages; 0 for none."""
+        stream = self.streams.get(subscription.number)
+        return 0 if stream is None else stream.reader.position
+
+    def delivered_until(self, subscription: Subscription[Any]) -> int:
+        """Return the timestamp of the newest message or kept value that a subscription may have; -1 for none."""
+        return self.position(subscription) or -1
+
+    def skip_catch_up(self, subscription: Subscription[Any], until: int) -> None:
+        """Record that the publisher has had nothing for a subscription up to a timestamp.
+
+        That equals an empty catch-up on a connection which then broke, so a later connection resumes from there.
+        """
+        stream = self.cursor(subscription)
+        stream.is_complete = True
+        if stream.state is State.STARTING:
+            stream.reader.position = max(stream.reader.position, until)
+            stream.reader.has_numbers = True
+            stream.needs_kept = False
+            stream.state = State.INTERRUPTED
+
+    def interrupt(self) -> None:
+        """Record that the connection is gone."""
+        for stream in self.streams.values():
+            stream.is_overtaken = False
+            stream.plain_topics = set()
+            if stream.state is State.LIVE:
+                stream.state = State.INTERRUPTED
+
+    def rejoin(self) -> None:
+        """Record that the publisher has entered again after it was declared gone."""
+        self.interrupt()
+        for stream in self.streams.values():
+            stream.needs_kept = True
+            if stream.state is State.INTERRUPTED:
+                stream.is_complete = False
+                stream.state = State.REJOINING
+
+    def stop_counting(self) -> None:
+        """Discard the numbers of all subscriptions."""
+        for stream in self.streams.values():
+            stream.reader.stop_counting()
+            stream.reader.discard_pieces()
+
+    def count_numbers(self) -> int:
+        """Return how many numbers its readers hold."""
+        return sum(len(stream.reader.numbers) for stream in self.streams.values())
+
+    def clamp_loss_count(self, count: int) -> int:
+        """Limit a reported loss to what the publisher can have published."""
+        seconds = time.monotonic() - self._created_at + _MAX_REACH
+        possible = int(seconds * _MAX_MESSAGE_RATE) * len(self.streams) - self._lost
+        count = max(0, min(count, possible))
+        self._lost += count
+        return count

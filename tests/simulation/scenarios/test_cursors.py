@@ -1,0 +1,263 @@
+"""Nodes with the delivery core of `topics/log`: among themselves, with the core with queues, and with plain sockets."""
+
+import asyncio
+
+import pytest
+
+import covey
+from covey.mesh import config
+from covey.mesh.publishers import topics_endpoint
+from covey.mesh.topics.log import cursor
+from tests.mesh.timings import with_small_mesh
+from tests.simulation import TCP, simulated
+from tests.simulation.fan_out import Scenario, Stream, Subscriber, compare
+from tests.topic_cores import with_core
+from tests.waiting import until
+
+pytestmark = pytest.mark.integration
+
+PAIRS = pytest.mark.parametrize(
+    ("publishes_with_cursors", "subscribes_with_cursors"),
+    [(True, True), (True, False), (False, True)],
+    ids=["both new", "new publisher", "new subscriber"],
+)
+SIZES = pytest.mark.parametrize("small_mesh", [0, 16], ids=["by interest", "small"])
+
+
+async def start(world, lan, name, *, has_cursors=True, small_mesh=16, **options):
+    process = world.host(name, lan).process(name)
+    node = process.call(covey.Node, name, discover="beacon", **options)
+    process.node = await process.enter(with_small_mesh(with_core(node, has_cursors=has_cursors), small_mesh))
+    return process
+
+
+async def start_pair(world, publishes_with_cursors=True, subscribes_with_cursors=True, **options):
+    lan = world.link()
+    publisher = await start(world, lan, "publisher", has_cursors=publishes_with_cursors, **options)
+    subscriber = await start(world, lan, "subscriber", has_cursors=subscribes_with_cursors, **options)
+    await asyncio.sleep(4)
+    return publisher, subscriber
+
+
+async def listen(process, pattern, **options):
+    subscription = process.call(process.node.subscribe, pattern, **options)
+    received = []
+    await process.enter(process.call(subscription.on_message, received.append))
+    return subscription, received
+
+
+async def publish(process, topic, values, **options):
+    async def publish_all():
+        for value in values:
+            await process.node.publish(topic, value, **options)
+
+    await process.run(publish_all())
+
+
+def values_of(messages):
+    return [message.value for message in messages]
+
+
+# Between releases
+
+
+@PAIRS
+@SIZES
+@simulated
+async def test_kept_first_and_live_messages_arrive_in_order(
+    world, caplog, publishes_with_cursors, subscribes_with_cursors, small_mesh
+):
+    publisher, subscriber = await start_pair(
+        world, publishes_with_cursors, subscribes_with_cursors, small_mesh=small_mesh
+    )
+    await publish(publisher, "t/state", ["old", "current"], keep=True, properties={"unit": "m"})
+    await publish(publisher, "t/past", [0])
+    await asyncio.sleep(1)
+    subscription, received = await listen(subscriber, "t/")
+    live = [1, "two", {"three": 3}, bytes(100_000), *range(500)]
+    await publish(publisher, "t/live", live)
+    await publisher.run(publisher.node.flush())
+    await asyncio.sleep(1)
+
+    assert values_of(received) == ["current", *live]
+    assert [message.kept for message in received[:2]] == [True, False]
+    assert (received[0].properties, subscription.missed) == ({"unit": "m"}, 0)
+    is_mixed = publishes_with_cursors != subscribes_with_cursors
+    assert caplog.text.count("runs an earlier release") == is_mixed
+
+
+@PAIRS
+@pytest.mark.parametrize("end", ["killed", "leaves", "withdraws", "forgets"])
+@simulated
+async def test_last_words_arrive_once_unless_they_were_deleted(
+    world, publishes_with_cursors, subscribes_with_cursors, end
+):
+    publisher, subscriber = await start_pair(world, publishes_with_cursors, subscribes_with_cursors)
+    _, received = await listen(subscriber, "status")
+    await publisher.run(publisher.node.last_words("status", "offline", always=True))
+    await publish(publisher, "status", ["online"], keep=True)
+    await asyncio.sleep(1)
+    if end == "withdraws":
+        await publisher.run(publisher.node.last_words("status", None))
+    elif end == "forgets":
+        await publisher.run(publisher.node.forget("status"))
+    await asyncio.sleep(1)
+    if end == "leaves":
+        await publisher.exit()
+    else:
+        publisher.kill()
+    await asyncio.sleep(15)
+    assert values_of(received) == (["online", "offline"] if end in ("killed", "leaves") else ["online"])
+
+
+@PAIRS
+@simulated
+async def test_a_keeper_stores_serves_and_forgets(
+    world, tmp_path, publishes_with_cursors, subscribes_with_cursors
+):
+    publisher, keeper = await start_pair(world, publishes_with_cursors, subscribes_with_cursors)
+    await keeper.enter(keeper.call(keeper.node.keeper, "t/", tmp_path / "kept.db"))
+    await publish(publisher, "t/stays", [1, 2], keep=True, wait=True)
+    await publish(publisher, "t/goes", [3], keep=True, wait=True)
+    await publisher.run(publisher.node.flush())
+    await publisher.run(publisher.node.forget("t/goes"))
+    await asyncio.sleep(1)
+    await publisher.exit()
+    reader = await start(world, keeper.host.interface.link, "reader", has_cursors=publishes_with_cursors)
+    await asyncio.sleep(3)
+
+    assert values_of(await reader.run(reader.node.get("t/"))) == [2]
+    assert values_of(await reader.run(reader.node.get("t/", since=1))) == [1, 2]
+
+
+@PAIRS
+@simulated
+async def test_a_short_outage_is_replayed_without_repetition(
+    world, publishes_with_cursors, subscribes_with_cursors
+):
+    publisher, subscriber = await start_pair(world, publishes_with_cursors, subscribes_with_cursors)
+    _, received = await listen(subscriber, "t")
+    for number in range(20):
+        await publish(publisher, "t", [number], keep=number % 3 == 0)
+        if number % 5 == 2:
+            subscriber.host.reset_connections()
+        await asyncio.sleep(0.05)
+    await asyncio.sleep(5)
+    assert values_of(received) == [*range(20)]
+
+
+@PAIRS
+@simulated
+async def test_a_publisher_with_wait_outlasts_a_slow_link(
+    world, publishes_with_cursors, subscribes_with_cursors
+):
+    publisher, subscriber = await start_pair(world, publishes_with_cursors, subscribes_with_cursors)
+    subscription, received = await listen(subscriber, "t")
+    await publisher.run(publisher.node.wait_subscribed("t"))
+    subscriber.host.interface.bandwidth = 1e6
+    await publish(publisher, "t", [bytes([number]) * 200_000 for number in range(15)], wait=True)
+    await publisher.exit()
+    await asyncio.sleep(5)
+    assert ([message.data[0] for message in received], subscription.missed) == ([*range(15)], 0)
+
+
+@simulated
+async def test_a_plain_socket_gets_kept_values_and_then_each_message_once(world):
+    publisher, subscriber = await start_pair(world, trust="open")
+    await publish(publisher, "t/*", [b"kept"], keep=True, properties={"unit": "m"})
+    await asyncio.sleep(5)
+    plain = await subscriber.enter(subscriber.call(covey.Sub))
+    await subscriber.run(plain.connect(topics_endpoint(subscriber.node.peers()[0])))
+    for prefix in (b"t/*", b"t/"):
+        subscriber.call(plain.subscribe, prefix)
+    await publisher.run(publisher.node.wait_subscribed("t/1"))
+    for topic in ("t/1", "other", "t/*"):
+        await publish(publisher, topic, [b"live"])
+
+    received = [await subscriber.run(plain.recv_multipart()) for _ in range(3)]
+    assert received == [[b"t/*", b"kept"], [b"t/1", b"live"], [b"t/*", b"live"]]
+
+
+# Between nodes with cursors
+
+
+@SIZES
+@simulated
+async def test_a_full_queue_drops_its_oldest_messages_but_no_current_kept_value(
+    world, monkeypatch, small_mesh
+):
+    monkeypatch.setattr(cursor, "MAX_QUEUED_BYTES", 300_000)
+    publisher, subscriber = await start_pair(world, small_mesh=small_mesh)
+    await publish(publisher, "other", [0])
+    subscription, received = await listen(subscriber, "t/")
+    await asyncio.sleep(5)
+    with world.cut(publisher.host, subscriber.host, protocol=TCP):
+        publisher.host.reset_connections()
+        await publish(publisher, "t/state", ["replaced", "current"], keep=True)
+        await publish(publisher, "t/frames", [bytes([number]) * 20_000 for number in range(100)])
+    await asyncio.sleep(20)
+
+    state, *frames = received
+    assert (state.value, state.missed) == ("current", 1)
+    assert [message.data[0] for message in frames] == [*range(frames[0].missed, 100)]
+    assert 80 < subscription.missed == 102 - len(received) == publisher.node.statistics().publish_dropped
+
+
+@simulated
+async def test_messages_with_wait_survive_an_outage_that_overflows_the_queue(world, monkeypatch):
+    monkeypatch.setattr(cursor, "MAX_QUEUED_ENTRIES", 10)
+    publisher, subscriber = await start_pair(world)
+    subscription, received = await listen(subscriber, "t/")
+    await publisher.run(publisher.node.wait_subscribed("t/log"))
+    with world.cut(publisher.host, subscriber.host, protocol=TCP):
+        publisher.host.reset_connections()
+        for number in range(90):
+            await publish(publisher, "t/log", [number], wait=True)
+            await asyncio.sleep(0.5)
+            await publish(publisher, "t/noise", [number])
+            await asyncio.sleep(0.5)
+    await publisher.run(publisher.node.flush(timeout=30))
+    await asyncio.sleep(1)
+
+    assert values_of(message for message in received if message.topic == "t/log") == [*range(90)]
+    assert 0 < subscription.missed == 180 - len(received)
+
+
+@simulated
+async def test_an_alarm_overtakes_a_flood_whose_subscription_gets_only_fresh_frames(world):
+    publisher, subscriber = await start_pair(world)
+    camera, frames = await listen(subscriber, "camera", latest=True)
+    _, alarms = await listen(subscriber, "alarm")
+    await publisher.run(publisher.node.wait_subscribed("alarm"))
+    subscriber.host.interface.bandwidth = 5e5
+    for number in range(50):
+        await publish(publisher, "camera", [bytes([number]) * 200_000])
+        await asyncio.sleep(0.1)
+    await publish(publisher, "alarm", ["fire"])
+    await until(lambda: alarms, interval=0.01, timeout=0.3)
+    await asyncio.sleep(2)
+    assert frames[-1].data[0] == 49
+    assert (len(frames) + camera.skipped, camera.missed) == (50, 0)
+
+
+@simulated
+async def test_a_publisher_that_leaves_a_slow_subscriber_behind_tells_it_the_count(world):
+    publisher, subscriber = await start_pair(world)
+    subscription, received = await listen(subscriber, "")
+    await publisher.run(publisher.node.wait_subscribed("t"))
+    await publisher.run(publisher.node.last_words("status", "offline", always=True))
+    subscriber.host.interface.bandwidth = 1e6
+    await publish(publisher, "t", [bytes(20_000)] * 300)
+    await publisher.exit()
+    await asyncio.sleep(15)
+    assert received[-1].value == "offline"
+    assert 0 < subscription.missed == 301 - len(received) == publisher.node.statistics().publish_dropped
+
+
+@pytest.mark.parametrize("odd", [Subscriber(), Subscriber(cut=(1, 5))], ids=["all fast", "one is cut off"])
+def test_subscriptions_with_the_same_topics_share_a_feed(monkeypatch, odd):
+    monkeypatch.setattr(config, "USES_CURSORS", True)
+    tested, faults = compare(Scenario((Stream(count=40),), (odd, *[Subscriber()] * 4)))
+    assert not faults
+    assert tested.members >= 4
+    assert tested.copies < 2.2
