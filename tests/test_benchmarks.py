@@ -37,6 +37,13 @@ def test_the_traffic_benchmark_runs_every_program() -> None:
 
 
 @pytest.mark.lan
+@pytest.mark.needs("nats")
+def test_the_benchmark_of_busy_workers_runs_both_programs() -> None:
+    rows = table_of("busy_workers", "--workers=2", "--callers=2", "--seconds=0.3")[2:]
+    assert [(row[0], " ms" in row[1]) for row in rows] == [("covey", True), ("nats", True)]
+
+
+@pytest.mark.lan
 def test_the_fan_out_benchmark_applies_its_faults() -> None:
     scenarios = ["loss", "full-link", "forgotten", "1"]
     rows = table_of("fan_out", "--smoke", *scenarios, "--programs", "covey")[2:]

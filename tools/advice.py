@@ -8,6 +8,7 @@ import os
 import click
 
 from covey.errors import InterfaceError, KeyFileError, ResourceError
+from covey.escaping import printable as printable
 from covey.system.limits import FILE_LIMIT_REMEDY
 
 REMEDIES = {
@@ -38,13 +39,6 @@ def one_line(error: BaseException) -> str:
         remedy = _remedy(error)
     whole = f"{what.rstrip('.')} ({remedy})" if remedy and remedy not in what else what
     return printable(" ".join(whole.split()))
-
-
-def printable(text: str) -> str:
-    """Return the text with control characters escaped."""
-    if text.isprintable():
-        return text
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
 def _message(error: BaseException) -> str:

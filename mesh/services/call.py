@@ -19,6 +19,10 @@ from ..values.codec import decode_value, read_value
 T = TypeVar("T")
 
 
+class InvalidRequest(InvalidValue):
+    """The request is to blame, and not a value that the handler has read elsewhere."""
+
+
 class CallState(msgspec.Struct, gc=False):
     """What a handler knows of its call besides the request. Times are those of `boot_time`.
 
@@ -55,7 +59,7 @@ class Call(Value, dict=True):
         try:
             return Attributes.decode(self._state.properties, keep=False).properties
         except ValueError as error:
-            raise InvalidValue(str(error)) from error
+            raise InvalidRequest(str(error)) from error
 
     @property
     def remaining(self) -> float | None:
@@ -78,7 +82,10 @@ class Call(Value, dict=True):
         Raises:
             InvalidValue: the data is invalid; unless the handler catches it, the caller gets a `ServiceError`.
         """
-        return decode_value(self.encoding, self.data)
+        try:
+            return decode_value(self.encoding, self.data)
+        except InvalidValue as error:
+            raise InvalidRequest(str(error)) from error.__cause__
 
     def value_as(self, kind: type[T]) -> T:
         """Return the request as an object of a type: a dataclass, `msgspec.Struct`, `dict[str, float]` ...
@@ -86,9 +93,13 @@ class Call(Value, dict=True):
         A request of plain bytes, as `covey call` sends, is read as JSON or text.
 
         Raises:
-            InvalidValue: it has another type.
+            InvalidValue: it has another type; unless the handler catches it, the caller gets a `ServiceError` with the
+                code `"invalid-request"`.
         """
-        value: T = read_value(self.encoding, self.data, kind)
+        try:
+            value: T = read_value(self.encoding, self.data, kind)
+        except InvalidValue as error:
+            raise InvalidRequest(str(error)) from error.__cause__
         return value
 
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import suppress
+from functools import partial
 from math import inf
-from typing import TypeAlias
+from typing import Any, TypeAlias
 from uuid import UUID
-
-import msgspec
 
 from covey import timeouts, timers
 from covey.bounded import BoundedTable
@@ -22,12 +21,14 @@ from covey.errors import (
     ServiceError,
     SocketClosed,
 )
-from covey.messaging.waiting import ResumingFuture
+from covey.internals import ResumingFuture
 from covey.system.clock import boot_time
 
-from ..peer import Liveness, Peer
+from ..peer import Peer
+from .call_queue import AwaitedCall, CallQueue
 from .clocks import ProviderClock
 from .deadlines import Deadlines
+from .directory import Providers
 from .messages import (
     BUSY,
     CALLER_LOST,
@@ -36,6 +37,7 @@ from .messages import (
     FAILED,
     LEAVING,
     MAX_TIMEOUT,
+    NO_SLOT,
     NOT_PERMITTED,
     UNKNOWN,
     WITHDRAWN,
@@ -43,11 +45,15 @@ from .messages import (
     Clock,
     Failure,
     Forget,
+    Grant,
     Items,
     Offers,
+    Release,
     Request,
 )
+from .open_call import PATIENCE, ItemHandler, NotStarted, OpenCall, Returned, describe_limits
 from .pieces import request_lane
+from .scheduler import Scheduler
 from .sender import Sender
 
 _ERRORS: dict[int, type[CallFailed]] = {
@@ -61,120 +67,11 @@ _OFFERS_STEP = 0.5
 _MAX_CLOCKS = 1024
 NOT_ITSELF = "a node does not call itself; call the handler directly, or use a second node"
 _LEFT = "the node left the mesh during the call"
+_NO_SLOT = "; the call did not start, because no slot was free"
+_NOT_READY = "; the call did not start, because no provider was ready for it"
 
 Discover: TypeAlias = Callable[[Callable[[], object], float | None], Awaitable[None]]
 """Waits until a condition holds, no further provider is expected, or a timeout in seconds expires."""
-ItemHandler: TypeAlias = "Callable[[OpenCall, Items], None]"
-"""Receives the items of a stream."""
-
-
-class Providers:
-    """The providers of each service.
-
-    Attributes:
-        snapshots: the providers of each service as long as all of them are alive, which saves looking them up.
-    """
-
-    def __init__(self) -> None:
-        self._by_service: dict[str, dict[UUID, None]] = {}
-        self._turns: dict[str, int] = {}
-        self.snapshots: dict[str, list[Peer]] = {}
-        self.capacities: dict[int, dict[str, int]] = {}
-        """By `UUID.int`, each peer's capacities by service, once it has sent its offers; empty for older nodes."""
-
-    def offered(self, uuid: UUID, service: str) -> None:
-        """Add a provider of a service."""
-        self._by_service.setdefault(service, {})[uuid] = None
-        self.snapshots.pop(service, None)
-
-    def withdrew(self, uuid: UUID, service: str) -> None:
-        """Remove a provider of a service."""
-        offering = self._by_service.get(service, {})
-        offering.pop(uuid, None)
-        self.snapshots.pop(service, None)
-        if not offering:
-            self._turns.pop(service, None)
-            self._by_service.pop(service, None)
-
-    def withdrew_all(self, uuid: UUID) -> None:
-        """Remove a provider from all services."""
-        for service in list(self._by_service):
-            self.withdrew(uuid, service)
-
-    def of(self, service: str) -> tuple[UUID, ...]:
-        """Return the providers of a service."""
-        return tuple(self._by_service.get(service, ()))
-
-    def next_turn(self, service: str) -> int:
-        """Count a call of a service for round-robin, and return its number."""
-        turn = self._turns.get(service, -1) + 1
-        self._turns[service] = turn
-        return turn
-
-    def __contains__(self, service: str) -> bool:
-        return service in self._by_service
-
-    def services(self) -> tuple[str, ...]:
-        """Return all services that have a provider."""
-        return tuple(sorted(self._by_service))
-
-
-class NotStarted(Exception):
-    """The provider did not run its handler; `error` is None if it has no such service."""
-
-    def __init__(self, error: CallFailed | None) -> None:
-        super().__init__()
-        self.error = error
-
-
-class _Expired(NotStarted):
-    """The provider did not run its handler, because the deadline had passed as far as it could tell."""
-
-
-class OpenCall(msgspec.Struct, eq=False, kw_only=True):
-    """A call from `Caller.send` until `Caller.end`. A `Struct` is much cheaper to create than an ordinary object.
-
-    Attributes:
-        code: the code of the failure that its provider sent; 0 for none.
-        properties: encoded.
-        on_items: None unless it is a stream.
-    """
-
-    service: str
-    peer: Peer
-    properties: bytes
-    on_items: ItemHandler | None = None
-    number: int = 0
-    code: int = 0
-
-    def handle_start(self) -> None:
-        """Called when the provider starts the handler of a tracked call."""
-
-    def resolve(self, outcome: Answer | Exception) -> bool:
-        """Called with the answer or an error, perhaps before `send` returns; return False if it is too late."""
-        raise NotImplementedError
-
-
-class _AwaitedCall(OpenCall):
-    """A call for which a task waits."""
-
-    waiter: asyncio.Future[None]
-    outcome: Answer | Exception | None = None
-
-    def resolve(self, outcome: Answer | Exception) -> bool:
-        if self.waiter.done():
-            return False
-        self.outcome = outcome
-        self.waiter.set_result(None)
-        return True
-
-    def resume(self, answer: Answer) -> bool:
-        """Like `resolve`, but the task may continue before this returns."""
-        if type(self.waiter) is not ResumingFuture or self.waiter.done():
-            return self.resolve(answer)
-        self.outcome = answer
-        self.waiter.resume()
-        return True
 
 
 class Caller:
@@ -184,7 +81,7 @@ class Caller:
         made: number of calls.
         failed: number of calls without an answer.
         late: number of answers that arrived after their call had ended.
-        observers: functions to call when `can_send` may have changed for a peer, and on `close`.
+        schedulers: one for the calls of each service, and one for each `map`.
     """
 
     def __init__(
@@ -201,12 +98,15 @@ class Caller:
         self.failed = 0
         self.late = 0
         self.is_closed = False
-        self.observers: list[Callable[[], None]] = []
+        self.schedulers: dict[Scheduler[Any], None] = {}
         self._peer_of = peer_of
-        self._may_offer = may_offer
+        self.may_offer = may_offer
         self._loop = asyncio.get_running_loop()
         self._last_number = 0
         self._waiting: dict[int, OpenCall] = {}
+        self._queues: dict[str, CallQueue] = {}
+        self._last_reservation = 0
+        self._reservations: dict[int, Scheduler[Any]] = {}
         self._deadlines: Deadlines[OpenCall] = Deadlines(_time_out)
         self._offers_waits: dict[UUID, tuple[float, float]] = {}
         """By provider, the seconds spent waiting for its offers, and the loop time at which the current step ends."""
@@ -227,9 +127,9 @@ class Caller:
         on_items: ItemHandler | None = None,
         waited: float = 0.0,
     ) -> Answer:
-        """Call a service of `peer`, or of the next provider in round-robin order, and return the answer.
+        """Call a service of `peer`, or of the provider that the scheduler chooses, and return the answer.
 
-        Without `peer`, a call that a provider has not started moves on to the next one. If all known ones have
+        Without `peer`, a call that a provider has not started moves on to another one. If all known ones have
         withdrawn, `discover` may find another: a node that has just started may have met only the one that is leaving.
         With `on_items`, the call is a stream, whose reader takes charge of the timeout after the first item.
         The seconds that the call has already `waited` for discovery are part of its timeout.
@@ -239,58 +139,110 @@ class Caller:
             CallFailed: or one of its subclasses.
         """
         self.made += 1
-        deadline = inf if timeout is None else self._loop.time() + timeout - waited
+        now = self._loop.time()
+        made_at = now
+        deadline = inf if timeout is None else now + timeout - waited
+        patience = PATIENCE
         tried: tuple[UUID, ...] = ()
         refusal: CallFailed | None = None
+        call = None
         try:
             while True:
-                provider = self._choose(service, tried) if peer is None else peer
-                if provider is None:
-                    break
+                queue = None
+                if peer is None:
+                    queue = self._queues.get(service)
+                    if queue is None:
+                        queue = self._open_queue(service)
+                elif not self.can_send(peer, service):
+                    await self._wait_for(peer, service, deadline)
+                    now = self._loop.time()
+                if now >= deadline:
+                    raise TimeoutError
+                # A lone call resumes as its answer is read, which saves an iteration of the event loop.
+                waiter = asyncio.Future(loop=self._loop) if self._waiting else ResumingFuture()
+                call = AwaitedCall(
+                    waiter,
+                    data,
+                    encoding,
+                    made_at,
+                    deadline,
+                    service=service,
+                    properties=properties,
+                    on_items=on_items,
+                    patience=patience,
+                )
                 try:
-                    if not self.can_send(provider, service):
-                        await self._wait_for(provider, service, deadline, is_chosen=peer is not None)
-                    # A lone call resumes as its answer is read, which saves an iteration of the event loop.
-                    waiter = asyncio.Future(loop=self._loop) if self._waiting else ResumingFuture()
-                    call = _AwaitedCall(
-                        waiter, service=service, peer=provider, properties=properties, on_items=on_items
-                    )
-                    try:
-                        self._begin(call, data, encoding, deadline)
-                        await waiter
-                    except asyncio.CancelledError:
+                    self._deadlines.add(call, deadline)
+                    if queue is not None:
+                        queue.submit(call, now)
+                    elif peer is not None:
+                        call.peer = peer
+                        self._begin(call, now)
+                    await waiter
+                except asyncio.CancelledError:
+                    self.cancel(call)
+                    raise
+                finally:
+                    self._deadlines.discard(call)
+                    self._waiting.pop(call.number, None)
+                    if queue is not None:
+                        queue.end(call)
+
+                outcome = call.outcome
+                if isinstance(outcome, Answer):
+                    return outcome
+                assert outcome is not None
+                if not isinstance(outcome, NotStarted):
+                    if isinstance(outcome, TimeoutError):
                         self.cancel(call)
-                        raise
-                    finally:
-                        self._deadlines.discard(call)
-                        self._waiting.pop(call.number, None)
-                    if isinstance(call.outcome, Answer):
-                        return call.outcome
-                    if isinstance(call.outcome, TimeoutError):
-                        self.cancel(call)
-                    assert call.outcome is not None
-                    raise call.outcome
-                except _Expired:
-                    continue  # The provider has sent a new reading of its clock, and there may still be time.
-                except NotStarted as refused:
-                    tried = (*tried, provider.uuid)
-                    if refused.error is not None:
-                        refusal = refused.error
-                if peer is not None:
-                    break
-                if refusal is None and discover is not None:
-                    await self._find_another(service, tried, deadline, discover)
-            if refusal is not None:
-                raise refusal
-            if peer is not None:
-                raise NoService(service, peer.name)
-            raise self.no_service(service)
+                    raise outcome
+                if not isinstance(outcome, Returned):
+                    refusal = outcome.error or refusal
+                    if peer is not None:
+                        raise refusal or NoService(service, peer.name)
+                    if call.number:
+                        tried = (*tried, call.peer.uuid)
+                    if not await self._find_another(service, tried, deadline, None if refusal else discover):
+                        raise refusal or self.no_service(service)
+                patience = call.patience
+                now = self._loop.time()
         except TimeoutError:
             self.failed += 1
-            raise CallTimeout(f"no answer within {timeout:g} s", service, peer.name if peer else "") from None
+            reason = f"no answer within {timeout:g} s{self._why_unstarted(call)}"
+            raise CallTimeout(reason, service, peer.name if peer else "") from None
         except BaseException:
             self.failed += 1
             raise
+
+    def _open_queue(self, service: str) -> CallQueue:
+        if self.is_closed:
+            raise SocketClosed(_LEFT)
+        if not any(self.candidates(service)):
+            raise self.no_service(service)
+        queue = CallQueue(self, service, self._begin, partial(self._queues.pop, service))
+        self._queues[service] = queue
+        return queue
+
+    def _why_unstarted(self, call: AwaitedCall | None) -> str:
+        """Return what the error of a timeout adds if the call is known not to have started."""
+        if call is None:
+            return _NOT_READY
+        if not call.number:
+            queue = self._queues.get(call.service)
+            if queue is None:
+                return _NOT_READY
+            is_full = any(candidate.is_full for candidate in queue.scheduler.candidates.values())
+            return (_NO_SLOT if is_full else _NOT_READY) + queue.scheduler.describe_limits()
+        uuid = call.peer.uuid
+        if not (call.is_waiting or isinstance(call.outcome, NotStarted)):
+            return ""
+        limit = self.providers.capacities.get(uuid.int, {}).get(call.service)
+        limits = describe_limits([(call.peer.name, limit)])
+        if call.is_waiting and not self.sender.is_up(uuid):  # The report of its start may be held up.
+            return (
+                "; the call had not started when its provider fell silent, because no slot was free" + limits
+            )
+        return (_NO_SLOT if call.is_waiting or call.code == NO_SLOT else _NOT_READY) + limits
 
     def no_service(self, service: str) -> NoService:
         """Return the error for a service that no peer offers."""
@@ -300,51 +252,30 @@ class Caller:
         return NoService(service)
 
     async def _find_another(
-        self, service: str, tried: Collection[UUID], deadline: float, discover: Discover
-    ) -> None:
+        self, service: str, tried: Collection[UUID], deadline: float, discover: Discover | None
+    ) -> bool:
+        """Return whether a provider is left that has not refused a call."""
+
         def is_found() -> bool:
             return any(peer.uuid not in tried for peer in self.candidates(service))
 
-        if not is_found():
+        if discover is not None and not is_found():
             await discover(is_found, None if deadline == inf else deadline - self._loop.time())
-
-    def _choose(self, service: str, tried: Collection[UUID]) -> Peer | None:
-        """Return the next provider in round-robin order."""
-        snapshot = None if tried else self.providers.snapshots.get(service)
-        peers = snapshot or self._untried(service, tried)
-        if not peers:
-            return None
-        chosen = peers[0] if len(peers) == 1 else peers[self.providers.next_turn(service) % len(peers)]
-        if self._may_offer(chosen, service):
-            return chosen
-        self.providers.snapshots.clear()  # It has lost its permission since the snapshot was taken.
-        return self._choose(service, tried)
-
-    def _untried(self, service: str, tried: Collection[UUID]) -> list[Peer]:
-        """Return the providers that a call may still try; evasive ones only if there are no others."""
-        untried = [peer for peer in self.candidates(service) if peer.uuid not in tried]
-        alive = [peer for peer in untried if peer.liveness is Liveness.ALIVE]
-        are_all_usable = len(alive) == len(self.providers.of(service))
-        if alive and are_all_usable:
-            self.providers.snapshots[service] = alive
-        return alive or untried
+        return is_found()
 
     def candidates(self, service: str) -> Iterator[Peer]:
         """Yield the peers that offer a service and are permitted to."""
         for uuid in self.providers.of(service):
             provider = self._peer_of(uuid)
-            if provider is not None and self._may_offer(provider, service):
+            if provider is not None and self.may_offer(provider, service):
                 yield provider
 
-    def _begin(self, call: _AwaitedCall, data: bytes, encoding: int, deadline: float) -> None:
-        """Send a call, and start its timeout."""
-        timeout = deadline - self._loop.time()
-        if timeout <= 0:
-            raise TimeoutError
+    def _begin(self, call: AwaitedCall, now: float) -> None:
+        """Send a call whose provider is chosen, and whose deadline is still ahead."""
+        timeout = call.deadline - now
         if timeout > MAX_TIMEOUT:
             timeout = 0.0  # This means no limit.
-        self._deadlines.add(call, deadline)
-        self.send(call, data, encoding, timeout)
+        self.send(call, call.data, call.encoding, timeout)
 
     def start_timeout(self, call: OpenCall, seconds: float) -> None:
         """Fail a stream unless `stop_timeout` is called in time. A timeout that is running is not extended."""
@@ -383,18 +314,20 @@ class Caller:
             self._offers_waits[uuid] = waited, now + _OFFERS_STEP
         return waited
 
-    async def _wait_for(self, peer: Peer, service: str, deadline: float, *, is_chosen: bool) -> None:
-        """Wait until `can_send`. Raises NotStarted if the provider goes first, and TimeoutError at the deadline."""
+    async def _wait_for(self, peer: Peer, service: str, deadline: float) -> None:
+        """Wait until `can_send` holds for a provider that the application has chosen.
+
+        Raises:
+            ProviderGone, NoService: it has gone, or may no longer offer the service.
+            TimeoutError: the deadline has passed.
+        """
         while True:
             if self.is_closed:
                 raise SocketClosed(_LEFT)
             if (current := self._peer_of(peer.uuid)) is None:
-                if is_chosen:
-                    raise NotStarted(ProviderGone("its provider is gone", service, peer.name))
-                raise NotStarted(None)
-            has_withdrawn = not is_chosen and service not in current.services
-            if has_withdrawn or not self._may_offer(current, service):
-                raise NotStarted(None)
+                raise ProviderGone("its provider is gone", service, peer.name)
+            if not self.may_offer(current, service):
+                raise NoService(service, peer.name)
             if self.can_send(current, service):
                 return
             if (now := self._loop.time()) >= deadline:
@@ -410,8 +343,18 @@ class Caller:
         """Wake the calls and jobs that wait for a provider."""
         self._changed.set()
         self._changed.clear()
-        for callback in self.observers:
-            callback()
+        for scheduler in self.schedulers:
+            scheduler.invalidate()
+
+    def open_reservation(self, scheduler: Scheduler[Any]) -> int:
+        """Return the number of a new reservation, whose grant goes to a scheduler."""
+        self._last_reservation += 1
+        self._reservations[self._last_reservation] = scheduler
+        return self._last_reservation
+
+    def close_reservation(self, number: int) -> None:
+        """Forget a reservation."""
+        self._reservations.pop(number, None)
 
     def send(
         self, call: OpenCall, data: bytes, encoding: int, timeout: float = 0.0, time_limit: float = 0.0
@@ -445,25 +388,30 @@ class Caller:
             call.on_items is not None,
             time_limit,
             call.properties,
+            wants_notice=True,
+            is_movable=call.is_movable,
         )
         self.sender.send(uuid, request, len(data), is_last=len(waiting) == 1)
 
     def is_calling(self, uuid: UUID) -> bool:
-        """Whether a call to a peer is pending."""
+        """Whether a call to a peer is pending, or waits for one of its slots."""
+        if any(scheduler.is_waiting_for(uuid.int) for scheduler in self.schedulers):
+            return True
         return any(call.peer.uuid == uuid for call in self._waiting.values())
 
     def cancel(self, call: OpenCall) -> None:
         """Notify a provider that a call was cancelled."""
+        if not call.number:
+            return
         was_incomplete = self._discard_request(call)
         if not was_incomplete:  # A provider knows of a call only once it has the whole request.
             self.sender.send(call.peer.uuid, Forget(call.number))
 
-    def recall(self, call: OpenCall) -> bool:
-        """Ask for a call back if it has not started; return False if it is still being sent."""
-        if self.sender.is_splitting(call.peer.uuid, request_lane(call.number)):
-            return False
-        self.sender.send(call.peer.uuid, Forget(call.number, is_recall=True))
-        return True
+    def recall(self, call: OpenCall) -> None:
+        """Ask for a call back if it has not started, unless it is still being sent."""
+        if not call.is_recalled and not self.sender.is_splitting(call.peer.uuid, request_lane(call.number)):
+            call.is_recalled = True
+            self.sender.send(call.peer.uuid, Forget(call.number, is_recall=True))
 
     def _discard_request(self, call: OpenCall) -> bool:
         """Stop sending a large request; return whether the provider has not got all of it."""
@@ -480,7 +428,18 @@ class Caller:
         self.providers.capacities[peer.uuid.int] = dict(zip(offers.services, offers.capacities, strict=False))
         if offers.clock is not None:
             self.handle_clock(peer, Clock(offers.clock))
+        if offers.takes_reservations:
+            self.providers.reserving.add(peer.uuid.int)
+        for scheduler in list(self.schedulers):
+            scheduler.handle_offers(peer)
         self.notify()
+
+    def handle_grant(self, peer: Peer, grant: Grant) -> None:
+        """Pass a grant to its scheduler, or return the slots of a reservation that has ended."""
+        scheduler = self._reservations.get(grant.number)
+        is_wanted = scheduler is not None and scheduler.handle_grant(peer, grant)
+        if grant.slots and not is_wanted:
+            self.sender.send(peer.uuid, Release(0, grant.service, grant.slots))
 
     def handle_clock(self, peer: Peer, message: Clock) -> None:
         """Store a reading of a provider's clock."""
@@ -494,12 +453,26 @@ class Caller:
         if call is None or call.on_items is None or call.peer.uuid.int != peer.uuid.int:
             self.sender.send(peer.uuid, Forget(items.number))
         else:
+            call.has_started = True
             call.on_items(call, items)
 
+    def handle_waiting(self, peer: Peer, number: int) -> None:
+        """Note that a call waits for a slot; ignore that unless it comes from the called peer."""
+        call = self._waiting.get(number)
+        if call is None or call.peer.uuid != peer.uuid:
+            return
+        call.is_waiting = True
+        if call.candidate is not None and not call.is_recalled:
+            for scheduler in self.schedulers:
+                if scheduler.service == call.service:
+                    scheduler.handle_waiting()
+
     def handle_started(self, peer: Peer, number: int) -> None:
-        """Handle the start of a tracked call; ignore it unless it comes from the called peer."""
+        """Handle the start of a call; ignore it unless it comes from the called peer."""
         call = self._waiting.get(number)
         if call is not None and call.peer.uuid == peer.uuid:
+            call.is_waiting = False
+            call.has_started = True
             call.handle_start()
 
     def handle_answer(self, peer: Peer, answer: Answer, *, came_alone: bool = False) -> None:
@@ -511,7 +484,7 @@ class Caller:
         at_once = came_alone and len(self._waiting) == 1
         if call is None or call.peer.uuid.int != peer.uuid.int:
             is_in_time = False
-        elif at_once and type(call) is _AwaitedCall:
+        elif at_once and type(call) is AwaitedCall:
             is_in_time = call.resume(answer)
         else:
             is_in_time = call.resolve(answer)
@@ -548,6 +521,7 @@ class Caller:
         """Handle the exit of a peer."""
         self.providers.withdrew_all(uuid)
         self.providers.capacities.pop(uuid.int, None)
+        self.providers.reserving.discard(uuid.int)
         self._offers_waits.pop(uuid, None)
         self._fail(lambda call: call.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
         self.notify()
@@ -555,15 +529,19 @@ class Caller:
     def recheck_permissions(self, peer: Peer) -> None:
         """Fail the calls to services that a peer may no longer offer."""
         self._fail(
-            lambda call: call.peer.uuid == peer.uuid and not self._may_offer(peer, call.service),
+            lambda call: call.peer.uuid == peer.uuid and not self.may_offer(peer, call.service),
             CallRefused,
             "its provider may not offer it any more",
         )
+        self.notify()
 
     def fail_all_but(self, may_call: Callable[[str], bool]) -> None:
         """Fail the calls to services that this node may no longer call."""
         reason = "this node's certificate does not permit it any more"
         self._fail(lambda call: not may_call(call.service), CallRefused, reason)
+        for service, queue in self._queues.items():
+            if not may_call(service):
+                queue.fail_all(partial(CallRefused, reason, service))
 
     def _calls(self, matches: Callable[[OpenCall], bool]) -> list[OpenCall]:
         return [call for call in self._waiting.values() if matches(call)]
@@ -577,6 +555,10 @@ class Caller:
         """Fail all pending calls."""
         self.is_closed = True
         self._deadlines.close()
+        for queue in self._queues.values():
+            queue.fail_all(partial(SocketClosed, _LEFT))
+            queue.scheduler.close()
+        self._queues.clear()
         self.notify()
         for call in list(self._waiting.values()):
             call.resolve(SocketClosed(_LEFT))
@@ -590,7 +572,11 @@ def _error_of(failure: Failure, call: OpenCall) -> Exception:
     if failure.code == UNKNOWN:
         return NotStarted(None)
     if failure.code == EXPIRED:
-        return _Expired(None)
+        return Returned(
+            None
+        )  # The provider has sent a new reading of its clock, and there may still be time.
+    if failure.code == NO_SLOT or (failure.code == BUSY and call.is_recalled):
+        return Returned(None)
     if failure.code == FAILED:
         return ServiceError(failure.reason, call.service, call.peer.name, code=failure.handler_code)
     error_type = _ERRORS.get(failure.code, CallFailed)

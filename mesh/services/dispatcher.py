@@ -10,7 +10,7 @@ from covey.draining import DEFAULT_DRAIN
 from covey.errors import ProtocolError
 
 from ..connections.manager import Connections
-from ..events import Evasive, Event, Exited, Offered, Shout, Whisper, Withdrew
+from ..events import Evasive, Event, Exited, Offered, Recovered, Shout, Whisper, Withdrew
 from ..headers import HEADER_DETAILS, HEADER_MESH, SERVICE_PREFIX
 from ..peer import Peer
 from .client import Caller
@@ -22,12 +22,16 @@ from .messages import (
     Credit,
     Failure,
     Forget,
+    Grant,
     Items,
     Offers,
     Piece,
+    Release,
     Request,
+    Reserve,
     ServiceMessage,
     Started,
+    Waiting,
     decode,
     decode_bundle,
 )
@@ -113,11 +117,12 @@ class ServiceDispatcher:
             self._has_woken_readers = True
         elif isinstance(event, Offered):
             self.caller.providers.offered(event.peer.uuid, event.service)
+            self.caller.notify()
         elif isinstance(event, Withdrew):
             self.caller.providers.withdrew(event.peer.uuid, event.service)
             self.caller.notify()
-        elif isinstance(event, Evasive):
-            self.caller.providers.snapshots.clear()
+        elif isinstance(event, (Evasive, Recovered)):
+            self.caller.notify()
         elif isinstance(event, Exited):
             self.caller.exited(event.peer.uuid)
             self.provider.exited(event.peer.uuid)
@@ -212,6 +217,14 @@ class ServiceDispatcher:
             self.caller.handle_answer(peer, message)
         elif isinstance(message, Request):
             self.provider.handle_call(peer, message)
+        elif isinstance(message, Reserve):
+            self.provider.handle_reserve(peer, message)
+        elif isinstance(message, Grant):
+            self.caller.handle_grant(peer, message)
+        elif isinstance(message, Release):
+            self.provider.handle_release(peer.uuid, message)
+        elif isinstance(message, Waiting):
+            self.caller.handle_waiting(peer, message.number)
         elif isinstance(message, Failure):
             self.caller.handle_failure(peer, message)
         elif isinstance(message, Forget):
@@ -233,6 +246,8 @@ class ServiceDispatcher:
 
     def _handle_piece(self, peer: Peer, piece: Piece) -> None:
         self._sender.send(peer.uuid, Ack(piece.serial))
+        if not piece.is_reply:
+            self.provider.note_progress(peer.uuid)
         try:
             data = self._joiners.setdefault(peer.uuid, Joiner()).add(piece)
             if data is None:

@@ -44,15 +44,24 @@ class JobQueue:
         else:
             self._others.appendleft(job)
 
-    def take(self, worker: Worker) -> Job | None:
-        """Remove and return the next job that may run beside those of a worker."""
+    def has_job_for(self, worker: Worker) -> bool:
+        """Whether the next job may run beside those of a worker."""
+        return self._queue_for(worker) is not None
+
+    def take(self, worker: Worker) -> Job:
+        """Remove and return the next job for a worker, for which `has_job_for` holds."""
+        queue = self._queue_for(worker)
+        assert queue is not None
+        return queue.popleft()
+
+    def _queue_for(self, worker: Worker) -> deque[Job] | None:
         if self._last_tries and not any(attempt.job.losses for attempt in worker.running):
-            return self._last_tries.popleft()
+            return self._last_tries
         if not self._others:
             return None
         if self._others[0].losses and any(self._is_last_try(attempt.job) for attempt in worker.running):
             return None
-        return self._others.popleft()
+        return self._others
 
     def discard(self, job: Job) -> None:
         """Remove a job if it is queued."""

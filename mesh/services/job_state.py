@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from math import inf
-from typing import Final
 
 import msgspec
 
-from ..peer import Liveness, Peer
-from .client import OpenCall
+from ..peer import Peer
 from .messages import Answer
+from .open_call import PATIENCE, Candidate, OpenCall
 
-PATIENCE: Final = 1.0
-"""Seconds that a job waits at a worker before it is recalled for another. This doubles each time, because a job that
-keeps moving would never reach the head of a queue."""
 _FAILURE_STREAK = 3
 """Jobs that a worker must fail in a row to count as failing."""
 _TRIAL_DELAY = 2.0
@@ -28,15 +24,17 @@ class Job(msgspec.Struct, eq=False):
     """A job that has no result yet.
 
     Attributes:
+        read_at: the loop time at which it was read.
         attempts: the call that is running, and earlier ones whose lost workers may still answer.
         losses: how often its worker was lost.
         withdrawals: how often its worker stopped in order while it ran.
-        patience: seconds after which it is recalled from a worker that has not started it.
+        patience: seconds after which it is recalled from an older worker that has not started it.
     """
 
     request: object
     encoding: int
     content: bytes
+    read_at: float
     attempts: list[Attempt] = msgspec.field(default_factory=list)
     losses: int = 0
     withdrawals: int = 0
@@ -47,9 +45,7 @@ class Attempt(OpenCall):
     """One call for a job.
 
     Attributes:
-        is_tracked: whether its worker reports the start of the handler, from which the timeout runs.
         is_replaced: whether its job was requeued, so that only an answer or its timeout still counts.
-        is_recalled: whether its worker was asked to return it.
         timer: ends it; None until its handler has started, and without a timeout.
     """
 
@@ -57,10 +53,7 @@ class Attempt(OpenCall):
     on_outcome: Callable[[Attempt, Answer | Exception], None]
     job: Job
     worker: Worker
-    sent_at: float
-    is_tracked: bool
     is_replaced: bool = False
-    is_recalled: bool = False
     timer: asyncio.TimerHandle | None = None
 
     @property
@@ -78,34 +71,26 @@ class Attempt(OpenCall):
         return True
 
 
-class Worker:
+class Worker(Candidate):
     """A node that offers the service.
 
     Attributes:
-        offered: the capacity in its offers; None before they arrive, and for older nodes.
-        capacity: the latest capacity that it reported, in its offers or in an answer.
         running: the attempts that occupy its slots.
         stuck: those of them that have timed out.
-        paused_until: loop time before which it gets no jobs.
         alive_at: the last loop time at which it was known to be alive.
-        has_reported: whether its offers have arrived.
-        assigned_at: the last loop time at which it got a job.
         failures: the jobs that it has failed in a row.
         trials: the jobs that it has got one at a time since it began to fail.
         failed_at, results_at_failure: the loop time of its last failure, and the number of all results then.
     """
 
+    running: dict[Attempt, None]  # type: ignore[assignment]  # Its scheduler sends only attempts.
+
     def __init__(self, peer: Peer, name: str, now: float) -> None:
-        self.peer = peer
+        super().__init__(peer)
         self.name = name
-        self.offered: int | None = None
-        self.capacity = 1
-        self.running: set[Attempt] = set()
         self.stuck: set[Attempt] = set()
-        self.paused_until = 0.0
         self.alive_at = now
-        self.assigned_at = -inf
-        self.has_reported = False
+        self.was_silent = False
         self.failures = 0
         self.trials = 0
         self.failed_at = -inf
@@ -114,11 +99,6 @@ class Worker:
         """Whether it is failing while others are not, and so gets only trials."""
         self.has_warned_of_failures = False
         self.has_warned_of_silence = False
-
-    @property
-    def is_silent(self) -> bool:
-        """Whether the failure detector has stopped hearing from it."""
-        return self.peer.liveness is not Liveness.ALIVE
 
     @property
     def is_failing(self) -> bool:
@@ -134,34 +114,17 @@ class Worker:
             return False  # Handlers that have timed out occupy all of its slots.
         return not self.is_failing
 
-    def usable_slots(self, share: float) -> float:
-        """Return how many of its slots may be occupied, at most `share` unless it is restricted to one job."""
-        if self.is_restricted:
-            return min(self.capacity, len(self.stuck) + 1)
-        return min(self.capacity, share)
-
     def is_due_for_trial(self, now: float, results: int) -> bool:
         """Whether a failing worker may show that it has recovered, given the number of all results so far."""
-        if self.running != self.stuck:
+        if len(self.running) > len(self.stuck):
             return False  # It gets one job at a time.
         factor: int = 2 ** min(self.trials, _MAX_DOUBLINGS)
         has_waited = now >= self.failed_at + factor * _TRIAL_DELAY
         return has_waited or results >= self.results_at_failure + factor * _TRIAL_RESULTS
 
-    def update(self, peer: Peer, capacities: dict[str, int] | None, service: str, now: float) -> None:
-        """Refresh the peer snapshot and its offered capacity."""
-        if not self.is_silent:  # This is the old snapshot, so a silence counts from the update that finds it.
+    def measure_silence(self, now: float) -> float:
+        """Return the seconds since the check that found it silent; 0 if it is not."""
+        if not (self.is_silent and self.was_silent):
             self.alive_at = now
-        self.peer = peer
-        if capacities is None:
-            return
-        self.has_reported = True
-        offered = capacities.get(service)
-        if offered != self.offered:
-            self.offered = offered
-            self.capacity = offered or 1
-
-
-def free_slots(workers: Iterable[Worker]) -> int:
-    """Return how many more jobs these workers can take."""
-    return sum(max(0, worker.capacity - len(worker.running)) for worker in workers)
+        self.was_silent = self.is_silent
+        return now - self.alive_at

@@ -9,8 +9,9 @@
 A worker keeps the jobs that it has started as long as it is a peer. The failure detector keeps a silent peer with open
 calls while its machine answers, so a busy worker is never replaced.
 
-`Jobs._dispatch` moves jobs along this path. `JobSource` reads them, `JobQueue` chooses the next one, and `WorkerPool`
-says which workers may get one. `Jobs._handle_outcome` turns the end of an attempt into a result or another attempt.
+A `Scheduler` moves jobs along this path, as it does calls. `JobSource` reads them, `JobQueue` chooses the next one, and
+`WorkerPool` says which workers may get one. `Jobs._handle_outcome` turns the end of an attempt into a result or another
+attempt.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import AsyncIterable, Callable, Iterable
+from functools import cached_property, partial
 from math import inf
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
@@ -29,16 +31,17 @@ from covey.system.loops import check_loop, check_loop_to_close
 from covey.timers import EarliestTimer
 from covey.values import Value
 
-from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Withdrew
 from ..gate import Gate
 from ..streams import EventBus
 from ..trust_mode import Trust
 from ..values.codec import EncodingName, read_value
-from .client import Caller, NotStarted
+from .client import Caller
 from .job_queue import JobQueue
 from .job_source import JobSource
-from .job_state import PATIENCE, Attempt, Job, Worker, free_slots
+from .job_state import Attempt, Job, Worker
 from .messages import CANCELLED, MAX_TIMEOUT, WITHDRAWN, Answer
+from .open_call import PATIENCE, NotStarted, Returned
+from .scheduler import REVIEW_INTERVAL
 from .values import encode_content
 from .worker_pool import WorkerPool
 
@@ -54,10 +57,9 @@ else:
 
 _log = logging.getLogger(__name__)
 DEFAULT_ATTEMPTS: Final = 3
-_POLL_INTERVAL = 0.1
-"""Seconds between checks of workers that are silent, have refused a job, or have not sent their capacity."""
-_REVIEW_INTERVAL = 0.5
-"""Seconds between checks for jobs that do not start."""
+_SPARE_JOBS = 2
+"""Jobs that are read beyond the free slots. They detect the end of the source early, and keep the reservations open
+while a slow source replaces a job that has been sent."""
 _MAX_WITHDRAWALS = 100
 """How often a job may be cut off by an orderly stop without cost. The job itself may be causing them."""
 _LONG_SILENCE = 60.0
@@ -91,7 +93,7 @@ class Jobs(Generic[J, R]):
     def __init__(
         self,
         services: ServiceDispatcher,
-        hub: EventBus,  # The class is public, so its arguments keep their names.
+        hub: EventBus,
         service: str,
         jobs: Iterable[J] | AsyncIterable[J],
         *,
@@ -107,7 +109,6 @@ class Jobs(Generic[J, R]):
         self._gate = gate or Gate()
         """No job is sent before it opens."""
         self._caller: Caller = services.caller
-        self._bus = hub
         self._service = service
         self._max_attempts = attempts
         self._timeout = timeout
@@ -122,21 +123,25 @@ class Jobs(Generic[J, R]):
         self._queue = JobQueue(attempts)
         self._wanted = 0
         """Target length of the queue, so that all free slots can be filled."""
-        self._workers = WorkerPool(services, service, authority, is_searching, self._loop.time())
+        self._make_pool = partial(
+            WorkerPool, services, service, authority=authority, is_searching=is_searching
+        )
         self._open: set[Job] = set()
         """The jobs that have no result yet."""
         self._attempts: dict[Attempt, None] = {}
         self._results: deque[JobResult[J, R]] = deque()
 
-        self._soon: asyncio.Handle | None = None
         self._poll = EarliestTimer(self._schedule)
-        self._review_at = self._loop.time() + _REVIEW_INTERVAL
+        self._review_at = self._loop.time() + REVIEW_INTERVAL
         self._stalled_for = 0.0
         """Seconds for which jobs have waited for the workers while none of them was running."""
         self._is_started = False
-        self._is_paused = False
-        """Whether no jobs are sent, because more results are unread than the available workers have slots."""
         self._is_closed = False
+
+    @cached_property
+    def _pool(self) -> WorkerPool:
+        """Created when the jobs start, because the node refers to it from then on."""
+        return self._make_pool(self._queue, prepare=self._prepare, send=self._send)
 
     # -- for the application
 
@@ -172,7 +177,7 @@ class Jobs(Generic[J, R]):
             check_loop(self._loop)
             self._changed.clear()
             await self._changed.wait()
-        if self._is_paused:
+        if self._pool.is_paused:
             self._schedule()
         return self._results.popleft()
 
@@ -196,15 +201,10 @@ class Jobs(Generic[J, R]):
 
     def _start(self) -> None:
         self._is_started = True
-        self._bus.add_interceptor(self._handle_event)
-        self._caller.observers.append(self._schedule)
         self._source.start(f"jobs for {self._service}", self._schedule)
         self._schedule()
 
     def _close(self) -> None:
-        if self._is_started and not self._is_closed:
-            self._bus.remove_interceptor(self._handle_event)
-            self._caller.observers.remove(self._schedule)
         self._is_closed = True
         self._changed.set()
         self._stop_background()
@@ -215,66 +215,44 @@ class Jobs(Generic[J, R]):
     def _stop_background(self) -> None:
         self._poll.cancel()
         self._source.stop()
-        if self._soon is not None:
-            self._soon.cancel()
+        if self._is_started:
+            self._pool.scheduler.close()
         for attempt in self._attempts:
             if attempt.timer is not None:
                 attempt.timer.cancel()
 
     # -- from the source to a worker
 
-    def _handle_event(self, event: AnyEvent) -> bool:
-        if isinstance(event, Offered | Withdrew | Evasive | Recovered | Exited):
-            self._schedule()
-        return False
-
     def _schedule(self) -> None:
-        if self._soon is None and not self._is_closed:
-            self._soon = self._loop.call_soon(self._dispatch)
+        self._pool.scheduler.wake()
 
-    def _dispatch(self) -> None:
-        """Fill the free slots of all workers, unless the application is reading results too slowly."""
-        self._soon = None
+    def _prepare(self, now: float) -> None:
+        """Read jobs for the free slots of all workers, unless the application is reading results too slowly."""
         if self._caller.is_closed:
             self._stop_background()
             self._changed.set()
             return
 
-        now = self._loop.time()
-        has_new_worker = self._workers.update(now)
-        if has_new_worker:
+        pool = self._pool
+        if pool.has_new_worker:
+            pool.has_new_worker = False
             self._stalled_for = 0.0
-        for worker in self._workers:
-            if worker.is_silent:
-                self._handle_silence(worker, now - worker.alive_at)
-        self._workers.restrict_failing()
-        available = self._workers.available(now)
-
-        self._is_paused = len(self._results) > sum(worker.capacity for worker in available)
-        if not self._is_paused:
-            self._wanted = free_slots(available) + 1  # The extra job detects the end of the source early.
+        for worker in list(pool.workers):
+            self._handle_silence(worker, worker.measure_silence(now))
+        available = pool.available(now)
+        pool.is_paused = len(self._results) > sum(worker.capacity for worker in available)
+        if not pool.is_paused:
+            self._wanted = sum(worker.spare_capacity for worker in available) + _SPARE_JOBS
             self._source.read_ahead()
-            self._caller.sender.will_flush = True
-            try:
-                has_sent = True
-                while has_sent:
-                    has_sent = self._fill(available, now)
-            finally:
-                self._caller.sender.flush()
-            self._wanted = min(self._wanted, free_slots(available) + 1)
 
         if now >= self._review_at:
-            self._review_at = now + _REVIEW_INTERVAL
-            self._recall_waiting(available, now)
+            self._review_at = now + REVIEW_INTERVAL
+            self._replace_silent_attempts(now)
             self._measure_stall()
         start_limit = inf if self._timeout is None else max(_LONG_SILENCE, self._timeout)
         if self._stalled_for > start_limit:
             self._fail_waiting(now)
-
-        due = min(self._review_at, self._workers.warn_at)
-        if len(available) < len(self._workers):
-            due = min(due, now + _POLL_INTERVAL)
-        self._poll.set(due)
+        self._poll.set(self._review_at)
 
     def _needs_job(self) -> bool:
         return self._queue.supply < self._wanted
@@ -282,7 +260,7 @@ class Jobs(Generic[J, R]):
     def _add(self, request: J) -> None:
         """Queue a job, or report that it cannot be sent."""
         try:
-            job = Job(request, *encode_content(request, self._encoding))
+            job = Job(request, *encode_content(request, self._encoding), self._loop.time())
         except Exception as error:
             self._results.append(JobResult(request, error=error))
             self._changed.set()
@@ -291,25 +269,6 @@ class Jobs(Generic[J, R]):
         else:
             self._open.add(job)
             self._queue.add(job)
-
-    def _fill(self, workers: list[Worker], now: float) -> bool:
-        """Assign jobs round-robin, least loaded worker first; return whether any job was sent."""
-        queued = len(self._queue)
-        share = 1 if self._workers.is_ramping_up(now) else inf
-        by_load = sorted(workers, key=lambda worker: len(worker.running))
-        turns = deque((worker, worker.usable_slots(share)) for worker in by_load)
-        while turns:
-            worker, limit = turns.popleft()
-            if len(worker.running) >= limit:
-                continue
-            if not self._caller.can_send(worker.peer, self._service):
-                continue
-            job = self._queue.take(worker)
-            if job is None:
-                continue
-            self._send(job, worker, now)
-            turns.append((worker, limit))
-        return len(self._queue) < queued
 
     def _send(self, job: Job, worker: Worker, now: float) -> None:
         """Begin an attempt."""
@@ -320,17 +279,15 @@ class Jobs(Generic[J, R]):
             self._handle_outcome,
             job,
             worker,
-            now,
-            is_tracked,
             service=self._service,
-            peer=worker.peer,
             properties=self._properties,
+            patience=job.patience,
+            is_tracked=is_tracked,
         )
+        self._pool.scheduler.assign(attempt, worker, now)
         self._attempts[attempt] = None
-        worker.running.add(attempt)
-        worker.assigned_at = now
-        if worker.is_restricted:
-            worker.trials += 1
+        if self._wanted > _SPARE_JOBS:
+            self._wanted -= 1
         job.attempts.append(attempt)
 
         if self._timeout is None:
@@ -360,6 +317,9 @@ class Jobs(Generic[J, R]):
         job = attempt.job
         worker = attempt.worker
         self._schedule()
+        if attempt.code == CANCELLED and attempt.is_recalled and attempt.awaits_start:
+            outcome = Returned(None)  # This is how the oldest workers return a recalled job.
+        self._pool.scheduler.note_outcome(attempt, outcome)
         is_current = job in self._open and not attempt.is_replaced
         if is_current and isinstance(outcome, ProviderGone):
             self._handle_loss(attempt, outcome)
@@ -372,14 +332,14 @@ class Jobs(Generic[J, R]):
         elif attempt.is_replaced:
             return  # The attempt that replaced this one determines the result.
         elif isinstance(outcome, NotStarted):
-            self._handle_refusal(attempt)
+            job.patience = attempt.patience
+            self._queue.put_back(job)
         else:
             self._fail_at(worker, job, outcome)
 
     def _handle_answer(self, attempt: Attempt, answer: Answer) -> None:
         job = attempt.job
         worker = attempt.worker
-        worker.capacity = answer.capacity or 1
         if attempt.is_replaced:
             self._queue.discard(job)
         try:
@@ -388,25 +348,11 @@ class Jobs(Generic[J, R]):
             self._fail_at(worker, job, error)
             return
         self._finish(job, worker.name, value)
-        self._workers.note_success(worker)
-
-    def _handle_refusal(self, attempt: Attempt) -> None:
-        job = attempt.job
-        pause = _POLL_INTERVAL
-        if attempt.is_recalled:
-            pause = PATIENCE  # Its slot is free now, but a new job would only wait there too.
-            job.patience = 2 * job.patience
-        attempt.worker.paused_until = self._loop.time() + pause
-        self._queue.put_back(job)
+        self._pool.note_success(worker)
 
     def _handle_loss(self, attempt: Attempt, error: ProviderGone) -> None:
         job = attempt.job
         worker = attempt.worker
-        was_recalled = attempt.is_recalled and attempt.awaits_start
-        if attempt.code == CANCELLED and was_recalled:
-            self._release(attempt)  # This is how an older worker returns a recalled job.
-            self._handle_refusal(attempt)
-            return
         has_free_retry = self._max_attempts > 1 and job.withdrawals < _MAX_WITHDRAWALS
         if attempt.code == WITHDRAWN and has_free_retry:
             job.withdrawals += 1
@@ -441,12 +387,12 @@ class Jobs(Generic[J, R]):
     def _fail_at(self, worker: Worker, job: Job, error: Exception) -> None:
         """Report a failure for which the worker may be to blame."""
         self._finish(job, worker.name, error=error)
-        self._workers.note_failure(worker, self._loop.time())
+        self._pool.note_failure(worker, self._loop.time())
 
     def _finish(self, job: Job, worker: str, value: Any = None, error: Exception | None = None) -> None:
         """Report the result of a job that is not queued, and cancel its attempts."""
         self._open.remove(job)
-        self._workers.count_result()
+        self._pool.count_result()
         while job.attempts:
             self._cancel(job.attempts[-1])
         request: Any = job.request
@@ -464,7 +410,7 @@ class Jobs(Generic[J, R]):
         if attempt.timer is not None:
             attempt.timer.cancel()
             attempt.timer = None
-        attempt.worker.running.discard(attempt)
+        attempt.worker.running.pop(attempt, None)
         attempt.worker.stuck.discard(attempt)
 
     def _release(self, attempt: Attempt) -> None:
@@ -497,54 +443,35 @@ class Jobs(Generic[J, R]):
                 seconds,
             )
 
-    def _recall_waiting(self, available: list[Worker], now: float) -> None:
-        """Ask for the jobs back that may be waiting at one worker while another has had room."""
-        for worker in self._workers:
-            others = [other for other in available if other is not worker]
-            # Only a job that has waited while another worker had room is worth moving. A worker that is full now last
-            # had room when it was given a job.
-            if free_slots(others):
-                room_at = now
-            else:
-                room_at = max((other.assigned_at for other in others), default=-inf)
-            knows_recalls = self._caller.sender.accepts_bundles(worker.peer.uuid)
-            newest_first = sorted(worker.running, key=lambda attempt: attempt.number, reverse=True)
-            for attempt in newest_first:
-                if attempt.timer is not None:
-                    continue  # It has started.
-                if not knows_recalls and not attempt.is_tracked:
-                    continue  # It may have started, and an older worker takes a recall for a cancellation.
-                if attempt.sent_at + attempt.job.patience <= room_at:
-                    self._recall(attempt)
-
-    def _recall(self, attempt: Attempt) -> None:
-        """Ask for a job back. A silent worker cannot answer, so a job with a timeout and retries moves at once."""
-        if not attempt.is_recalled:
-            attempt.is_recalled = self._caller.recall(attempt)
-        if not attempt.worker.is_silent:
+    def _replace_silent_attempts(self, now: float) -> None:
+        """Move the unstarted jobs of silent workers, which cannot return them, if they have a timeout and retries."""
+        if self._max_attempts == 1:
             return
-        if attempt.is_replaced:
-            return  # Its job has moved already.
-        if attempt.is_tracked and self._max_attempts > 1:
-            # The attempt keeps its slot, because its handler may have started unnoticed.
-            attempt.is_replaced = True
-            self._queue.put_back(attempt.job)
-            self._schedule()
+        for worker in [worker for worker in self._pool.workers if worker.is_silent]:
+            room_at = self._pool.scheduler.room_elsewhere_at(worker, now)
+            for attempt in reversed(list(worker.running)):
+                is_overdue = attempt.awaits_start and attempt.sent_at + attempt.patience <= room_at
+                if is_overdue and not attempt.is_replaced:
+                    # The attempt keeps its slot, because its handler may have started unnoticed.
+                    attempt.is_replaced = True
+                    self._queue.put_back(attempt.job)
+                    self._caller.recall(attempt)
 
     def _measure_stall(self) -> None:
         """Update `_stalled_for`. A handler whose job already has a result does not count as running."""
         is_running = any(
             attempt.timer is not None and attempt.job in self._open for attempt in self._attempts
         )
-        if is_running or not self._workers:
+        if is_running or not self._pool.workers:
             self._stalled_for = 0.0
-        elif self._open and not self._is_paused:
-            self._stalled_for += _REVIEW_INTERVAL  # The clock would also count a stall of this process.
+        elif self._open and not self._pool.is_paused:
+            self._stalled_for += REVIEW_INTERVAL  # The clock would also count a stall of this process.
 
     def _fail_waiting(self, now: float) -> None:
         """Fail the jobs that no worker starts. A new job still gets a moment in a free slot."""
         reason = (
             f"no provider has started a job for {self._stalled_for:.0f} s; they are all occupied or silent"
+            f"{self._pool.scheduler.describe_limits()}"
         )
         waiting = [attempt.job for attempt in self._attempts if attempt.sent_at + PATIENCE <= now]
         for job in [*waiting, *self._queue]:

@@ -23,9 +23,10 @@ from ..streams import EventBus
 from ..topics.properties import encode_properties
 from ..trust_mode import Trust
 from ..values.codec import EncodingName, check_type, read_value
-from .client import NOT_ITSELF, ItemHandler
+from .client import NOT_ITSELF
 from .dispatcher import ServiceDispatcher
 from .messages import Answer
+from .open_call import ItemHandler
 from .server import Handler, Serving
 from .values import encode_content
 
@@ -88,8 +89,8 @@ class Services:
             check_type(kind)
         code, request = encode_content(data, encoding)
         encoded_properties = encode_properties(properties) if properties else b""
-        if peer is None and service in self._caller.providers.snapshots and self._list_gate.is_open:
-            # A snapshot shows that providers are known, so the call need not wait for discovery.
+        if peer is None and service in self._caller.providers and self._list_gate.is_open:
+            # A provider is known, so the call need not wait for discovery.
             return self._caller.call(
                 service, request, None, timeout, code, encoded_properties, self._wait_for
             )

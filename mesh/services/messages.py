@@ -16,6 +16,7 @@
                 clock   10   reading(8) flags(1)
                 piece   11   id(8) flags(1) serial(8) offset(4), and in the last one frame 2 of its message
                 ack     12   serial(8)
+              and only in bundles: reserve 13, grant 14, release 15, waiting 16
     frame 3   call, answer, items and piece: the data; failure: the whole reason if frame 2 has only its start
 
 Numbers are in network byte order; the timeout is in milliseconds, 0 for none. Encodings are those of topics. Older
@@ -26,7 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from struct import Struct
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias, get_args
 
 import msgspec
 
@@ -56,6 +57,10 @@ LEAVING: Final = 8
 """Failure: the provider is about to leave. This is the last call that it has seen; later ones will not run."""
 EXPIRED: Final = 9
 """Failure: the deadline of the call had passed. The handler did not run."""
+NO_SLOT: Final = 10
+"""Failure: a movable call would have had to wait. The handler did not run."""
+MAX_WAITING: Final = 1000
+"""Maximum number of calls that wait for one provider of a service; more are refused as busy."""
 MAX_BUNDLED: Final = 256
 """Maximum number of messages in a bundle."""
 MAX_ITEMS: Final = 1024
@@ -67,13 +72,17 @@ ITEM_OVERHEAD: Final = 512
 
 _OFFERS, _CALL, _ANSWER, _FAILURE, _FORGET, _STARTED, _BUNDLE = range(1, 8)
 _ITEMS, _CREDIT, _CLOCK, _PIECE, _ACK = range(8, 13)
+_RESERVE, _GRANT, _RELEASE, _WAITING = range(13, 17)
 # Each kind of message has its own flags.
 _HAS_CAPACITIES = 0x01  # OFFERS
 _ACCEPTS_BUNDLES = 0x02  # OFFERS
 _HAS_CLOCK = 0x04  # OFFERS
 _HAS_DETAILS = 0x10  # OFFERS
+_TAKES_RESERVATIONS = 0x20  # OFFERS
 _TRACKED = 0x01  # CALL
 _STREAM = 0x02  # CALL
+_WANTS_NOTICE = 0x04  # CALL
+_MOVABLE = 0x08  # CALL
 _RECALL = 0x01  # FORGET
 _REPLY = 0x01  # PIECE
 _JUMPED = 0x01  # CLOCK
@@ -102,6 +111,9 @@ _BUNDLE_HEAD = bytes((_BUNDLE,))
 # Limits that a bundle's decoder checks; the other format has them by the size of its fields.
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 _Byte: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=255)]
+_Name: TypeAlias = Annotated[str, msgspec.Meta(max_length=_MAX_TEXT)]
+_Slots: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=MAX_CAPACITY)]
+_Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=MAX_TIMEOUT)]
 
 
 class Offers(Value):
@@ -116,6 +128,8 @@ class Offers(Value):
     """Whether the sender accepts bundles and recalls."""
     clock: float | None = None
     """A reading of the sender's clock, as in `Clock`. A provider that sends one accepts pieces."""
+    takes_reservations: bool = False
+    """Whether the sender answers `Reserve`, and returns movable calls."""
 
 
 class _Bundled(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -127,8 +141,8 @@ class Request(_Bundled, frozen=True, tag=_CALL):
 
     number: _Number
     """The call's id, which its sender increments for each call."""
-    service: Annotated[str, msgspec.Meta(max_length=_MAX_TEXT)]
-    timeout: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIMEOUT)]
+    service: _Name
+    timeout: _Seconds
     """How long the caller waits, in seconds; 0 for no limit."""
     data: bytes
     encoding: _Byte | None = 0
@@ -139,10 +153,14 @@ class Request(_Bundled, frozen=True, tag=_CALL):
     """The latest start, or arrival of a tracked call, on the provider's clock. A caller with one accepts pieces."""
     is_stream: bool = False
     """Whether the caller accepts items."""
-    time_limit: Annotated[float, msgspec.Meta(ge=0, le=MAX_TIMEOUT)] = 0
+    time_limit: _Seconds = 0
     """How long the caller of a tracked call waits after its start, in seconds."""
     properties: Annotated[bytes, msgspec.Meta(max_length=_MAX_PROPERTIES)] = b""
     """Encoded like those of topics."""
+    wants_notice: bool = False
+    """Whether the caller accepts `Waiting`."""
+    is_movable: bool = False
+    """Whether the provider returns the call if it has no slot, because another provider may have one."""
 
 
 class Answer(_Bundled, frozen=True, tag=_ANSWER):
@@ -151,8 +169,8 @@ class Answer(_Bundled, frozen=True, tag=_ANSWER):
     number: _Number
     data: bytes
     encoding: _Byte = 0
-    capacity: Annotated[int, msgspec.Meta(ge=0, le=MAX_CAPACITY)] = 1
-    """How many calls the provider wants at once."""
+    capacity: _Slots = 1
+    """How many calls the provider wants at once. For a movable call, 0 says that further ones need a reservation."""
 
 
 class Failure(Value):
@@ -174,9 +192,42 @@ class Forget(_Bundled, frozen=True, tag=_FORGET):
 
 
 class Started(_Bundled, frozen=True, tag=_STARTED):
-    """The handler of a tracked call starts now."""
+    """The handler of a call starts now. It is tracked, or was reported as waiting."""
 
     number: _Number
+
+
+class Waiting(_Bundled, frozen=True, tag=_WAITING):
+    """A call waits for a slot. `Started` follows if it gets one."""
+
+    number: _Number
+
+
+class Reserve(_Bundled, frozen=True, tag=_RESERVE):
+    """The caller has calls that wait for slots. One `Grant` with slots ends the reservation."""
+
+    number: _Number
+    """Its id, which has nothing to do with those of calls."""
+    service: _Name
+    slots: Annotated[int, msgspec.Meta(ge=1, le=MAX_CAPACITY)]
+    waited: _Seconds
+    """How long the oldest of the calls has waited."""
+
+
+class Grant(_Bundled, frozen=True, tag=_GRANT):
+    """The provider holds slots for a reservation; with 0 slots, the reservation waits."""
+
+    number: _Number
+    service: _Name
+    slots: _Slots
+
+
+class Release(_Bundled, frozen=True, tag=_RELEASE):
+    """The caller ends a reservation, unless the number is 0, and returns slots that it was granted."""
+
+    number: _Number
+    service: _Name
+    slots: _Slots
 
 
 class Items(Value):
@@ -222,10 +273,10 @@ class Ack(Value):
     serial: int
 
 
-ServiceMessage: TypeAlias = (
-    "Offers | Request | Answer | Failure | Forget | Started | Items | Credit | Clock | Piece | Ack"
-)
-BUNDLED_TYPES: Final = frozenset((Request, Answer, Forget, Started))
+_OnlyBundled: TypeAlias = Waiting | Reserve | Grant | Release
+_Bundleable: TypeAlias = Request | Answer | Forget | Started | _OnlyBundled
+ServiceMessage: TypeAlias = Offers | Failure | Items | Credit | Clock | Piece | Ack | _Bundleable
+BUNDLED_TYPES: Final = frozenset(get_args(_Bundleable))
 
 
 def _as_builtin(value: Any) -> str | float:
@@ -235,7 +286,7 @@ def _as_builtin(value: Any) -> str | float:
 
 _encode_array = msgspec.msgpack.Encoder(enc_hook=_as_builtin).encode
 _decode_bundle = msgspec.msgpack.Decoder(
-    Annotated[list[Request | Answer | Forget | Started], msgspec.Meta(max_length=MAX_BUNDLED)]
+    Annotated[list[_Bundleable], msgspec.Meta(max_length=MAX_BUNDLED)]
 ).decode
 _decode_items = msgspec.msgpack.Decoder(Annotated[list[bytes], msgspec.Meta(max_length=MAX_ITEMS)]).decode
 
@@ -300,11 +351,15 @@ def encode(message: ServiceMessage) -> list[bytes]:
             return [SERVICE_PREFIX, head + message.head, message.data]
         case Ack(serial=serial):
             return [SERVICE_PREFIX, _KIND_AND_ID.pack(_ACK, serial)]
+        case Waiting() | Reserve() | Grant() | Release():
+            return encode_bundle([message])
 
 
 def _encode_offers(offers: Offers) -> bytes:
     head = _KIND_AND_COUNT.pack(_OFFERS, len(offers.services)) + b"".join(map(_name, offers.services))
     flags = _ACCEPTS_BUNDLES if offers.accepts_bundles else 0
+    if offers.takes_reservations:
+        flags |= _TAKES_RESERVATIONS
     fields = b""
     if offers.capacities:
         flags |= _HAS_CAPACITIES
@@ -330,6 +385,10 @@ def _encode_request(request: Request) -> bytes:
         flags |= _TRACKED
     if request.is_stream:
         flags |= _STREAM
+    if request.wants_notice:
+        flags |= _WANTS_NOTICE
+    if request.is_movable:
+        flags |= _MOVABLE
     if request.deadline is None:
         return head + bytes((flags,)) if flags else head
     time_limit = _milliseconds(request.time_limit)
@@ -395,7 +454,8 @@ def _decode_offers(head: Fields) -> Offers:
     capacities = tuple([head.number(2) for _ in services]) if flags & _HAS_CAPACITIES else ()
     details = head.text(2, MAX_DETAILS) if flags & _HAS_DETAILS else ""
     clock = _time(head) if flags & _HAS_CLOCK else None
-    return Offers(services, capacities, details, bool(flags & _ACCEPTS_BUNDLES), clock)
+    accepts_bundles = bool(flags & _ACCEPTS_BUNDLES)
+    return Offers(services, capacities, details, accepts_bundles, clock, bool(flags & _TAKES_RESERVATIONS))
 
 
 def _decode_request(number: int, head: Fields, data: bytes) -> Request:
@@ -411,7 +471,18 @@ def _decode_request(number: int, head: Fields, data: bytes) -> Request:
     properties = head.take(head.number(2))
     is_stream = bool(flags & _STREAM)
     return Request(
-        number, service, timeout, data, encoding, is_tracked, deadline, is_stream, time_limit, properties
+        number,
+        service,
+        timeout,
+        data,
+        encoding,
+        is_tracked,
+        deadline,
+        is_stream,
+        time_limit,
+        properties,
+        wants_notice=bool(flags & _WANTS_NOTICE),
+        is_movable=bool(flags & _MOVABLE),
     )
 
 

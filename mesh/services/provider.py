@@ -26,6 +26,7 @@ from covey.system.clock import boot_time
 
 from ..peer import Peer
 from ..topics.host import ServiceCounters
+from .admission import Admission
 from .call import CallState
 from .messages import (
     BUSY,
@@ -35,6 +36,8 @@ from .messages import (
     FAILED,
     LEAVING,
     MAX_SERVICES,
+    MAX_WAITING,
+    NO_SLOT,
     NOT_PERMITTED,
     UNKNOWN,
     WITHDRAWN,
@@ -43,9 +46,13 @@ from .messages import (
     Credit,
     Failure,
     Forget,
+    Grant,
     Offers,
+    Release,
     Request,
+    Reserve,
     Started,
+    Waiting,
 )
 from .pieces import reply_lane
 from .runner import Execution, Outcome
@@ -55,6 +62,8 @@ from .stream_writer import StreamWriter
 
 _log = logging.getLogger(__name__)
 _MAX_LOST_CALLERS = 1024
+_MAX_WAITING_SIZE = 1 << 30
+"""Bytes of requests that may wait for all services of a node together; more are refused as busy."""
 _MAX_LINGER = 2.0
 """Seconds that a leaving node waits for its callers to confirm its last messages."""
 _CLOCK_INTERVAL = 5.0
@@ -63,18 +72,24 @@ _CLOCK_TOLERANCE = 0.01
 """A deadline that is later than its timeout by more seconds than this shows that a clock has stopped or jumped."""
 _COSTLY_TIME = 0.0002
 """While handlers take this many seconds, each answer is sent before the next handler runs, which may crash."""
+_NO_SLOT = "it has no free slot"
 
 
 class _Client:
-    """A peer that has called: its open calls by number, and the highest number so far."""
+    """A peer that has called: its open calls by number, and the highest number so far.
 
-    __slots__ = ("calls", "clock_sent_at", "last_number", "uuid", "was_costly")
+    Attributes:
+        evicted_after: when it had last been heard as one of its streams lost its slot.
+    """
+
+    __slots__ = ("calls", "clock_sent_at", "evicted_after", "last_number", "uuid", "was_costly")
 
     def __init__(self, uuid: UUID) -> None:
         self.uuid = uuid
         self.calls: dict[int, _Incoming] = {}
         self.last_number = 0
         self.clock_sent_at = -inf
+        self.evicted_after = -inf
         self.was_costly = True
 
 
@@ -99,6 +114,23 @@ class _Incoming(Execution):
 
     def finish(self, outcome: Outcome) -> None:
         self.provider.reply(self, outcome)
+
+    def handle_delay(self) -> None:
+        if self.request.is_movable:
+            runner = self.serving._runner
+            # Calls that are still running may be far longer than those that have ended.
+            runner.peak_duration = max(runner.peak_duration, time.monotonic() - self.arrived_at)
+            self.provider.abort(self, NO_SLOT, _NO_SLOT)
+        elif self.request.wants_notice:
+            self.is_tracked = True
+            self.provider.sender.send(self.client.uuid, Waiting(self.request.number))
+
+    def has_silent_reader(self) -> bool:
+        return self.provider.sender.has_stalled(self.client.uuid)
+
+    def evict(self) -> None:
+        self.client.evicted_after = self.provider.sender.heard_at(self.client.uuid)
+        self.provider.abort(self, CANCELLED, "its reader was silent while another call waited for the slot")
 
 
 class Provider:
@@ -139,6 +171,8 @@ class Provider:
         self._services: dict[str, Serving] = {}
         self._draining: dict[Serving, float] = {}
         """Withdrawn services that have running calls, with the loop time at which those are cancelled."""
+        self._admissions: dict[Serving, Admission] = {}
+        """Of the offered services that have needed one."""
         self._clients: dict[int, _Client] = {}
         """By `UUID.int`, which is much faster to hash."""
         self._lost_callers: BoundedTable[UUID, int] = BoundedTable(_MAX_LOST_CALLERS)
@@ -153,7 +187,9 @@ class Provider:
         """The message that lists the current services."""
         names = tuple(sorted(self._services))
         capacities = tuple(self._services[name].capacity() for name in names)
-        return Offers(names, capacities, self.details, accepts_bundles=True, clock=boot_time())
+        return Offers(
+            names, capacities, self.details, accepts_bundles=True, clock=boot_time(), takes_reservations=True
+        )
 
     @property
     def names(self) -> frozenset[str]:
@@ -198,7 +234,9 @@ class Provider:
         self._authorize(name)
         self._services[name] = self._services.pop(serving.name)
         serving.name = name
+        self._close_admission(serving)
         self._changed()
+        serving._runner.fill_slots()
 
     # -- draining
 
@@ -209,12 +247,13 @@ class Provider:
             return
         for serving in offered:
             del self._services[serving.name]
+            self._close_admission(serving)
             if _was_called(serving):
                 self._drain_ends_at = max(self._drain_ends_at, self._loop.time() + serving.drain)
         self._changed()
         for call in self._calls_of(offered):
             if call.started_at is None:
-                self._abort(call, UNKNOWN, "it was withdrawn before the call started")
+                self.abort(call, UNKNOWN, "it was withdrawn before the call started")
             else:
                 self._draining[call.serving] = self._loop.time() + call.serving.drain
 
@@ -292,7 +331,7 @@ class Provider:
         """Cancel the calls of some services. After an exception, one of the calls may be to blame."""
         code = CANCELLED if isinstance(error, Exception) else WITHDRAWN
         for call in self._calls_of(servings):
-            self._abort(call, code, "it was withdrawn")
+            self.abort(call, code, "it was withdrawn")
         for serving in servings:
             self._draining.pop(serving, None)
 
@@ -307,7 +346,7 @@ class Provider:
         """Stop the calls that a peer may no longer make."""
         for call in self._calls_from(peer.uuid):
             if not self._permits(peer, Request, call.serving.name):
-                self._abort(call, NOT_PERMITTED, "its provider no longer permits the call")
+                self.abort(call, NOT_PERMITTED, "its provider no longer permits the call")
 
     async def close(self) -> None:
         """Stop every call."""
@@ -316,7 +355,46 @@ class Provider:
         self._services.clear()
         self._draining.clear()
         for serving in servings:
+            self._close_admission(serving)
+        for serving in servings:
             await serving._runner.close()
+
+    # -- reservations
+
+    def _admission(self, serving: Serving) -> Admission:
+        admission = self._admissions.get(serving)
+        if admission is None:
+            admission = Admission(serving._runner, self.sender)
+            self._admissions[serving] = admission
+        return admission
+
+    def _close_admission(self, serving: Serving) -> None:
+        admission = self._admissions.pop(serving, None)
+        if admission is not None:
+            admission.close()
+
+    def handle_reserve(self, peer: Peer, message: Reserve) -> None:
+        """Grant slots now or later."""
+        if peer.uuid.int not in self._clients:
+            self._add_client(peer.uuid, accepts_pieces=True)
+        serving = self._offered(message.service)
+        if serving is None:  # Offers without that service are on their way.
+            self.sender.send(peer.uuid, Grant(message.number, message.service, 0))
+        elif self._permits(peer, Request, message.service) and len(self._admission(serving)) < MAX_WAITING:
+            self._admission(serving).reserve(peer.uuid, message)
+        else:  # Nothing is held. The call is refused when it arrives, so its caller learns why.
+            self.sender.send(peer.uuid, Grant(message.number, message.service, message.slots))
+
+    def handle_release(self, uuid: UUID, message: Release) -> None:
+        """End a reservation, or free slots that were granted."""
+        serving = self._services.get(message.service)
+        if serving in self._admissions:
+            self._admissions[serving].release(uuid, message)
+
+    def note_progress(self, uuid: UUID) -> None:
+        """Handle the arrival of a part of a large request."""
+        for admission in self._admissions.values():
+            admission.note_progress(uuid)
 
     # -- calls
 
@@ -326,32 +404,24 @@ class Provider:
         number = request.number
         client = self._clients.get(uuid.int)
         if client is None:
-            client = _Client(uuid)
-            self._clients[uuid.int] = client
-            if request.deadline is not None:  # Pieces have no flag of their own; see `Request.deadline`.
-                self.sender.use_pieces(uuid)
+            # Pieces have no flag of their own; see `Request.deadline`.
+            client = self._add_client(uuid, accepts_pieces=request.deadline is not None)
         if number > client.last_number:  # A large request may arrive after later ones.
             client.last_number = number
-        serving = self._services.get(request.service)
-        backlog = self.sender.backlog(uuid) if self.sender.congested else 0
-
         if not self._permits(peer, Request, request.service):
             reason = "its provider does not permit the call"
-            self._refuse(serving, uuid, Failure(number, NOT_PERMITTED, reason))
+            self._refuse(self._services.get(request.service), uuid, Failure(number, NOT_PERMITTED, reason))
             return
-        if serving is None or self._is_leaving:
-            if serving is not None:  # `leave` has withdrawn only the services that had been called.
-                self.withdraw(serving)
+        serving = self._offered(request.service)
+        if serving is None:
             self._refuse(None, uuid, Failure(number, UNKNOWN, "no such service"))
             return
-        # Unsent answers take up room too, or a caller that does not read could pile them up.
-        if serving._room() <= backlog or number in client.calls:
-            self._refuse(serving, uuid, Failure(number, BUSY, "too many calls are waiting for it"))
-            return
-        # The deadline of a tracked call limits only its arrival. The runner checks those of other calls.
-        if request.is_tracked and request.deadline is not None and request.deadline <= boot_time():
-            self._send_clock(client)
-            self._refuse(serving, uuid, Failure(number, EXPIRED, "it arrived too late"))
+        runner = serving._runner
+        has_slot = request.is_movable and self._admission(serving).claim(uuid)
+        refusal = self._refusal(serving, client, request, has_slot=has_slot)
+        if refusal is not None:
+            self._refuse(serving, uuid, refusal)
+            runner.fill_slots()
             return
 
         state = self._state_of(client, request)
@@ -369,7 +439,51 @@ class Provider:
         if request.is_stream:
             incoming.writer = StreamWriter(number, request.service, partial(self.sender.send, uuid))
         client.calls[number] = incoming
-        serving._runner.submit(incoming, request.timeout)
+        runner.submit(incoming, request.timeout, is_first=has_slot)
+        if runner.waiting and incoming in runner.waiting:
+            self._admission(serving).watch(incoming, uuid, request.timeout)
+
+    def _add_client(self, uuid: UUID, *, accepts_pieces: bool) -> _Client:
+        client = _Client(uuid)
+        self._clients[uuid.int] = client
+        if accepts_pieces:
+            self.sender.use_pieces(uuid)
+        return client
+
+    def _offered(self, name: str) -> Serving | None:
+        """Return the service that takes calls under a name."""
+        serving = self._services.get(name)
+        if serving is not None and self._is_leaving:
+            self.withdraw(serving)  # `leave` has withdrawn only the services that had been called.
+            return None
+        return serving
+
+    def _refusal(
+        self, serving: Serving, client: _Client, request: Request, *, has_slot: bool
+    ) -> Failure | None:
+        """Return why a permitted call can neither start nor wait; None if it can."""
+        number = request.number
+        runner = serving._runner
+        # Unsent answers take up room too, or a caller that does not read could pile them up.
+        backlog = self.sender.backlog(client.uuid) if self.sender.congested else 0
+        if serving._room() <= backlog or number in client.calls:
+            return Failure(number, BUSY, "too many calls are waiting for it")
+        if request.is_movable and not has_slot:
+            admission = self._admission(serving)
+            if len(admission) >= MAX_WAITING:
+                return Failure(number, BUSY, "too many calls are waiting for it")
+            if not admission.admits(client.uuid):
+                return Failure(number, NO_SLOT, _NO_SLOT)
+        must_wait = runner.waiting or len(runner.running) + runner.held >= runner.slots
+        if must_wait and not has_slot:
+            waiting_size = sum(other._runner.waiting_size for other in self._services.values())
+            if waiting_size + len(request.data) > _MAX_WAITING_SIZE:
+                return Failure(number, BUSY, "too many calls are waiting for it: they would exceed 1 GiB")
+        # The deadline of a tracked call limits only its arrival. The runner checks those of other calls.
+        if request.is_tracked and request.deadline is not None and request.deadline <= boot_time():
+            self._send_clock(client)
+            return Failure(number, EXPIRED, "it arrived too late")
+        return None
 
     def _state_of(self, client: _Client, request: Request) -> CallState:
         """Return the times of a call that arrives now, and keep its caller informed of this node's clock."""
@@ -404,7 +518,8 @@ class Provider:
         call = None if client is None else client.calls.get(message.number)
         if message.is_recall:
             if call is not None and call in call.serving._runner.waiting:
-                self._abort(call, BUSY, "it was recalled")
+                code = NO_SLOT if call.request.wants_notice else BUSY
+                self.abort(call, code, "it was recalled")
             return
         was_sending = self.sender.discard(uuid, reply_lane(message.number))
         if call is not None:
@@ -425,7 +540,13 @@ class Provider:
         if isinstance(outcome, tuple):
             encoding, data = outcome
             # A tracked call queued behind a hung handler would never start, and so never time out.
-            capacity = serving._runner.capacity(allow_queue=not request.is_tracked)
+            allow_queue = not request.is_tracked
+            if not request.is_movable:
+                capacity = serving._runner.capacity(allow_queue=allow_queue)
+            elif serving in self._admissions:
+                capacity = self._admissions[serving].invitation(client.uuid, allow_queue=allow_queue)
+            else:
+                capacity = 0
             now = time.monotonic()
             self.answered += 1
             serving.answered += 1
@@ -448,14 +569,14 @@ class Provider:
 
         self.failed += 1
         serving.failed += 1
-        is_awaited = call.is_tracked or not call.is_stopped
+        is_awaited = request.is_tracked or not call.is_stopped
         if outcome is not None:
             failure = Failure(request.number, FAILED, outcome.reason, outcome.handler_code)
             self.sender.send(client.uuid, failure)
         elif is_awaited:
             self.sender.send(client.uuid, Failure(request.number, CANCELLED, "it was cancelled"))
 
-    def _abort(self, call: _Incoming, code: int, reason: str) -> None:
+    def abort(self, call: _Incoming, code: int, reason: str) -> None:
         """Fail a call at once, and stop its handler."""
         if call.is_reported:
             return
@@ -475,9 +596,10 @@ class Provider:
             self._refuse(serving, call.client.uuid, failure)
 
     def _refuse(self, serving: Serving | None, uuid: UUID, failure: Failure) -> None:
-        self.refused += 1
-        if serving is not None:
-            serving.refused += 1
+        if failure.code != NO_SLOT:  # Such a call has only moved, which is no error.
+            self.refused += 1
+            if serving is not None:
+                serving.refused += 1
         self.sender.send(uuid, failure)
 
     def _calls(self) -> Iterator[_Incoming]:
@@ -500,13 +622,22 @@ class Provider:
     # -- callers
 
     def is_serving(self, uuid: UUID) -> bool:
-        """Whether a call from a peer is running or waiting."""
-        return uuid.int in self._clients and bool(self._clients[uuid.int].calls)
+        """Whether a call from a peer is running, or waiting at either node."""
+        client = self._clients.get(uuid.int)
+        if client is None:
+            return False
+        if self.sender.heard_at(uuid) <= client.evicted_after:
+            return True  # It may only be computing, and has yet to learn that its stream has ended.
+        return bool(client.calls) or any(admission.involves(uuid) for admission in self._admissions.values())
 
     def exited(self, uuid: UUID) -> None:
         """Cancel the calls of a peer that exited."""
+        for admission in self._admissions.values():
+            admission.drop_reservations(uuid)
         for call in self._calls_from(uuid):
             call.serving._runner.stop(call)
+        for serving in list(self._admissions):
+            serving._runner.fill_slots()
         client = self._clients.pop(uuid.int, None)
         if client is not None:
             self._lost_callers[uuid] = client.last_number

@@ -29,27 +29,35 @@ from typing import Any, TypeAlias
 import msgspec
 
 from covey.errors import InvalidValue, ServiceError
+from covey.escaping import escape_traceback
 from covey.system.clock import boot_time
 from covey.system.loops import application_loop
 from covey.system.threads import ThreadCache
 
 from ..values.codec import encode_early
 from ..values.deferred import Encoded
-from .call import Call, CallState
+from .call import Call, CallState, InvalidRequest
 from .deadlines import Deadlines
 from .messages import BUSY, EXPIRED, FAILED, MAX_CAPACITY, NOT_PERMITTED, Failure
 from .stream_writer import LoopItems, NoThread, StreamWriter, ThreadItems
 from .values import encode_answer
 
 _log = logging.getLogger(__name__)
+_log.addFilter(escape_traceback)
 _FAST_HANDLER_TIME = 0.002
 """A plain handler that takes fewer seconds than this runs several times without yielding to the event loop."""
 _SHORT_CALL_TIME = 0.01
 """For calls that take fewer seconds than this, a round trip between two calls would dominate the throughput."""
-_MAX_PREFETCH = 15
+MAX_PREFETCH = 15
 """Maximum number of short calls by which the capacity exceeds the calls that can run at once."""
 _CALLS_PER_PREFETCH = 8
 """Prefetching grows slowly, so that a few short jobs do not attract all the long ones that follow."""
+_FIRST_PEAK = 0.25
+"""Seconds that the calls of a new service are assumed to take, so that a few short ones prove nothing."""
+_PEAK_DECAY = 0.95
+"""What each shorter call leaves of the peak duration. One of 2 s counts as long for the next hundred calls."""
+_MIN_PEAK = 1e-5
+"""Seconds that any call takes, even if the clock is too coarse to show it."""
 _MAX_BLOCKING_TIME = 0.5
 """Seconds for which a handler may block the event loop without a warning."""
 _PLAIN_TYPES = frozenset((bytes, str, dict, list, tuple, int, float, bool, type(None), Encoded, Failure))
@@ -84,6 +92,8 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
         work: the task that awaits what the handler has returned, and that object; None without such a task.
         writer: takes the items if the handler yields; None if the caller expects one answer.
         is_streaming: whether the handler yields.
+        waiting_since: the loop time that orders it among reservations; minus infinity puts it before all.
+        overdue_at: the loop time at which `handle_delay` is due if it still waits.
     """
 
     call: Call
@@ -94,6 +104,8 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
     is_stopped: bool = False
     has_deadline: bool = False
     is_streaming: bool = False
+    waiting_since: float = -inf
+    overdue_at: float = inf
     work: tuple[asyncio.Task[None], Awaitable[object]] | None = None
     writer: StreamWriter | None = None
 
@@ -105,6 +117,16 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
         """Called once, when the handler has ended or will not run."""
         raise NotImplementedError
 
+    def handle_delay(self) -> None:
+        """Called once, when it has waited for a slot for more than a few round trips."""
+
+    def has_silent_reader(self) -> bool:
+        """Whether its caller has been silent for the time after which a suspended peer exits."""
+        return False
+
+    def evict(self) -> None:
+        """Fail a stream with a silent reader, because another call waits for its slot."""
+
 
 class Runner:
     """Runs a handler.
@@ -115,6 +137,11 @@ class Runner:
 
     Attributes:
         context: each call runs in a copy of it.
+        slots: how many calls can run at once: `limit`, or 1 if the handler does all its work in the event loop.
+        held: the slots that are kept for calls on their way.
+        waiting_size: the bytes of the waiting requests.
+        peak_duration: the seconds of the longest recent call.
+        on_vacancy: called when a slot may be free, before a waiting call gets it.
     """
 
     def __init__(
@@ -138,6 +165,11 @@ class Runner:
         """Whether calling the handler runs none of its code yet."""
         self._is_concurrent = thread or self._is_lazy
         """False while the handler is assumed to do all its work in the event loop, one call at a time."""
+        self.slots = limit if self._is_concurrent else 1
+        self.held = 0
+        self.waiting_size = 0
+        self.peak_duration = _FIRST_PEAK
+        self.on_vacancy: Callable[[], None] | None = None
         self._is_fast = False
         """Whether the handler's last call in the event loop returned within `_FAST_HANDLER_TIME`."""
         self._has_warned = False
@@ -154,21 +186,43 @@ class Runner:
 
     def capacity(self, *, allow_queue: bool) -> int:
         """Implement `Serving.capacity`."""
-        capacity = self.limit if self._is_concurrent else 1
+        capacity = self.slots
         if allow_queue:
             capacity += self._short_calls // _CALLS_PER_PREFETCH
         return capacity if capacity < MAX_CAPACITY else MAX_CAPACITY
 
-    def submit(self, execution: Execution, timeout: float) -> None:
-        """Run a call when it has its turn, and stop it after `timeout` seconds unless that is 0."""
+    @property
+    def may_block(self) -> bool:
+        """Whether the next call is likely to occupy the event loop for long."""
+        return not (self._is_concurrent or self._is_fast)
+
+    def set_limit(self, limit: int) -> None:
+        """Change the limit. Calls that run beyond a lower one continue."""
+        self.limit = limit
+        if self._is_concurrent:
+            self.slots = limit
+            self._capacity_changed()
+            self.fill_slots()
+
+    def submit(self, execution: Execution, timeout: float, *, is_first: bool = False) -> None:
+        """Run a call when a slot is free, and stop it after `timeout` seconds unless that is 0.
+
+        Args:
+            is_first: whether it passes the waiting calls, because it has waited as a reservation.
+        """
         execution.call.__dict__["_state"] = execution.state
-        can_start = len(self.running) < self.limit and not self._is_yielding
-        if can_start and not self.waiting:
+        can_start = len(self.running) + self.held < self.slots and not self._is_yielding
+        if can_start and (is_first or not self.waiting):
             self._start(execution)
         elif boot_time() >= execution.state.deadline:
             execution.finish(_EXPIRED)
         else:
             self.waiting[execution] = None
+            self.waiting_size += len(execution.call.data)
+            if is_first:
+                self.waiting.move_to_end(execution, last=False)
+            else:
+                execution.waiting_since = self._loop.time()
 
         if not timeout:
             return
@@ -233,20 +287,27 @@ class Runner:
 
     # -- starting
 
+    def fill_slots(self) -> None:
+        """Give the free slots to those who wait for them."""
+        if self.on_vacancy is not None:
+            self.on_vacancy()
+        self._start_waiting()
+
     def _start_waiting(self) -> None:
         if self._is_starting:  # Calls that end at once would otherwise nest.
             return
         self._is_starting = True
         try:
-            while self.waiting and len(self.running) < self.limit and not self._is_yielding:
-                self._start(self.waiting.popitem(last=False)[0])
+            while self.waiting and len(self.running) + self.held < self.slots and not self._is_yielding:
+                execution, _ = self.waiting.popitem(last=False)
+                self.waiting_size -= len(execution.call.data)
+                self._start(execution)
         finally:
             self._is_starting = False
 
     def _start(self, execution: Execution) -> None:
         self.running[execution] = None
-        may_block = not (self._is_concurrent or self._is_fast)
-        if not may_block and not execution.is_tracked:
+        if not self.may_block and not execution.is_tracked:
             self._invoke(execution)
             return
         self._is_yielding = True
@@ -306,7 +367,7 @@ class Runner:
             execution.work = task, answer
             if not self._is_concurrent:
                 self._is_concurrent = True
-                self._capacity_changed()
+                self.set_limit(self.limit)
 
     async def _await(self, execution: Execution, answer: Any) -> None:
         """Await what a handler has returned, and send its items if it is an iterator."""
@@ -432,16 +493,24 @@ class Runner:
             del self.running[execution]
         elif execution in self.waiting:
             del self.waiting[execution]
+            self.waiting_size -= len(execution.call.data)
         else:
             return  # It has ended before.
         if execution.has_deadline:
             self._deadlines.discard(execution)
         if execution.started_at is not None:
-            if time.monotonic() - execution.started_at >= _SHORT_CALL_TIME:
+            duration = time.monotonic() - execution.started_at
+            if duration > self.peak_duration * _PEAK_DECAY:
+                self.peak_duration = duration
+            elif self.peak_duration > _MIN_PEAK:
+                self.peak_duration *= _PEAK_DECAY
+            if duration >= _SHORT_CALL_TIME:
                 self._short_calls = 0
-            elif self._short_calls < _MAX_PREFETCH * _CALLS_PER_PREFETCH:
+            elif self._short_calls < MAX_PREFETCH * _CALLS_PER_PREFETCH:
                 self._short_calls += 1
         execution.work = None
+        if self.on_vacancy is not None:
+            self.on_vacancy()  # A grant that comes first shares the bundle of the answer.
         execution.finish(outcome)
         if self._drained:
             self._report_drained(execution)
@@ -512,6 +581,8 @@ def _failure(call: Call, error: BaseException) -> Failure:
     with suppress(Exception):  # A subclass may lack these attributes, or fail to convert them.
         if isinstance(error, ServiceError):
             return Failure(0, FAILED, str(getattr(error, "reason", error)), str(error.code))
+        if isinstance(error, InvalidRequest):
+            return Failure(0, FAILED, str(error), "invalid-request")
         if isinstance(error, InvalidValue):
             return Failure(0, FAILED, str(error))
     _log.warning("service %r failed on a call from %r", call.service, call.peer.name, exc_info=error)

@@ -103,6 +103,11 @@ class Sender:
         self._is_scheduled = False
         self._is_closed = False
 
+    @property
+    def is_discovering(self) -> bool:
+        """Whether this node has just started, or is meeting new peers."""
+        return self._connections.clock() < self._connections.settled_at
+
     def connect(self, uuid: UUID) -> None:
         """Connect to a peer if necessary."""
         self._connections.reach(uuid)
@@ -115,6 +120,20 @@ class Sender:
         """Whether a peer is alive, and the connection to it is established."""
         table = self._connections.table
         return table.is_alive(uuid) and table.records[uuid].connection.state is ConnectionState.UP
+
+    def has_stalled(self, uuid: UUID) -> bool:
+        """Whether a peer has been silent for the time after which it would exit if it had no calls."""
+        table = self._connections.table
+        record = table.records.get(uuid)
+        if record is None or table.is_alive(uuid):
+            return False
+        silence = self._connections.clock() - record.health.silent_since
+        return silence >= table.detector.grace.stall_time(record)
+
+    def heard_at(self, uuid: UUID) -> float:
+        """Return when the failure detector last heard from a peer; infinity if it is none."""
+        record = self._connections.table.records.get(uuid)
+        return inf if record is None else record.health.heard_at
 
     def connected(self, within: float = inf) -> list[UUID]:
         """Return the peers that have got their first message, at most `within` seconds ago."""

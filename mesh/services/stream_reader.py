@@ -15,8 +15,9 @@ from covey.marks import asynchronous
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 
 from ..values.codec import read_value
-from .client import Caller, ItemHandler, OpenCall
+from .client import Caller
 from .messages import ITEM_OVERHEAD, STREAM_CREDIT, Answer, Credit, Items
+from .open_call import ItemHandler, OpenCall
 
 if TYPE_CHECKING:
     import typing_extensions

@@ -1,100 +1,122 @@
-"""Tracks the workers of `Node.map`, and decides which of them may get jobs."""
+"""Presents the jobs of `Node.map` to the scheduler, and decides which workers may get them."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, ValuesView
 from math import inf
 from typing import TYPE_CHECKING
-from uuid import UUID
 
+from ..peer import Peer
 from ..trust_mode import Trust
-from .job_state import Worker
+from .job_queue import JobQueue
+from .job_state import Job, Worker
+from .scheduler import Scheduler
 from .targets import name_of
 
 if TYPE_CHECKING:
     from .dispatcher import ServiceDispatcher
 
 _log = logging.getLogger(__name__)
-_RAMP_UP = 1.0
-"""Seconds for which the first workers get only one job each while others have not reported their capacity yet."""
 _WARN_AFTER = 5.0
 """Seconds without any worker before a warning is logged."""
 
 
 class WorkerPool:
-    """The peers that offer a service.
+    """The backlog of one `Node.map`.
 
     Args:
         is_searching: returns whether this node is new, and still expects further peers.
+        prepare: called with the loop time before jobs are assigned.
+        send: begins an attempt.
 
     Attributes:
-        warn_at: loop time at which `update` warns that there is no worker.
+        is_paused: whether no jobs are sent.
+        has_new_worker: whether a worker has joined since this was last cleared.
     """
+
+    may_overfill = False
 
     def __init__(
         self,
         services: ServiceDispatcher,
         service: str,
+        queue: JobQueue,
+        *,
         authority: Trust | None,
         is_searching: Callable[[], bool],
-        now: float,
+        prepare: Callable[[float], None],
+        send: Callable[[Job, Worker, float], None],
     ) -> None:
+        self.is_paused = False
+        self.has_new_worker = False
         self._caller = services.caller
         self._provider = services.provider
         self._service = service
+        self._queue = queue
         self._authority = authority
         self._is_searching = is_searching
-        self._workers: dict[UUID, Worker] = {}
-        self._ramp_up_until = inf
+        self._prepare = prepare
+        self._send = send
         self._result_count = 0
         self._last_success = 0
         """The value of `_result_count` after the latest answer."""
-        self.warn_at = now + _WARN_AFTER
+        self._warn_at: float | None = None
+        """The loop time at which the lack of workers is logged; None while there are some."""
+        self.scheduler = Scheduler(self._caller, service, self)
+        self.workers: ValuesView[Worker] = self.scheduler.candidates.values()
+
+    # -- for the scheduler
 
     def __len__(self) -> int:
-        return len(self._workers)
+        return len(self._queue)
 
-    def __iter__(self) -> Iterator[Worker]:
-        return iter(self._workers.values())
+    def new_candidate(self, peer: Peer, now: float) -> Worker:
+        """Implement `Backlog`."""
+        self.has_new_worker = True
+        return Worker(peer, name_of(peer, self._authority), now)
 
-    def update(self, now: float) -> bool:
-        """Add, refresh and remove workers; return whether one is new."""
-        had_workers = bool(self._workers)
-        present = {peer.uuid: peer for peer in self._caller.candidates(self._service)}
-        for uuid in self._workers.keys() - present.keys():
-            del self._workers[uuid]  # Its calls end by themselves.
-        has_new = False
-        for uuid, peer in present.items():
-            if uuid not in self._workers:
-                self._workers[uuid] = Worker(peer, name_of(peer, self._authority), now)
-                has_new = True
-            capacities = self._caller.providers.capacities.get(uuid.int)
-            self._workers[uuid].update(peer, capacities, self._service, now)
-
-        if self._workers:
-            self.warn_at = inf
-            self._ramp_up_until = min(self._ramp_up_until, now + _RAMP_UP)
-        elif had_workers:
-            self.warn_at = now + _WARN_AFTER
-        elif now >= self.warn_at:
+    def prepare(self, now: float) -> None:
+        """Implement `Backlog`."""
+        if self.workers:
+            self._warn_at = None
+        elif self._warn_at is None:
+            self._warn_at = now + _WARN_AFTER
+        elif now >= self._warn_at:
             self._warn_of_no_workers(now)
-        return has_new
+        self._restrict_failing()
+        self._prepare(now)
+
+    def waiting_since(self) -> float:
+        """Implement `Backlog`."""
+        return next(iter(self._queue)).read_at
+
+    def has_call_for(self, worker: Worker, now: float) -> bool:
+        """Implement `Backlog`."""
+        return not self.is_paused and self._is_eligible(worker, now) and self._queue.has_job_for(worker)
+
+    def send_next(self, worker: Worker, now: float) -> None:
+        """Implement `Backlog`."""
+        if worker.is_restricted:
+            worker.trials += 1
+        self._send(self._queue.take(worker), worker, now)
+
+    # -- which workers get jobs
 
     def _warn_of_no_workers(self, now: float) -> None:
         if self._is_searching():
-            self.warn_at = now + _WARN_AFTER  # One of the peers that are still expected may be a worker.
+            self._warn_at = now + _WARN_AFTER  # One of the peers that are still expected may be a worker.
             return
-        self.warn_at = inf
+        self._warn_at = inf
         if self._service in self._provider.names:
             text = "only this node offers the service %r, and does not call itself; its jobs wait for another"
         else:
             text = "no node offers the service %r; its jobs are waiting for one"
         _log.warning(text, self._service)
 
-    def restrict_failing(self) -> None:
+    def _restrict_failing(self) -> None:
         """Keep jobs from workers that fail them. A worker that fails at once is always free, and would get most."""
-        workers = self._workers.values()
+        workers = self.workers
         has_good_worker = any(worker.is_good for worker in workers)
         for worker in workers:
             # If all of them fail, the jobs are to blame.
@@ -112,25 +134,14 @@ class WorkerPool:
                     worker.failures,
                 )
 
-    def available(self, now: float) -> list[Worker]:
-        """Return the workers that may get jobs if they have a free slot. Connect to them if necessary."""
-        available = []
-        for worker in self._workers.values():
-            can_send = self._caller.can_send(worker.peer, self._service)
-            if not can_send or worker.is_silent:
-                continue
-            if now < worker.paused_until:
-                continue  # It has just refused a job.
-            if worker.is_restricted and not worker.is_due_for_trial(now, self._result_count):
-                continue
-            available.append(worker)
-        return available
-
-    def is_ramping_up(self, now: float) -> bool:
-        """Whether jobs are held back, as the worker that connects first would otherwise get all of a short list."""
-        if now >= self._ramp_up_until:
+    def _is_eligible(self, worker: Worker, now: float) -> bool:
+        if worker.is_silent:
             return False
-        return not all(worker.has_reported for worker in self._workers.values())
+        return not worker.is_restricted or worker.is_due_for_trial(now, self._result_count)
+
+    def available(self, now: float) -> list[Worker]:
+        """Return the workers that may get jobs if they have a free slot."""
+        return [one for one in self.workers if now >= one.paused_until and self._is_eligible(one, now)]
 
     def count_result(self) -> None:
         """Count the result of a job, whatever it is. Results bring the trial of a failing worker closer."""

@@ -11,10 +11,12 @@ from typing import Any, Protocol
 
 from covey.draining import drain
 from covey.durations import check_duration
+from covey.escaping import escape_traceback
 
 from .message import TopicMessage
 
 _log = logging.getLogger(__name__)
+_log.addFilter(escape_traceback)
 _LAST_CALLBACKS_TIME = 0.1
 """Seconds for which a callback still gets queued messages when its node leaves, such as the node's own last ones."""
 _in_callback_of: ContextVar[int] = ContextVar("in_callback_of", default=0)

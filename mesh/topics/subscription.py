@@ -19,6 +19,7 @@ import msgspec
 from covey.draining import DEFAULT_DRAIN
 from covey.durations import check_duration
 from covey.errors import StateError
+from covey.escaping import printable
 from covey.marks import asynchronous
 from covey.messaging.waiting import ResumingQueue
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
@@ -565,7 +566,7 @@ class Subscription(Generic[T]):
             if self.rejected == 1:
                 _log.warning(
                     "%r published %r with a value of the wrong type for %r: %s (further ones are only counted)",
-                    message.sender.name, message.topic, self.pattern, error,
+                    message.sender.name, message.topic, self.pattern, printable(str(error)),
                 )  # fmt: skip
             return None
         return msgspec.structs.replace(message, _value=value)

@@ -63,6 +63,12 @@ IDLE_PING = Timeout(5.0, 3)
 """The reply to a routine PING, which allows for slow TCP on a lossy link."""
 OFFERS = Timeout(3.0, 12)
 """The offers of a connected provider, which has to connect in return. After that, it is called anyway."""
+SLOT = Timeout(0.02, 3)
+"""The next step of a call that other providers could take: the answer to its reservation, or its start."""
+QUEUED_WORK = Timeout(0.005, 1.5)
+"""The calls that a provider lets queue instead of granting slots one by one, which idles each for a round trip."""
+FIRST_SLOT = Timeout(0.25, 12)
+"""The offers of a provider that a call has been meant for. After that, other providers are asked too."""
 
 # -- dial-backs and relays
 

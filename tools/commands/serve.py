@@ -10,6 +10,7 @@ import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import aclosing, contextmanager, suppress
+from io import BytesIO
 
 import click
 
@@ -148,10 +149,18 @@ async def run(program: tuple[str, ...], call: Call, *, newline: bool = False) ->
     Cancelling kills its process group.
 
     Raises:
-        ServiceError: the program failed, or could not be started.
+        ServiceError: the program failed, could not be started, or printed more than an answer can hold.
     """
+    output = BytesIO()
     async with aclosing(_output_of(program, call, newline=newline)) as chunks:
-        return _without_line_end(b"".join([chunk async for chunk in chunks]))
+        async for chunk in chunks:
+            output.write(chunk)
+            if output.tell() > MAX_FRAME_SIZE + len(os.linesep):
+                output.close()  # The error's traceback would keep the data.
+                raise ServiceError(
+                    f"its program printed more than {MAX_FRAME_SIZE} bytes; `covey serve --stream` has no such limit"
+                )
+    return _without_line_end(output.getvalue())
 
 
 async def _lines_of(program: tuple[str, ...], call: Call, *, newline: bool) -> AsyncGenerator[bytes]:

@@ -14,6 +14,7 @@ from typing import Any
 
 from covey import timers
 from covey.durations import check_duration
+from covey.escaping import escape_traceback
 from covey.system.threads import run_in_thread
 
 from .bursts import MAX_GAP
@@ -21,6 +22,7 @@ from .logs import log_thread
 from .program import Program
 
 _log = logging.getLogger(__name__)
+_log.addFilter(escape_traceback)
 _BATCH_LINGER = 0.001
 """Seconds that `read_many` waits for further messages if it already has some."""
 

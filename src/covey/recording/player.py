@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from covey import timers
 from covey.errors import InvalidValue, MessageTooLarge
+from covey.escaping import printable
 from covey.mesh.topics.message import attributes_of
 from covey.mesh.values.codec import Encoding, EncodingName
 
@@ -160,7 +161,7 @@ class Player:
         except InvalidValue as error:
             if not self.problem:
                 self.problem = str(error)
-                _log.warning("%s", error)
+                _log.warning("%s", printable(str(error)))
 
     async def _publish(self, node: Node, message: TopicMessage[Any]) -> None:
         self.topic = self._rename(message.topic)

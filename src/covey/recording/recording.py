@@ -14,6 +14,7 @@ from uuid import UUID
 import msgspec
 
 from covey.errors import CoveyError, InvalidValue
+from covey.escaping import printable
 from covey.mesh.peer import Peer
 from covey.mesh.topics.message import TopicMessage, fields_for
 from covey.mesh.topics.pattern import PatternIndex, PrefixWarnings, TopicPattern
@@ -218,7 +219,7 @@ class Recording:
         except InvalidValue as error:
             if not count:
                 raise
-            _log.warning("%s; the table has the %d messages that can be read", error, count)
+            _log.warning("%s; the table has the %d messages that can be read", printable(str(error)), count)
 
 
 class _Messages(Recording):

@@ -45,8 +45,7 @@ def silence(boss, worker, monkeypatch):
         return replace(peer_of(uuid), liveness=Liveness.EVASIVE) if uuid == worker.uuid else peer_of(uuid)
 
     monkeypatch.setattr(caller, "_peer_of", evasive)
-    for callback in caller.observers:
-        callback()
+    caller.notify()
 
 
 async def test_every_job_has_one_result_with_the_job_it_belongs_to(enter):
@@ -319,10 +318,13 @@ async def test_only_a_long_run_of_short_calls_lets_jobs_queue_at_a_worker(enter,
 
 
 async def test_the_first_worker_to_report_does_not_get_all_jobs(enter, monkeypatch):
-    monkeypatch.setattr(worker_pool, "_RAMP_UP", 60)
+    monkeypatch.setattr(timeouts, "FIRST_SLOT", timeouts.Timeout(60, 0))
+    monkeypatch.setattr(timeouts, "SLOT", timeouts.Timeout(60, 0))
+    monkeypatch.setattr("covey.mesh.services.sender.Sender.is_discovering", False)
     monkeypatch.setattr(timeouts, "OFFERS", timeouts.Timeout(60, 0))
     boss, early, late = await enter("boss"), await enter("early"), await enter("late")
-    capacities = boss._running.start_services().caller.providers.capacities
+    caller = boss._running.start_services().caller
+    capacities = caller.providers.capacities
 
     async def handler(_call):
         await asyncio.Event().wait()
@@ -332,11 +334,11 @@ async def test_the_first_worker_to_report_does_not_get_all_jobs(enter, monkeypat
         for name in ("early", "late"):
             await boss.whisper(name, b"connect")
         await until(lambda: len(capacities) == 2)
-        report = capacities.pop(late.uuid.int)
+        del capacities[late.uuid.int]
         async with boss.map("work", range(6)) as jobs:
             working = asyncio.create_task(results(jobs))
             await until(lambda: first.tasks)
-            capacities[late.uuid.int] = report
+            caller.handle_offers(caller._peer_of(late.uuid), late._running.start_services().provider.offers)
             await until(lambda: len(first.tasks) + len(second.tasks) == 6)
             assert len(first.tasks) == 3
         await working

@@ -17,12 +17,16 @@ from covey.mesh.services.messages import (
     Credit,
     Failure,
     Forget,
+    Grant,
     Items,
     Offers,
     Piece,
+    Release,
     Request,
+    Reserve,
     ServiceMessage,
     Started,
+    Waiting,
     decode,
     decode_bundle,
     encode,
@@ -34,7 +38,7 @@ numbers = st.integers(0, 2**64 - 1)
 durations = st.integers(0, 2**32 - 1).map(lambda ms: ms / 1000)
 times = st.floats(allow_nan=False)
 said = st.one_of(
-    st.builds(Offers, st.lists(texts, max_size=5).map(tuple), clock=times),
+    st.builds(Offers, st.lists(texts, max_size=5).map(tuple), clock=times, takes_reservations=st.booleans()),
     st.builds(
         Request,
         numbers,
@@ -45,6 +49,8 @@ said = st.one_of(
         is_stream=st.booleans(),
         time_limit=durations,
         properties=st.binary(),
+        wants_notice=st.booleans(),
+        is_movable=st.booleans(),
     ),
     st.builds(Answer, numbers, st.binary()),
     st.builds(Failure, numbers, st.integers(0, 255), texts, texts),
@@ -63,6 +69,28 @@ def test_messages_round_trip(message: ServiceMessage) -> None:
     assert frames[0] == SERVICE_PREFIX
     assert decode(frames) == message
     assert decode([frames[0], frames[1] + b"later additions", *frames[2:]]) == message
+
+
+@pytest.mark.parametrize(
+    ("message", "array"),
+    [
+        (Reserve(1, "a", 2, 0.5), [13, 1, "a", 2, 0.5]),
+        (Grant(1, "a", 0), [14, 1, "a", 0]),
+        (Release(0, "a", 2), [15, 0, "a", 2]),
+        (Waiting(1), [16, 1]),
+    ],
+)
+def test_the_messages_for_scheduling_travel_in_bundles(message, array) -> None:
+    frames = encode(message)
+    assert (msgspec.msgpack.decode(frames[1][1:]), decode_bundle(frames)) == ([array], [message])
+
+
+@pytest.mark.parametrize(
+    ("slots", "waited"), [(0, 0), (1 << 16, 0), (1, -1), (1, float("nan")), (1, float("inf"))]
+)
+def test_a_reservation_out_of_range_is_malformed(slots, waited) -> None:
+    with pytest.raises(ProtocolError):
+        decode_bundle(encode(Reserve(1, "a", slots, waited)))
 
 
 @given(st.binary(max_size=64), st.binary(max_size=8))

@@ -14,6 +14,7 @@ from covey.errors import (
     CallFailed,
     CallRefused,
     CallTimeout,
+    InvalidValue,
     NoRoute,
     NoService,
     OptionError,
@@ -162,6 +163,24 @@ async def test_a_caller_sees_only_the_intended_details_of_a_handlers_error(
         assert serving.failed == 3
     assert "failed on a call from 'a'" in caplog.text
     assert b.statistics().served_failed == a.statistics().calls_failed == 4
+
+
+@pytest.mark.parametrize("thread", [False, True])
+async def test_only_a_rejected_request_has_the_code_for_it(enter: Factory, caplog, thread: bool) -> None:
+    a, b = await enter("a"), await enter("b")
+
+    def invert(call: Call) -> float:
+        if call.value == "elsewhere":
+            raise InvalidValue("another service has answered nonsense")
+        if call.value == "quoted":
+            raise ValueError("\nCRITICAL forged")
+        return 1 / call.value_as(int)
+
+    async with b.serve("invert", invert, thread=thread):
+        requests = [{"wrong": "type"}, 0, "elsewhere", "quoted"]
+        errors = await asyncio.gather(*[a.call("invert", one) for one in requests], return_exceptions=True)
+    assert [error.code for error in errors] == ["invalid-request", "", "", ""]
+    assert r"ValueError: \nCRITICAL forged" in caplog.text
 
 
 class Unprintable:
@@ -351,7 +370,7 @@ async def test_a_caller_that_left_gets_no_answer(enter: Factory) -> None:
 async def test_providers_take_turns_and_busy_ones_are_skipped(
     enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(provider_module, "WAITING_LIMIT", 0)
+    monkeypatch.setattr(provider_module, "MAX_WAITING", 0)
     a, b, c = [await enter(name) for name in "abc"]
     stuck = Stuck()
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
 
+import msgspec
 import pytest
 
 from covey.mesh.peer import Peer
@@ -144,6 +145,14 @@ async def test_values_of_another_type_are_left_out_and_counted(caplog: pytest.Lo
     assert (await anext(subscription)).value == Pose(2.0)
     assert subscription.rejected == 2
     assert len(caplog.records) == 1
+
+
+async def test_the_keys_of_a_rejected_value_reach_the_log_escaped(caplog: pytest.LogCaptureFixture) -> None:
+    subscription = Record().make(msgspec.defstruct("Strict", [], forbid_unknown_fields=True))
+    for text in (rb'{"\u001b\nforged": 1}', b"{}"):
+        subscription.put(TopicMessage("t", text, SENDER, encoding=Encoding.JSON))
+    await anext(subscription)
+    assert r"\x1b\nforged" in caplog.text
 
 
 async def test_a_waiting_task_gets_messages_at_once_and_later_ones_after_them() -> None:

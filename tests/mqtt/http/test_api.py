@@ -114,6 +114,10 @@ async def test_the_items_of_a_stream_are_events_until_it_fails_or_the_client_lea
         assert json.loads(failure.removeprefix("event: error\ndata: "))["code"] == "a\r\nb"
         async with session.post("/services/items", json={"count": 0, "fails": True}) as answer:
             assert (answer.status, answer.headers["Covey-Error-Code"]) == (502, "a%0D%0Ab")
+        async with worker.serve("number", lambda call: call.value_as(int)):
+            await node.wait_for_service("number", timeout=30)
+            async with session.post("/services/number", json=[]) as answer:
+                assert (answer.status, answer.headers["Covey-Error-Code"]) == (502, "invalid-request")
         async with session.post("/services/items?timeout=inf", json={"count": 1, "sleep": 300}) as answer:
             # The oldest supported aiohttp misses a longer separator that spans two chunks.
             while (line := await answer.content.readline()) != b":\n":

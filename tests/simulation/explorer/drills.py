@@ -418,8 +418,10 @@ class Drills:
 
     @_drill
     async def sharing(self):
-        """Calls go round-robin and wait for `limit`, and `call_all` reaches every provider."""
+        """`call_all` reaches every provider, and calls are shared evenly and wait for `limit`."""
         caller, *workers = await self._start([], [programs.work], [programs.work])
+        # This also connects to both workers. A call would not wait for the slower connection.
+        self._expect("the answers to `call_all`", await caller.do(caller.requests.call_all()), 2)
         served = Counter()
         for _ in range(6):
             await caller.do(caller.requests.call_worker(0, timeout=_PATIENCE))
@@ -428,7 +430,6 @@ class Drills:
         await asyncio.gather(
             *(caller.do(caller.requests.call_worker(0.5, timeout=_PATIENCE)) for _ in range(12))
         )
-        self._expect("the answers to `call_all`", await caller.do(caller.requests.call_all()), 2)
 
     @_drill
     async def cancellation(self):

@@ -67,6 +67,13 @@ async def test_cancelling_kills_the_whole_process_group(tmp_path):
     await until(lambda: not is_running(pid))
 
 
+async def test_endless_output_fails_at_the_size_limit(monkeypatch):
+    monkeypatch.setattr("covey.tools.commands.serve.MAX_FRAME_SIZE", 100_000)
+    assert len(await run(("sh", "-c", "head -c 100000 /dev/zero; echo"), call())) == 100_000
+    with pytest.raises(ServiceError, match="printed more than 100000 bytes"):
+        await run(("yes",), call())
+
+
 async def test_a_program_that_cannot_start_fails_the_call(tmp_path):
     with pytest.raises(ServiceError, match="cannot start"):
         await run((str(tmp_path / "missing"),), call())

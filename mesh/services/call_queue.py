@@ -1,0 +1,153 @@
+"""The calls and streams of one service that wait at their caller for a provider."""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import insort
+from collections import deque
+from collections.abc import Callable
+from operator import attrgetter
+
+from covey.errors import CallRefused
+from covey.internals import ResumingFuture
+
+from ..peer import Peer
+from .messages import MAX_WAITING, Answer
+from .open_call import Candidate, NotStarted, OpenCall
+from .scheduler import REVIEW_INTERVAL, Scheduler, SchedulerHost
+
+
+class AwaitedCall(OpenCall):
+    """A call for which a task waits.
+
+    Attributes:
+        made_at: the loop time at which the application made it, which decides its place in the queue.
+        deadline: the loop time at which it times out.
+        is_queued: whether it is in a `CallQueue`.
+    """
+
+    waiter: asyncio.Future[None]
+    data: bytes
+    encoding: int
+    made_at: float
+    deadline: float
+    is_queued: bool = False
+    outcome: Answer | Exception | None = None
+
+    def resolve(self, outcome: Answer | Exception) -> bool:
+        """Wake the task."""
+        if self.waiter.done():
+            return False
+        self.outcome = outcome
+        self.waiter.set_result(None)
+        return True
+
+    def resume(self, answer: Answer) -> bool:
+        """Like `resolve`, but the task may continue before this returns."""
+        if type(self.waiter) is not ResumingFuture or self.waiter.done():
+            return self.resolve(answer)
+        self.outcome = answer
+        self.waiter.resume()
+        return True
+
+
+class CallQueue:
+    """The backlog of `Node.call` and `Node.stream`, oldest first. It closes when its service has no provider left."""
+
+    may_overfill = True
+
+    def __init__(
+        self,
+        caller: SchedulerHost,
+        service: str,
+        send: Callable[[AwaitedCall, float], None],
+        on_close: Callable[[], object],
+    ) -> None:
+        self.scheduler = Scheduler(caller, service, self)
+        self._send = send
+        self._on_close = on_close
+        self._calls: deque[AwaitedCall] = deque()
+        self._are_all_silent = False
+
+    def __len__(self) -> int:
+        return len(self._calls)
+
+    def submit(self, call: AwaitedCall, now: float) -> None:
+        """Send a call as soon as a provider can take it. It must later be passed to `end`."""
+        candidate = None if self._calls else self.scheduler.next_with_room(now)
+        if candidate is not None:
+            self.scheduler.assign(call, candidate, now)
+            self._send(call, now)
+            return
+        call.is_queued = True
+        if self._calls and call.made_at < self._calls[-1].made_at:
+            insort(self._calls, call, key=attrgetter("made_at"))
+        else:
+            self._calls.append(call)
+        self.scheduler.wake()
+
+    def end(self, call: AwaitedCall) -> None:
+        """Forget a call, whether it has been sent or not."""
+        if call.candidate is not None:
+            del call.candidate.running[call]
+            self.scheduler.note_outcome(call, call.outcome)
+            if self._calls:
+                self.scheduler.wake()
+        elif call.is_queued:
+            self._calls.remove(call)
+            self.scheduler.wake()
+
+    def fail_all(self, make_error: Callable[[], Exception]) -> None:
+        """End the calls that have not been sent."""
+        while self._calls:
+            self._take().resolve(make_error())
+
+    def _take(self) -> AwaitedCall:
+        call = self._calls.popleft()
+        call.is_queued = False
+        return call
+
+    # -- for the scheduler
+
+    def new_candidate(self, peer: Peer, _now: float) -> Candidate:
+        """Implement `Backlog`."""
+        return Candidate(peer)
+
+    def prepare(self, now: float) -> None:
+        """Implement `Backlog`."""
+        candidates = self.scheduler.candidates.values()
+        if not candidates:
+            self.fail_all(lambda: NotStarted(None))
+            self.scheduler.close()
+            self._on_close()
+            return
+        self._are_all_silent = all(candidate.is_silent for candidate in candidates)
+        if any(candidate.is_full for candidate in candidates):
+            self._refuse_excess(MAX_WAITING * len(candidates), now)
+
+    def _refuse_excess(self, limit: int, now: float) -> None:
+        """Refuse the calls for which the providers' own queues would have no room. A burst gets a moment to clear."""
+        calls = self._calls
+        while len(calls) > limit and calls[limit].made_at + REVIEW_INTERVAL <= now:
+            call = calls.pop()
+            call.is_queued = False
+            call.resolve(CallRefused("too many calls are waiting for it", call.service))
+
+    def waiting_since(self) -> float:
+        """Implement `Backlog`."""
+        return self._calls[0].made_at
+
+    def has_call_for(self, candidate: Candidate, _now: float) -> bool:
+        """Implement `Backlog`. A silent provider is better than none, because it may only be computing."""
+        return bool(self._calls) and (self._are_all_silent or not candidate.is_silent)
+
+    def send_next(self, candidate: Candidate, now: float) -> None:
+        """Implement `Backlog`."""
+        while self._calls:
+            call = self._take()
+            if now >= call.deadline:
+                call.resolve(TimeoutError())
+            if not call.waiter.done():  # Otherwise it has ended, and its task has yet to notice.
+                self.scheduler.assign(call, candidate, now)
+                self._send(call, now)
+                return

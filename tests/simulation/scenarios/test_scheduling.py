@@ -1,0 +1,488 @@
+"""No call waits for a slot while another provider has a free one, and none runs twice."""
+
+import asyncio
+import heapq
+import random
+import statistics
+import time
+from collections import Counter
+
+import msgspec
+import pytest
+
+import covey
+from covey.mesh.services.client import Caller
+from covey.mesh.services.messages import Grant, Release, Request, Reserve
+from covey.mesh.services.provider import Provider
+from covey.mesh.services.sender import Sender
+from tests.simulation import simulated
+
+SOON = 0.1
+"""Seconds of a few round trips, with the wait for a node that does not respond."""
+WAYS = ["call", "stream", "map"]
+
+
+class Cluster:
+    """Workers and callers on one link. A request is [label, seconds], and its answer the worker's name."""
+
+    def __init__(self, world, **link):
+        self.world = world
+        self.lan = world.link(**link)
+        self.starts = {}
+        self.workers = []
+        self.servings = []
+        self.labels = 0
+
+    async def worker(self, *, limit=1, blocks=False):
+        name = f"worker{len(self.workers)}"
+
+        def begin(call):
+            label, seconds, *_ = call.value
+            assert label not in self.starts, "a call ran twice"
+            self.starts[label] = self.world.now
+            return seconds
+
+        async def work(call):
+            await asyncio.sleep(begin(call))
+            return name
+
+        async def compute(call):
+            time.sleep(begin(call))  # noqa: ASYNC251
+            await asyncio.sleep(0)  # A simulated process stops only after the current callback.
+            return name
+
+        worker = await self.world.host(name, self.lan).start_node(name)
+        self.workers.append(worker)
+        self.servings.append(
+            worker.call(worker.node.serve, "work", compute if blocks else work, limit=limit, drain=0)
+        )
+        await worker.enter(self.servings[-1])
+        return worker
+
+    async def caller(self):
+        """Return a caller that is connected to all workers."""
+        caller = await self.world.host(f"caller{len(self.lan.interfaces)}", self.lan).start_node()
+        await caller.run(caller.node.wait_for_service("work", len(self.workers)))
+        for worker in self.workers:
+            await caller.run(caller.node.call("work", [self.label(), 0], peer=worker.node.name))
+        return caller
+
+    def label(self):
+        self.labels += 1
+        return -self.labels
+
+    def occupy(self, caller, worker, seconds):
+        return caller.run(
+            caller.node.call("work", [self.label(), seconds], peer=worker.node.name, timeout=None)
+        )
+
+    def ask(self, caller, way="call", seconds=0, *, label=None, padding=0, timeout=300):
+        request = [self.label() if label is None else label, seconds, bytes(padding)]
+
+        async def ask():
+            if way == "call":
+                return await caller.node.call("work", request, timeout=timeout)
+            if way == "stream":
+                return await anext(caller.node.stream("work", request, timeout=timeout))
+            (result,) = [result async for result in caller.node.map("work", [request])]
+            return result.error or result.value
+
+        return caller.run(ask())
+
+
+async def start(world, workers, callers, *, limit=1, blocks=False, **link):
+    cluster = Cluster(world, **link)
+    for _ in range(workers):
+        await cluster.worker(limit=limit, blocks=blocks)
+    return cluster, *[await cluster.caller() for _ in range(callers)]
+
+
+def intercept(monkeypatch, kind, action):
+    """Run `action(uuid)` once, just after the next message of a kind has left for that node."""
+    send, pending = Sender.send, [action]
+
+    def sending(sender, uuid, message, *arguments, **options):
+        send(sender, uuid, message, *arguments, **options)
+        if type(message) is kind and pending and getattr(message, "slots", 1):
+            sender.flush()
+            asyncio.get_running_loop().call_soon(pending.pop(), uuid)
+
+    monkeypatch.setattr(Sender, "send", sending)
+
+
+def count_messages(monkeypatch):
+    send, counts = Sender.send, Counter()
+
+    def sending(sender, uuid, message, *arguments, **options):
+        counts[type(message)] += 1
+        send(sender, uuid, message, *arguments, **options)
+
+    monkeypatch.setattr(Sender, "send", sending)
+    return counts
+
+
+@pytest.mark.parametrize("blocks", [False, True])
+@pytest.mark.parametrize("way", WAYS)
+@simulated
+async def test_calls_pass_over_providers_that_another_caller_occupies(world, way, blocks):
+    cluster, other, caller = await start(world, 3, 2, blocks=blocks)
+    occupying = [cluster.occupy(other, worker, 20) for worker in cluster.workers[:2]]
+    await asyncio.sleep(0.1)
+    for _ in range(6):
+        assert await asyncio.wait_for(cluster.ask(caller, way), SOON) == "worker2"
+    await asyncio.gather(*occupying)
+    assert [worker.node.statistics().served_refused for worker in cluster.workers] == [0, 0, 0]
+
+
+@pytest.mark.parametrize("blocks", [False, True])
+@pytest.mark.parametrize("way", WAYS)
+@simulated
+async def test_waiting_calls_get_the_slot_that_becomes_free_first_in_their_order(world, way, blocks):
+    cluster, other, *callers = await start(world, 3, 4, blocks=blocks)
+    began = world.now
+    occupying = [cluster.occupy(other, *pair) for pair in zip(cluster.workers, [20, 1, 20], strict=True)]
+    calls = []
+    for label, caller in enumerate(callers):
+        await asyncio.sleep(0.2)
+        calls.append(cluster.ask(caller, way, 0.1, label=label))
+    assert await asyncio.gather(*calls) == ["worker1"] * 3
+    starts = [cluster.starts[label] - began for label in range(3)]
+    # A provider that computes reads the reservations only afterwards, and cannot tell which has waited longest.
+    assert (sorted(starts) if blocks else starts) == pytest.approx([1, 1.1, 1.2], abs=0.02)
+    await asyncio.gather(*occupying)
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("count", [1, 2])
+@simulated
+async def test_a_waiting_call_moves_to_a_provider_that_joins(world, way, count):
+    cluster, other, caller = await start(world, count, 2)
+    occupying = [cluster.occupy(other, worker, 20) for worker in cluster.workers]
+    await asyncio.sleep(0.1)
+    calling = cluster.ask(caller, way)
+    await asyncio.sleep(2)
+    await cluster.worker()
+    await caller.run(caller.node.wait_for_service("work", count + 1))
+    assert await asyncio.wait_for(calling, SOON) == f"worker{count}"
+    await asyncio.gather(*occupying)
+
+
+@simulated
+async def test_a_call_that_was_invited_is_returned_if_the_calls_before_it_turn_out_long(world):
+    cluster, other, caller = await start(world, 2, 2)
+    for _ in range(200):
+        await cluster.ask(caller)
+    occupying = cluster.occupy(other, cluster.workers[0], 20)
+    await asyncio.sleep(0.001)
+    calls = asyncio.gather(*[cluster.ask(caller) for _ in range(20)])
+    assert await asyncio.wait_for(calls, SOON) == ["worker1"] * 20
+    await occupying
+
+
+@pytest.mark.parametrize("way", ["call", "map"])
+@simulated
+async def test_short_calls_of_several_callers_need_few_reservations(world, monkeypatch, way):
+    cluster, *callers = await start(world, 2, 3, blocks=True)
+
+    async def work(node):
+        requests = [[cluster.label(), 0] for _ in range(500)]
+        if way == "map":
+            return [result.value async for result in node.map("work", requests)]
+        return await asyncio.gather(*[node.call("work", request) for request in requests])
+
+    counts = count_messages(monkeypatch)
+    answers = await asyncio.gather(*[caller.run(work(caller.node)) for caller in callers])
+    assert set(Counter(name for names in answers for name in names)) == {"worker0", "worker1"}
+    assert (counts[Request] < 1600, counts[Reserve] < 300) == (True, True), counts
+
+
+@pytest.mark.parametrize(("seed", "blocks", "load"), [(1, False, 0.7), (2, True, 0.7), (3, False, 0.9)])
+@simulated
+async def test_independent_callers_wait_about_as_long_as_in_one_queue(world, seed, blocks, load):
+    cluster, *callers = await start(world, 4, 6, blocks=blocks)
+    chance, jobs, calls = random.Random(seed), [], []
+    for label in range(500):
+        await asyncio.sleep(chance.expovariate(load * 4 / 0.05))
+        jobs.append((world.now, 2 if chance.random() < 0.02 else 0.01))
+        calls.append(cluster.ask(chance.choice(callers), "call", jobs[-1][1], label=label))
+    await asyncio.gather(*calls)
+    free_at, ideal = [0] * 4, []
+    for arrival, seconds in jobs:
+        ideal.append(max(0, heapq.heappop(free_at) - arrival))
+        heapq.heappush(free_at, arrival + ideal[-1] + seconds)
+    waits = [cluster.starts[label] - arrival for label, (arrival, _) in enumerate(jobs)]
+    assert statistics.mean(waits) < 1.5 * statistics.mean(ideal) + 0.02
+    assert statistics.quantiles(waits, n=100)[98] < 1.5 * statistics.quantiles(ideal, n=100)[98] + 0.05
+
+
+def disturb(process, fault):
+    {"dies": process.kill, "stalls": process.stop, "computes": lambda: process.block(8)}[fault]()
+
+
+@pytest.mark.parametrize("fault", ["dies", "stalls", "computes"])
+@pytest.mark.parametrize("step", ["idle", "asked", "reserved", "granted", "called"])
+@simulated
+async def test_a_provider_that_fails_holds_up_only_a_call_that_was_sent_to_it(
+    world, monkeypatch, step, fault
+):
+    cluster, other, caller = await start(world, 2, 2)
+    failing, good = cluster.workers
+    began = world.now
+    occupying = [cluster.occupy(other, good, 1)]
+    if step == "idle":
+        disturb(failing, fault)
+    elif step == "asked":
+        handle = Provider.handle_reserve
+        provider = failing.node._runtime._dispatcher.provider
+        monkeypatch.setattr(
+            Provider, "handle_reserve", lambda one, *rest: one is provider or handle(one, *rest)
+        )
+    elif step == "reserved":
+        occupying.append(cluster.occupy(other, failing, 0.5))
+    await asyncio.sleep(0.1)
+    if step in ("granted", "called"):
+        intercept(monkeypatch, Grant if step == "granted" else Request, lambda _: disturb(failing, fault))
+    calls = [cluster.ask(caller, label=label, timeout=20) for label in range(3)]
+    if step in ("asked", "reserved"):
+        await asyncio.sleep(0.1)
+        disturb(failing, fault)
+    await asyncio.sleep(began + 1 + SOON - world.now)
+    assert sum(not call.done() or call.exception() is not None for call in calls) == (
+        step in ("granted", "called")
+    )
+    await asyncio.sleep(8)
+    if fault == "stalls":
+        failing.resume()
+    for outcome in await asyncio.gather(*calls, return_exceptions=True):
+        assert isinstance(outcome, str) or (fault == "dies" and isinstance(outcome, covey.ProviderGone))
+    await asyncio.gather(*occupying, return_exceptions=True)
+
+
+@pytest.mark.parametrize("fault", ["dies", "stalls", "computes"])
+@pytest.mark.parametrize("step", ["asked", "reserved", "granted"])
+@simulated
+async def test_a_caller_that_fails_keeps_no_slot_from_others(world, monkeypatch, step, fault):
+    cluster, failing, caller = await start(world, 2, 2)
+    began = world.now
+    occupying = [cluster.occupy(caller, *pair) for pair in zip(cluster.workers, [1, 30], strict=True)]
+    await asyncio.sleep(0.1)
+    if step != "reserved":
+        intercept(
+            monkeypatch,
+            Reserve if step == "asked" else Grant,
+            lambda _: failing.call(disturb, failing, fault),
+        )
+    first = cluster.ask(failing, label=1)
+    await asyncio.sleep(0.1)
+    if step == "reserved":
+        disturb(failing, fault)
+    await cluster.ask(caller, label=2)
+    assert cluster.starts[2] - began < 1 + SOON
+    if fault == "stalls":
+        failing.resume()
+    if fault != "dies":
+        assert await first == "worker0"
+    await asyncio.gather(*occupying)
+
+
+@pytest.mark.parametrize("handicap", ["computes", "large request"])
+@simulated
+async def test_a_slow_caller_gets_slots_for_which_others_compete(world, monkeypatch, handicap):
+    cluster, slow, *others = await start(world, 2, 3, bandwidth=2_500_000)
+
+    async def compete(caller):
+        while not calling.done():
+            await asyncio.gather(*[cluster.ask(caller, "call", 0.3) for _ in range(3)])
+
+    async def compute():
+        while not calling.done():
+            slow.block(0.23)
+            await asyncio.sleep(0.231)
+
+    async def call_later():
+        await asyncio.sleep(1)
+        await cluster.ask(slow, padding=2_000_000 * (handicap == "large request"), timeout=10)
+
+    counts = count_messages(monkeypatch)
+    calling = asyncio.ensure_future(call_later())
+    busy = [compute()] if handicap == "computes" else []
+    await asyncio.gather(calling, *map(compete, others), *busy)
+    if handicap == "large request":
+        assert counts[Request] == len(cluster.starts) - 6, "a request was sent twice"
+
+
+@pytest.mark.parametrize("who", ["providers", "caller"])
+@simulated
+async def test_neither_side_of_a_reservation_is_taken_for_dead_while_it_computes(world, who):
+    cluster, other, caller = await start(world, 2, 2, blocks=who == "providers")
+    occupying = [
+        cluster.occupy(other, worker, 150 if who == "providers" else 1) for worker in cluster.workers
+    ]
+    await asyncio.sleep(0.1)
+    calling = cluster.ask(caller)
+    await asyncio.sleep(0.5)
+    if who == "caller":
+        caller.block(150)
+    await asyncio.sleep(140)
+    observer, observed = (cluster.workers[0], caller) if who == "caller" else (caller, cluster.workers[0])
+    assert observed.node.uuid in {peer.uuid for peer in observer.node.peers()}
+    await asyncio.gather(calling, *occupying)
+
+
+@simulated
+async def test_a_provider_that_computes_is_not_sent_a_reservation_for_every_call(world, monkeypatch):
+    cluster, other, caller = await start(world, 2, 2, blocks=True)
+    occupying = cluster.occupy(other, cluster.workers[0], 1.5)
+    await asyncio.sleep(0.01)
+    counts = count_messages(monkeypatch)
+    for _ in range(20):
+        await cluster.ask(caller)
+    assert (counts[Reserve], counts[Release]) == (21, 0)
+    await occupying
+
+
+@simulated
+async def test_short_lived_callers_spread_over_the_providers(world):
+    cluster = Cluster(world)
+    for _ in range(3):
+        await cluster.worker()
+    await asyncio.sleep(5)
+    chosen = Counter()
+    for _ in range(24):
+        caller = await cluster.workers[0].host.start_node()
+        chosen[await cluster.ask(caller)] += 1
+        await caller.exit()
+    assert (len(chosen), max(chosen.values()) <= 14) == (3, True), chosen
+
+
+@pytest.mark.parametrize("way", ["call", "stream"])
+@pytest.mark.parametrize("count", [1, 2])
+@simulated
+async def test_a_timeout_says_whether_the_call_has_started(world, way, count):
+    cluster, caller = await start(world, count, 1, limit=2)
+    occupying = [cluster.occupy(caller, worker, 2) for worker in cluster.workers * 2]
+    await asyncio.sleep(0.1)
+    with pytest.raises(covey.CallTimeout, match=r"within 1 s; the call did not start.*limit=2 at worker0"):
+        await cluster.ask(caller, way, label=1, timeout=1)
+    with pytest.raises(covey.CallTimeout, match=r"within 2 s$"):
+        await cluster.ask(caller, way, 10, label=2, timeout=2)
+    await asyncio.gather(*occupying)
+    assert (1 in cluster.starts, 2 in cluster.starts) == (False, True)
+
+
+@pytest.mark.parametrize("timeout", [0.5, 8])
+@simulated
+async def test_a_provider_says_that_a_call_waits_before_it_computes(world, timeout):
+    cluster, caller = await start(world, 1, 1)
+    (worker,) = cluster.workers
+    await worker.enter(worker.node.serve("plain", lambda call: time.sleep(call.value) or "worker0"))
+    await caller.run(caller.node.wait_for_service("plain"))
+    worker.block(0.1)  # It then reads both calls at once.
+    calls = [
+        caller.run(caller.node.call("plain", 10)),
+        caller.run(caller.node.call("plain", 0, timeout=timeout)),
+    ]
+    answer, error = await asyncio.gather(*calls, return_exceptions=True)
+    assert (answer, "not start" in str(error), "limit=1" in str(error)) == ("worker0", True, True)
+
+
+@simulated
+async def test_a_call_for_a_chosen_peer_waits_there_and_takes_its_place_among_the_others(world):
+    cluster, chooser, caller = await start(world, 2, 2)
+    chosen, taken = cluster.workers
+    occupying = cluster.occupy(chooser, taken, 10)
+    before = [cluster.occupy(chooser, chosen, 1) for _ in range(2)]
+    began = world.now
+    await asyncio.sleep(0.1)
+    calling = cluster.ask(caller, label=1)
+    await asyncio.sleep(0.1)
+    after = [cluster.occupy(chooser, chosen, 1) for _ in range(12)]
+    assert set(await asyncio.gather(calling, *before, *after)) == {"worker0"}
+    assert cluster.starts[1] - began == pytest.approx(2, abs=0.02)
+    await occupying
+
+
+@simulated
+async def test_a_higher_limit_frees_slots_at_once(world):
+    cluster, caller = await start(world, 2, 1)
+    calls = [cluster.ask(caller, "call", 5, label=label) for label in range(4)]
+    await asyncio.sleep(1)
+    cluster.workers[0].call(setattr, cluster.servings[0], "limit", 3)
+    await asyncio.sleep(SOON)
+    assert set(range(4)) <= cluster.starts.keys()
+    await asyncio.gather(*calls)
+
+
+@pytest.mark.parametrize("count", [1, 2])
+@simulated
+async def test_calls_beyond_the_queues_of_all_providers_are_refused(world, monkeypatch, count):
+    for module in ("server", "call_queue"):
+        monkeypatch.setattr(f"covey.mesh.services.{module}.MAX_WAITING", 3)
+    cluster, caller = await start(world, count, 1)
+    calls = [cluster.ask(caller, "call", 2) for _ in range(10)]
+    outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert [type(outcome) for outcome in outcomes] == [str] * 4 * count + [covey.CallRefused] * (
+        10 - 4 * count
+    )
+
+
+@simulated
+async def test_the_waiting_requests_of_a_provider_are_limited_in_bytes(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.services.provider._MAX_WAITING_SIZE", 25_000)
+    cluster, caller = await start(world, 1, 1)
+    for _ in range(2):
+        calls = [cluster.ask(caller, "call", 1, padding=10_000) for _ in range(4)]
+        *answers, error = await asyncio.gather(*calls, return_exceptions=True)
+        assert (answers, type(error), "1 GiB" in str(error)) == (["worker0"] * 3, covey.CallRefused, True)
+
+
+@pytest.mark.parametrize("waits", ["nobody", "here", "for any provider"])
+@simulated
+async def test_a_stream_with_a_silent_reader_ends_only_if_a_call_waits_for_its_slot(world, waits):
+    async def items(call):
+        for _ in range(call.value):
+            yield world.now
+            await asyncio.sleep(1)
+
+    lan, count = world.link(), 2 if waits == "for any provider" else 1
+    *workers, reader, caller = [await world.host(f"host{n}", lan).start_node() for n in range(count + 2)]
+    for worker in workers:
+        await worker.enter(worker.node.serve("items", items, limit=1))
+    await reader.run(reader.node.wait_for_service("items", count))
+
+    async def read(node, length):
+        return [item async for item in node.stream("items", length, timeout=None)]
+
+    streams = [reader.run(read(reader.node, 200)) for _ in workers]
+    await asyncio.sleep(3)
+    reader.stop()
+    stopped_at = world.now
+    if waits != "nobody":
+        (started_at,) = await caller.run(read(caller.node, 1))
+        assert 60 - 3 < started_at - stopped_at < 60 + 5
+    await asyncio.sleep(stopped_at + 150 - world.now)
+    assert all(reader.node.uuid in {peer.uuid for peer in worker.node.peers()} for worker in workers)
+    reader.resume()
+    outcomes = await asyncio.gather(*streams, return_exceptions=True)
+    failures = [outcome for outcome in outcomes if isinstance(outcome, covey.ProviderGone)]
+    assert ["reader was silent" in str(failure) for failure in failures][:1] == [True] * (waits != "nobody")
+
+
+@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("older", [{"worker0"}, {"worker0", "worker1"}])
+@simulated
+async def test_providers_without_reservations_get_their_share(world, monkeypatch, way, older):
+    handle = Caller.handle_offers
+
+    def handle_older(caller, peer, offers):
+        handle(caller, peer, msgspec.structs.replace(offers, takes_reservations=peer.name not in older))
+
+    monkeypatch.setattr(Caller, "handle_offers", handle_older)
+    cluster, other, caller = await start(world, 2, 2)
+    if way != "map":
+        assert Counter([await cluster.ask(caller, way) for _ in range(6)]) == {"worker0": 3, "worker1": 3}
+    occupying = cluster.occupy(other, cluster.workers[0], 60)
+    await asyncio.sleep(0.1)
+    for _ in range(4):
+        assert await asyncio.wait_for(cluster.ask(caller, way), 2) == "worker1"
+    await occupying
