@@ -156,7 +156,9 @@ class Completeness:
         recipients, unknown = await self.missing_members.find_recipients(service, tags)
         names = [name for uuid, name in recipients.items() if uuid not in self._connections.table]
         unheard = self.unheard()
-        return names + [""] * min(unknown, unheard.members) if unheard.reasons else names
+        if unheard.reasons:  # Otherwise the census is old, and those members have probably exited.
+            names += [""] * min(unknown, unheard.members)
+        return names
 
     def missing(self) -> list[str]:
         """Return why discovery is not complete. Unlike `unheard`, that includes nodes that may not exist."""

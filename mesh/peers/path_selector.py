@@ -42,7 +42,7 @@ _FIRST_CHOICE = 3.0
 """Seconds after meeting a peer in which traffic moves at once. Chance has chosen the first path."""
 _PROBE_INTERVAL = 0.5
 _MAX_GAP = 1.25
-"""Seconds without an answer after which a path has to prove itself anew. This forgives one lost probe."""
+"""Seconds without an answer after which a path has to prove itself again. This forgives one lost probe."""
 _POLL_INTERVAL = 2.0
 """Seconds between probes of a silent address, and between checks of a port."""
 _ROUTE_INTERVAL = 3.0

@@ -35,7 +35,7 @@ def check_duration(
     except (TypeError, OverflowError):
         number = nan
     is_valid = at_least <= number <= at_most and (above is None or number > above)
-    if is_valid and not (is_finite and number == inf):
+    if is_valid and not (is_finite and abs(number) == inf):
         return
 
     expected = f"a finite number of {unit}" if is_finite else f"a number of {unit}"

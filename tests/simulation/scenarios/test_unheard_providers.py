@@ -7,7 +7,7 @@ import pytest
 import covey
 from covey.discovery.announce.wire import KIND_PROVIDER_QUERY
 from covey.tools.commands import call
-from tests.mesh.key_helpers import CertificateAuthority
+from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.simulation import simulated
 from tests.simulation.commands import run_command
 from tests.simulation.meshes import Mesh
@@ -80,6 +80,15 @@ async def test_with_an_authority_it_has_the_name_in_its_certificate(world, tmp_p
     mesh = await fleet(world, options=lambda name: {"trust": authority.member(name.upper())})
     caller = await mesh.add(trust=authority.member("caller"))
     assert await outcomes(caller) == {"M1": "done", "M2": "done", "M3": covey.NoRoute}
+
+
+@simulated
+async def test_with_pinned_keys_members_reveal_only_that_it_is_silent(world, tmp_path):
+    pins = Pins(tmp_path)
+    trusts = {name: pins.member(name) for name in ("m1", "m2", "m3", "caller")}
+    mesh = await fleet(world, options=lambda name: {"trust": trusts[name]})
+    caller = await mesh.add(trust=trusts["caller"])
+    assert await outcomes(caller) == {**ANSWERED, mesh.members[2].node.uuid.hex: covey.NoRoute}
 
 
 @simulated
