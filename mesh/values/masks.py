@@ -17,6 +17,7 @@ from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
 from importlib import import_module
+from itertools import count
 from math import isfinite
 from typing import Any, NamedTuple
 from uuid import UUID, uuid4
@@ -73,7 +74,7 @@ def _schema_of(kind: Any) -> Schema:
 
 
 def _reads_own_format(field: Schema) -> bool:
-    schemas = list(schemas_in(field))
+    schemas = list(schemas_in(field, enters_records=False))
     has_format = any(may_mask(schema["serialization"]) for schema in schemas if "serialization" in schema)
     return has_format and any(map(_may_expect_json, schemas))
 
@@ -97,6 +98,7 @@ class Mask:
 
     def __init__(self, model: Any, serializers: Serializers) -> None:
         self._serializers = serializers
+        self._has_own_json = _has_own_json(type(model))
         self._originals: dict[str, Any] = {}
         """Arrays, binary data and the like, by the text that stands for them in the JSON."""
         self._shown = self._dump_with_stand_ins(model)
@@ -114,26 +116,38 @@ class Mask:
     def _dump_with_stand_ins(self, model: Any) -> Any:
         """pydantic fails at bytes that are not UTF-8, so a model that has some is dumped with text in their place."""
         with suppress(ValueError):
-            return self._dump(model)
+            return self._dump(lambda: replayed(model))
 
-        def replace_binary(part: Any) -> Any:
-            needs_stand_in = is_binary(part) and id(part) not in serialized
-            return type(part)(self._stand_in(part).encode()) if needs_stand_in else part
+        def with_stand_ins() -> Any:
+            places = count()  # The same bytes may be in several fields.
 
-        serialized: set[int] = set()
+            def replace(part: Any) -> Any:
+                if not is_binary(part):
+                    return part
+                text = f"{_STAND_IN}-{next(places)}"
+                self._originals[text] = part
+                return part if text in serialized else type(part)(text.encode())
+
+            return replayed(model, replace)
+
+        serialized: set[str] = set()
         self._originals.clear()
-        shown = self._dump(model, replace_binary)
+        shown = self._dump(with_stand_ins)
         # A stand-in that is missing from the JSON was hidden or converted. Its serializer must get the real bytes.
-        present = set(_leaves_of(shown, with_keys=True))
-        serialized = {id(part) for text, part in self._originals.items() if text not in present}
-        return self._dump(model, replace_binary) if serialized else shown
+        serialized = self._originals.keys() - _leaves_of(shown, with_keys=True)
+        return self._dump(with_stand_ins) if serialized else shown
 
-    def _dump(self, model: Any, replace: Callable[[Any], Any] = lambda part: part) -> Any:
-        """Return the JSON with the names of the fields, unless the model's usual JSON shows something else."""
+    def _dump(self, prepare: Callable[[], Any]) -> Any:
+        """Return the JSON with the names of the fields, unless the model's usual JSON shows something else.
+
+        Args:
+            prepare: returns the model with unread iterators.
+        """
 
         def dump(*, by_alias: bool | None) -> Any:
+            model = prepare()
             return model.__pydantic_serializer__.to_python(
-                replayed(model, replace),
+                model,
                 mode="json",
                 by_alias=by_alias,
                 round_trip=True,
@@ -143,10 +157,10 @@ class Mask:
 
         by_name = dump(by_alias=False)
         usual = dump(by_alias=None) if self._serializers.uses_aliases else by_name
-        if _has_own_json(type(model)):
+        if self._has_own_json:
             for options in ({"round_trip": True}, {}):
                 with suppress(TypeError, ValueError):  # It may take no options, or fail at an array.
-                    usual = json.loads(replayed(model, replace).model_dump_json(**options))
+                    usual = json.loads(prepare().model_dump_json(**options))
                     break
         return by_name if usual is by_name or _leaves_of(usual) == _leaves_of(by_name) else usual
 
@@ -190,7 +204,7 @@ class Mask:
         merged = {}
         for text, item in shown.items():
             key = keys[text] if text in keys else self._merge(None, text, is_parsed=True)
-            is_field_parsed = self._serializers.is_parsed.get(key, is_parsed)
+            is_field_parsed = is_parsed or self._serializers.is_parsed.get(key, False)
             merged[key] = self._merge(dumped.get(key), item, is_parsed=is_field_parsed)
         if len(merged) < len(dumped) and merged.keys() < dumped.keys():
             # Omitting None hides nothing, and the reader may require the field.

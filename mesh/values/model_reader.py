@@ -206,6 +206,8 @@ class _Adapted:
         self.value: Any = None
         self.misfits = 0
         """How many parts do not look as their schemas demand. This only ranks the alternatives of a union."""
+        self.defaults = 0
+        """How many fields are absent. covey sends all fields of a model, so this ranks alternatives, too."""
         self.doubts = 0
         """How many texts were taken for bytes, although they may well be text."""
         self.is_pure_json = True
@@ -353,7 +355,7 @@ class _Adapter:
         has_names = record.has_names(items)
         new_keys = record.new_keys(items, scope.config) if has_names else {}
         adapted = {}
-        missing = set(record.required)
+        missing = set(record.fields)
         for key, item in items.items():
             name = key if has_names and key in record.fields else record.names.get(key, key)
             missing.discard(name)
@@ -364,7 +366,8 @@ class _Adapter:
             if type(key) is not str:
                 scope.found.add_text(is_restorable=False)
             adapted[key] = self._part(schema.get("extras_schema", _ANY), item, scope)
-        scope.found.misfits += len(missing)
+        scope.found.misfits += len(missing.intersection(record.required))
+        scope.found.defaults += len(missing)
         return adapted
 
     def _union(self, schema: Schema, value: Any, scope: _Scope) -> Any:
@@ -375,7 +378,7 @@ class _Adapter:
             labelled = choices.values() if isinstance(choices, dict) else choices
             alternatives = [choice[0] if isinstance(choice, tuple) else choice for choice in labelled]
             results = [self.adapt(part, value, scope) for part in alternatives if isinstance(part, dict)]
-            best = min(results, key=lambda result: (result.misfits, result.doubts))
+            best = min(results, key=lambda result: (result.misfits, result.defaults, result.doubts))
             if not self._is_json and any(result.doubts > best.doubts for result in results):
                 best.add_text(is_restorable=False)  # In JSON, pydantic would take this text for bytes.
             self._choices[key] = value, best
@@ -383,6 +386,7 @@ class _Adapter:
 
         found = scope.found
         found.misfits += best.misfits
+        found.defaults += best.defaults
         found.doubts += best.doubts
         found.bytes_modes |= best.bytes_modes
         if not best.is_pure_json:

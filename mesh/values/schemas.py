@@ -62,16 +62,18 @@ class Validator:
         return core.SchemaValidator(run_before(lambda _: _python_input.get(), self._schema))
 
 
-def schemas_in(part: Any) -> Iterator[Schema]:
+def schemas_in(part: Any, *, enters_records: bool = True) -> Iterator[Schema]:
     """Yield a schema and each schema within it, including those of serializers."""
     if type(part) in (list, tuple):
         for item in part:
-            yield from schemas_in(item)
+            yield from schemas_in(item, enters_records=enters_records)
     elif isinstance(part, dict):
         is_schema = isinstance(part.get("type"), str)
         if is_schema:
             yield part
-        yield from schemas_in([item for key, item in part.items() if not (is_schema and key in _DATA_KEYS)])
+        if enters_records or part.get("type") not in RECORDS:
+            items = [item for key, item in part.items() if not (is_schema and key in _DATA_KEYS)]
+            yield from schemas_in(items, enters_records=enters_records)
 
 
 def fields_in(schema: Schema) -> dict[str, Schema]:

@@ -78,13 +78,14 @@ def test_a_field_that_json_only_writes_differently_keeps_its_type():
 
 
 def test_a_field_of_which_json_shows_a_part_is_sent_as_that_part():
+    raw = b"\xff\xfe"
     value = model(
         born=(in_json(datetime.date, lambda day: day.year), datetime.date(1990, 5, 6)),
-        key=(in_json(bytes, len), b"\xff\xfe"),
+        key=(in_json(bytes, len), raw),
         face=(in_json(numpy.ndarray, lambda pixels: pixels.shape), numpy.ones(3)),
-        raw=(bytes, b"\xfd"),
+        raw=(bytes, raw),
     )
-    assert sent(value) == {"born": 1990, "key": 2, "face": [3], "raw": b"\xfd"}
+    assert sent(value) == {"born": 1990, "key": 2, "face": [3], "raw": raw}
 
 
 @pytest.mark.parametrize(
