@@ -206,6 +206,30 @@ def test_a_log_handler_may_open_and_close_its_node_in_dict_config(first_line):
     assert run(first_line + DICT_CONFIG) == "first\nsecond\n"
 
 
+@pytest.mark.parametrize(
+    "first_line",
+    ["", pytest.param("from gevent import monkey; monkey.patch_all()", marks=pytest.mark.needs("gevent"))],
+    ids=["threads", "gevent"],
+)
+@pytest.mark.parametrize("is_inside", [True, False])
+def test_a_call_returns_although_the_helper_had_to_wait_for_the_lock_of_logging(first_line, is_inside):
+    program = f"""{first_line}
+import logging, time
+from covey.blocking.program import program
+loop, started = program(), []
+with logging._lock:
+    with loop:
+        loop.call_later(0.01, lambda: (started.append(True), logging.getLogger("new")))
+    while not started:
+        time.sleep(0.01)
+    time.sleep(0.05)
+    if {is_inside}:
+        loop.call(int)
+print(loop.call(int))
+"""
+    assert run(program) == "0\n"
+
+
 def test_dict_config_may_import_more_of_covey_after_a_handler_has_opened_its_node():
     program = """
 import importlib, logging, logging.config, time

@@ -20,6 +20,7 @@ from weakref import ref
 
 from covey.internals import call_without_logging_lock, get_signal_handler, ownership_test, set_signal_handler
 from covey.native import is_patched, native
+from covey.system import greenlets
 from covey.system.signal_actions import c_handler, replace_python_handler
 
 T = TypeVar("T")
@@ -40,6 +41,8 @@ _PAUSE: Final = 0.05
 """Seconds without a call after which a program has paused."""
 _FINALIZER_TIME: Final = 0.05
 """Seconds for the main thread to leave a finalizer."""
+_HUB_INTERVAL: Final = 0.1
+"""Seconds that a greenlet waits for a lock before it lets the others run. A lock is rarely held that long."""
 _get_ident = native("_thread", "get_ident")
 _start_thread = native("_thread", "start_new_thread")
 _sleep = native("time", "sleep")
@@ -313,15 +316,36 @@ class Lock:
         self._release()
 
     def __enter__(self) -> None:
-        if _get_ident() == signals.main:
+        is_main = _get_ident() == signals.main
+        if is_main:
             signals.hold()
-        if not self._acquire(False):
+        if self._acquire(False):
+            return
+        try:
             self._acquire_contended()
+        except BaseException:
+            if is_main:
+                signals.release()
+            raise
 
     def _acquire_contended(self) -> None:
         self.is_contended = True
-        call_without_logging_lock(self._acquire)
-        self.is_contended = False
+        try:
+            call_without_logging_lock(self._acquire_patiently)
+        except BaseException:  # gevent has ended the greenlet, or its timeout has expired.
+            if self._is_held():
+                self._release()
+            raise
+        finally:
+            self.is_contended = False
+
+    def _acquire_patiently(self) -> None:
+        # The holder may wait for one of gevent's locks, which reaches another thread only while the hub runs.
+        while greenlets.can_switch() and not self.is_any_held():
+            if self._acquire(timeout=_HUB_INTERVAL):
+                return
+            greenlets.run_hub()
+        self._acquire()
 
     def __exit__(self, *_: object) -> None:
         self._release()
@@ -333,10 +357,10 @@ class Lock:
 
         It does not look for handlers that the program has just set, so the burst must use `with` every now and then.
         """
-        if _get_ident() != signals.main or not signals.keeps_wrappers or signals.depth:
+        if _get_ident() != signals.main or not signals.keeps_wrappers:
             with self:
                 return function(*arguments)
-        signals.depth = 1
+        signals.depth += 1
         try:
             if not self._acquire(False):
                 self._acquire_contended()
@@ -345,8 +369,8 @@ class Lock:
             finally:
                 self._release()
         finally:
-            signals.depth = 0
-            if signals.has_deferred:
+            signals.depth -= 1
+            if signals.has_deferred and not signals.depth:
                 signals.call_deferred()
 
     def wait(self, function: Callable[..., T], *arguments: Any) -> T:

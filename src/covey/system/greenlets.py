@@ -35,6 +35,12 @@ def can_switch() -> bool:
     return import_module("gevent").getcurrent() is not main_hub()
 
 
+def run_hub() -> None:
+    """Let gevent's hub and the other greenlets run for a moment. The caller must be a greenlet that `can_switch`."""
+    # Without any delay, the hub would not look for events of other threads.
+    import_module("gevent").sleep(0.001)
+
+
 def start_worker(target: Callable[[], object], name: str) -> None:
     """Start a daemon thread for the application's code, or a greenlet under gevent. Any thread may call this."""
     if (hub := main_hub()) is None:
