@@ -32,7 +32,7 @@ PRESUMED_DEAD: Final = "$covey/presumed-dead"
 """On last words that another node keeps, the uuid of their author in hexadecimal."""
 MQTT_WILL: Final = "$covey/will"
 MQTT_RETAIN: Final = "$covey/retain"
-"""An MQTT broker sets these on its clients' wills, and on the retained messages that it does not publish as kept."""
+"""An MQTT broker sets these on its clients' wills, and on retained messages."""
 SAME_TIME: Final = 0.1
 """Seconds by which two receivers may disagree about the time of one message."""
 

@@ -276,7 +276,7 @@ class Ledger:
             if current is None or not is_update or not message.data:
                 self._add(state, message)
             elif self.holds_values:
-                self._bytes += _size(message) - _size(current)
+                self._bytes += len(message.topic) + len(message.data) - len(current.topic) - len(current.data)
                 state.current = message
                 if self._overwritten:
                     self._overwritten.pop(message.topic, None)
@@ -360,6 +360,11 @@ class Ledger:
             state.substitute = None
             state.is_gap_known = False
         previous = state.current
+        if previous is None and state.deletion is None and not message._properties:
+            # This is the first value of its topic, as most are in a catch-up.
+            state.current = message if self.holds_values else _without_data(message)
+            self._bytes += _size(state.current)
+            return True
         if is_deletion(message):
             self._delete(state, message)
             if state.current is not None and not is_newer(message, state.current):

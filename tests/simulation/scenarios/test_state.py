@@ -7,11 +7,15 @@ import time
 
 import pytest
 
+from covey.errors import PermissionDenied
 from covey.mesh.topics.subscribing.traffic import overview
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
+from covey.security.trust.patterns import NOTHING
+from covey.security.trust.permissions import Permissions
 from covey.tools.commands import clear, pub
+from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import simulated
 from tests.simulation.commands import run_command
 from tests.simulation.mqtt.site import PORT, Device, retained_at
@@ -25,13 +29,15 @@ class House:
 
     def __init__(self, world, folder):
         self.world, self.folder, self.lan = world, folder, world.link()
+        self.trust = {}
+        """The options of each node in a protected mesh."""
         self.clients = self.host("clients").process()
 
     def host(self, name):
         return self.world.hosts.get(name) or self.world.host(name, self.lan)
 
     async def node(self, name):
-        return await self.host(name).start_node(name)
+        return await self.host(name).start_node(name, **self.trust.get(name, {}))
 
     async def keeper(self, name="keeper", **options):
         process = await self.node(name)
@@ -41,11 +47,11 @@ class House:
         await asyncio.sleep(2)
         return process
 
-    async def broker(self, name="broker", file=None):
+    async def broker(self, name="broker", file=None, limits=None):
         process = await self.node(name)
         path = str(self.folder / (file or name))
         server = await process.enter(
-            process.call(MqttServer, process.node, OpenAccess(), ClientLimits(), path)
+            process.call(MqttServer, process.node, OpenAccess(), limits or ClientLimits(), path)
         )
         await process.run(server.listen(process.host.address, PORT))
         await asyncio.sleep(2)
@@ -68,7 +74,9 @@ class House:
         return device
 
     async def command(self, module, *arguments):
-        return await run_command(self.host("shell"), module, TOPIC, *arguments, discover="beacon")
+        return await run_command(
+            self.host("shell"), module, TOPIC, *arguments, discover="beacon", **self.trust.get("shell", {})
+        )
 
     async def follow(self, **options):
         process, received = await self.node("display"), []
@@ -248,6 +256,29 @@ async def test_a_keeper_that_was_away_learns_of_a_deletion_from_a_broker(world, 
 
 
 @simulated
+async def test_a_deletion_ends_the_value_of_a_broker_that_was_cut_off(world, tmp_path):
+    house = House(world, tmp_path)
+    keeper, broker = await house.keeper(), await house.broker()
+    await house.device(broker, b"old")
+    with world.cut(broker.host, [keeper.host, house.host("shell")]):
+        assert await house.command(clear) == 0
+    await asyncio.sleep(20)
+    assert await house.get() == await house.retained(broker) == []
+
+
+@simulated
+async def test_a_keeper_does_not_bring_back_a_message_that_has_expired_after_a_restart(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    broker = await house.broker(limits=ClientLimits(retain_for=20))
+    await house.device(broker, b"old")
+    await broker.exit()
+    broker = await house.broker("renamed", "broker", limits=ClientLimits(retain_for=20))
+    await asyncio.sleep(20)
+    assert await house.get() == await house.retained(broker) == []
+
+
+@simulated
 async def test_a_deletion_spares_the_value_of_a_running_program(world, tmp_path):
     house = House(world, tmp_path)
     await house.keeper()
@@ -272,6 +303,29 @@ async def test_the_commands_fail_unless_somebody_stores_their_message(world, tmp
         assert await house.command(pub, value, "--retain", "--json") == 0
         assert json.loads(capsys.readouterr().out)["stored_by"] == ["keeper"]
     assert data(await keeper.run(keeper.node.get(TOPIC))) == [b"2"]
+
+
+@simulated
+async def test_the_commands_need_the_permission_to_publish_and_no_other(world, tmp_path):
+    house, authority = House(world, tmp_path), CertificateAuthority(tmp_path)
+    house.trust = {name: {"trust": authority.member(name)} for name in ("keeper", "broker", "reader")}
+    await house.keeper()
+    broker = await house.broker(file="retained.db")
+    only_publishing = Permissions(subscribe=NOTHING, call=NOTHING, offer=NOTHING)
+    sensor, guest = (
+        authority.member("sensor", only_publishing),
+        authority.member("guest", Permissions(publish=NOTHING)),
+    )
+    house.trust["shell"] = {"trust": sensor}
+    assert await house.command(pub, "old", "--retain") == 0
+    await house.device(broker, b"new")
+    house.trust["shell"] = {"trust": guest}
+    with pytest.raises(PermissionDenied):
+        await house.command(clear)
+    assert await house.retained(broker) == [b"new"]
+    house.trust["shell"] = {"trust": sensor}
+    assert await house.command(clear) == 0
+    assert await house.get() == await house.retained(broker) == []
 
 
 @simulated

@@ -246,7 +246,7 @@ class Bridge:
     def _keep(self, state: BridgeState, message: TopicMessage[Any]) -> bool:
         """Remember a kept value; return whether the broker should retain it now."""
         if is_deletion(message):
-            state.kept.delete(message, state.successors.brokers)
+            state.kept.delete(message)
             state.mark_stale([message.topic])
         if not message.data:  # An empty retained message would delete whatever the broker has on the topic.
             self._handle_forgotten(state, message.topic, message.sender.uuid, message.published)

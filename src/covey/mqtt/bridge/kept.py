@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics.current import current_of, is_newer
+from covey.mesh.topics.current import current_of, is_deleted
 
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
@@ -36,10 +36,10 @@ class KeptValues:
         by_node = self._by_topic.get(topic, {})
         return current_of([*by_node.values()], running=by_node)
 
-    def delete(self, deletion: TopicMessage[Any], brokers: Container[UUID]) -> None:
-        """Drop the older values that the mesh's own brokers keep on the topic of a deletion, as those brokers do."""
+    def delete(self, deletion: TopicMessage[Any]) -> None:
+        """Drop the values that a deletion ends."""
         for node, value in [*self._by_topic.get(deletion.topic, {}).items()]:
-            if node in brokers and is_newer(deletion, value):
+            if is_deleted(value, deletion):
                 self.forget(deletion.topic, node, value.published)
 
     def add(self, message: TopicMessage[Any]) -> bool:

@@ -36,14 +36,13 @@ class Successors:
 
     Attributes:
         pending: those topics, each with the monotonic time until which a successor may appear.
-        brokers: the members that are or were brokers.
     """
 
     def __init__(self, node: Node, route: BridgeRoute) -> None:
         self.pending: dict[str, float] = {}
         self._node = node
         self._route = route
-        self.brokers: BoundedTable[UUID, None] = BoundedTable(_MAX_BROKERS)
+        self._brokers: BoundedTable[UUID, None] = BoundedTable(_MAX_BROKERS)
         self._present: set[UUID] = set()
         self._has_pending = asyncio.Event()
 
@@ -51,11 +50,11 @@ class Successors:
         """Note which members are brokers."""
         self._present = {peer.uuid for peer in peers if TELL in peer.services}
         for uuid in self._present:
-            self.brokers[uuid] = None
+            self._brokers[uuid] = None
 
     def expect(self, former: UUID, topics: Iterable[str], within: float = 0.0) -> None:
         """Look up topics that a node no longer keeps, if it is a broker and there is another one."""
-        if former in self.brokers and self._present - {former}:
+        if former in self._brokers and self._present - {former}:
             self.pending |= dict.fromkeys(topics, time.monotonic() + within)
             self._has_pending.set()
 

@@ -134,7 +134,9 @@ class Cluster:
             else:
                 self._add_broker(peer)
         # Brokers without UPDATE would pass the properties for brokers on to their clients.
-        self._exchange.mesh.has_other_brokers = any(wire.UPDATE in peer.services for peer in present.values())
+        offers_update = [wire.UPDATE in peer.services for peer in present.values()]
+        self._exchange.mesh.has_other_brokers = any(offers_update)
+        self._exchange.mesh.has_early_brokers = not all(offers_update)
 
     async def _scan_regularly(self) -> None:
         while True:

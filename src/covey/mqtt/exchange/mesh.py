@@ -33,11 +33,13 @@ class MeshLink:
 
     Attributes:
         has_other_brokers: whether messages need the properties that only brokers read.
+        has_early_brokers: whether any would pass such properties on to its clients.
         drained: called when `outbox` is no longer congested.
     """
 
     def __init__(self, node: Node, accounts: Accounts) -> None:
         self.has_other_brokers = False
+        self.has_early_brokers = False
         self.drained: Callable[[], None] = lambda: None
         self.outbox = Outbox(self._failed, lambda: self.drained())
         self._node = node
@@ -83,6 +85,11 @@ class MeshLink:
             return await self._node.publish_many(
                 topic, payloads, wait=wait, encoding=encoding, properties=properties
             )
+        if batch.retain and not self.has_early_brokers:
+            properties = {
+                **(properties or {}),
+                MQTT_RETAIN: "1",
+            }  # Unlike a program's value, it yields to deletions.
         if batch.retain and not payloads[0]:
             properties = {**(properties or {}), DELETED: "1"}
         return await self._node.publish(

@@ -182,9 +182,11 @@ class Retention:
                 self.messages.remove(topic)
                 continue
             at = self.messages.now(topic)
-            self.messages.clear(topic, at)
+            # Keepers may also have it from an earlier run. This date ends those copies, and no newer value.
+            deleted_at = message.dating.sent + current.SAME_TIME
             self._forget(topic)
-            self._brokers.broadcast(Retained.tombstone(topic, at))
+            self._clear(topic, at, deleted_at)
+            self._brokers.broadcast(Retained.tombstone(topic, at, deleted_at))
 
     def statements(self) -> Iterator[Retained | LastWill]:
         """Yield what a broker that has just met this one must learn from it."""
@@ -522,10 +524,13 @@ class Retention:
         self._brokers.broadcast(Retained.tombstone(topic, at, sent))
         seen = self._seen.get(hash(topic))
         has_deleted_value = seen is not None and seen.sent < sent and seen.payload_hash != hash(b"")
-        if (
-            deletion.stored and has_deleted_value
-        ):  # Otherwise subscribers get the deletion as it is published.
-            self._correct(Batch(topic, [b""], 1, retain=True), sent)
+        if not (deletion.stored and has_deleted_value):
+            return  # Subscribers have nothing to delete, or get the deletion as it is published.
+        batch = Batch(topic, [b""], 1, retain=True)
+        for part, recipient in self._router.deliveries(batch):
+            if not recipient.session.awaits_replay:  # A new subscriber has not got the value.
+                recipient.session.deliver(part, recipient)
+        self._mark_seen(batch, sent)
 
     def _learn_will(self, will: TopicMessage[Any]) -> None:
         """Replace a message from the file with the will that was published when this broker died."""
