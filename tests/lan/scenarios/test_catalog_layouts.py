@@ -14,6 +14,7 @@ from contextlib import ExitStack, suppress
 import dns.message
 import pytest
 
+from tests.lan.tunnel import add_tunnel
 from tests.tools.cli import covey_command
 from tests.waiting import until
 
@@ -173,12 +174,11 @@ async def a_firewall_with_a_seed_and_a_new_address(layout):
 async def a_vpn_between_homes_with_the_same_network(layout):
     """In the client's home, a third machine has the address of the server."""
     server, client, other = layout.hosts("other")
-    for number, host in enumerate((server, client, other), 1):
+    for host in (server, client, other):
         host.remove_interface("eth0")
         home = "br1" if host is server else "br2"
         host.add_interface("eth0", f"192.168.1.{2 if host is client else 1}/24", network=home)
-        if host is not other:
-            host.add_interface("wg0", f"10.8.0.{number}/24", network="br3")
+    add_tunnel("wg0", {server: "10.8.0.1/24", client: "10.8.0.2/24"})
     await other.start(covey_command("agent", "--mesh", "other"))
     await layout.seed(client)
     layout.options = ["--seed", "10.8.0.2"]

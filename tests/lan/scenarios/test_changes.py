@@ -8,6 +8,7 @@ import pytest
 
 from tests.conftest import LanFactory
 from tests.lan.reachability import talk, until_at
+from tests.lan.tunnel import add_tunnel
 from tests.mesh.conftest import RemoteFactory, remote
 
 __all__ = ["remote"]
@@ -81,8 +82,7 @@ async def test_a_machine_that_left_the_network_is_heard_through_its_vpn(
     remote: RemoteFactory, lan: LanFactory, options: list[str]
 ) -> None:
     laptop, robot = lan(["laptop", "robot"]).hosts
-    for number, host in enumerate((robot, laptop), 1):
-        host.add_interface("wg0", f"10.99.0.{number}/24", network="vpn")
+    add_tunnel("wg0", {robot: "10.99.0.1/24", laptop: "10.99.0.2/24"})
     a = await remote("a", laptop, *options)
     b = await remote("b", robot, *options)
     await a.wait_event("Entered", name="b")

@@ -358,6 +358,8 @@ async def test_mtus_that_differ(lan: LanFactory) -> None:
 async def test_only_a_point_to_point_link(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.shell("ip -4 addr flush dev eth0\nip -6 addr flush dev eth0\nip addr add 10.77.0.1/31 dev eth0")
+    (await doctor(host)).says("interface", "ok", "10.77.0.1/31", "can multicast")
+    host.shell("ip link set eth0 multicast off")
     found = await doctor(host)
     assert found.status == 1
     found.says("interfaces", "fault", "no broadcast", "--etcd")
