@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.draining import DEFAULT_DRAIN
@@ -38,7 +39,9 @@ from .messages import (
 from .pieces import Joiner
 from .provider import Provider
 from .sender import Sender
-from .server import Handler, Serving
+
+if TYPE_CHECKING:
+    from .server import Handler, Serving
 
 
 class ServiceDispatcher:
@@ -103,6 +106,8 @@ class ServiceDispatcher:
         self, name: str, handler: Handler, limit: int, *, thread: bool = False, drain: float = DEFAULT_DRAIN
     ) -> Serving:
         """Return a service that is not offered yet."""
+        from .server import Serving  # A node that only calls starts faster without it.
+
         return Serving(self.provider, name, handler, limit, thread=thread, drain=drain)
 
     def providers(self, service: str) -> tuple[Peer, ...]:

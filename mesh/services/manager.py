@@ -27,13 +27,13 @@ from .client import NOT_ITSELF
 from .dispatcher import ServiceDispatcher
 from .messages import Answer
 from .open_call import ItemHandler
-from .server import Handler, Serving
 from .values import encode_content
 
 if TYPE_CHECKING:
     from ..completeness import Completeness
     from .fan_out import Answers
     from .jobs import Jobs
+    from .server import Handler, Serving
     from .stream_reader import AnswerStream
 
 J = TypeVar("J")

@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial
 from math import inf
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timers
@@ -26,8 +27,7 @@ from covey.system.clock import boot_time
 
 from ..peer import Peer
 from ..topics.host import ServiceCounters
-from .admission import Admission
-from .call import CallState
+from .call import Call, CallState
 from .messages import (
     BUSY,
     CALLER_LOST,
@@ -57,8 +57,11 @@ from .messages import (
 from .pieces import reply_lane
 from .runner import Execution, Outcome
 from .sender import Sender
-from .server import Call, Serving
 from .stream_writer import StreamWriter
+
+if TYPE_CHECKING:
+    from .admission import Admission
+    from .server import Serving
 
 _log = logging.getLogger(__name__)
 _MAX_LOST_CALLERS = 1024
@@ -364,6 +367,8 @@ class Provider:
     def _admission(self, serving: Serving) -> Admission:
         admission = self._admissions.get(serving)
         if admission is None:
+            from .admission import Admission  # A node that only calls starts faster without it.
+
             admission = Admission(serving._runner, self.sender)
             self._admissions[serving] = admission
         return admission
