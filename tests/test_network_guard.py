@@ -88,7 +88,15 @@ def test_passed_environment():
 
 async def test_nothing_reaches_the_wire(lan: LanFactory, tmp_path: Path) -> None:
     (tmp_path / "tests").mkdir()
-    for name in ("__init__.py", "conftest.py", "lan", "network_guard.py", "ports.py", "waiting.py"):
+    for name in (
+        "__init__.py",
+        "conftest.py",
+        "lan",
+        "network_guard.py",
+        "ports.py",
+        "topic_cores.py",
+        "waiting.py",
+    ):
         (tmp_path / "tests" / name).symlink_to(TESTS / name)
     shutil.copy(TESTS.parent / "pyproject.toml", tmp_path)
     (tmp_path / "tests/test_sample.py").write_text(SAMPLE)

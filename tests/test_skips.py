@@ -31,7 +31,15 @@ def test_without_parameters(value): ...
 def test_skips_fail_only_where_everything_is_required(tmp_path: Path, required: str, summary: str) -> None:
     tests = tmp_path / "tests"
     tests.mkdir()
-    for name in ("__init__.py", "conftest.py", "lan", "network_guard.py", "ports.py", "waiting.py"):
+    for name in (
+        "__init__.py",
+        "conftest.py",
+        "lan",
+        "network_guard.py",
+        "ports.py",
+        "topic_cores.py",
+        "waiting.py",
+    ):
         (tests / name).symlink_to(TESTS / name)
     shutil.copy(TESTS.parent / "pyproject.toml", tmp_path)
     (tests / "test_functions.py").write_text(SAMPLE)
