@@ -24,7 +24,7 @@ _in_callback_of: ContextVar[int] = ContextVar("in_callback_of", default=0)
 
 
 class Source(Protocol):
-    """The part of a `Subscription` that its callback uses."""
+    """The part of an `Inbox` that its callback uses."""
 
     number: int
     pattern: str

@@ -47,7 +47,7 @@ class NodeCounters(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Snapshot(Protocol):
-    """The part of the `Subscription` of a `get` that decides which members it waits for."""
+    """The part of the `Inbox` of a `get` that decides which members it waits for."""
 
     spares_evasive: bool
 

@@ -13,8 +13,8 @@ from covey.system.loops import check_loop
 from covey.unexpected import note
 
 from .current import is_state
+from .inbox import MESSAGES_LIMIT, Inbox
 from .message import Messages, TopicMessage
-from .subscription import MESSAGES_LIMIT, Subscription
 
 T = TypeVar("T")
 _SLOW_READ_GAP = 0.002
@@ -25,7 +25,7 @@ _POLL_INTERVAL = 0.001
 """Seconds between checks while a newer message is in flight."""
 
 
-class LatestSubscription(Subscription[T]):
+class LatestSubscription(Inbox[T]):
     """Keeps one message for each topic until the application reads it.
 
     Args:
@@ -56,7 +56,7 @@ class LatestSubscription(Subscription[T]):
     def put_many(
         self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
     ) -> None:
-        """Replace the waiting messages of the same topics; see `Subscription.put_many`."""
+        """Replace the waiting messages of the same topics; see `Inbox.put_many`."""
         try:
             if self._lost_before_new:
                 messages = self._lost_before_new.report(messages)

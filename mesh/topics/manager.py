@@ -23,6 +23,7 @@ from ..peer import Peer
 from .confirmations import Confirmations
 from .current import SAME_TIME, rank, restored_mark, with_marks
 from .host import AccessPolicy, NodeCounters, TopicHost
+from .inbox import Inbox
 from .interest import interest_kind, read_answer, read_interest
 from .message import TopicMessage
 from .properties import WAITED
@@ -30,7 +31,7 @@ from .publishing.history import serve_locally
 from .subscribing.local import LocalDelivery
 from .subscribing.reader import TopicReader
 from .subscribing.traffic import TrafficWatch, wants
-from .subscription import Subscription
+from .subscription import Subscription, inbox_of
 from .tombstones import Signatures, TombstoneLog
 from .wire import Kind
 
@@ -129,7 +130,7 @@ class Topics:
         self.will_waiter = self.publication.will_waiter
         self.confirmations = Confirmations(tasks, host, self.publication.stored.keepers)
         self._reader = TopicReader(tasks, host, access, tombstones)
-        self._closing: dict[asyncio.Future[None], Subscription[Any]] = {}
+        self._closing: dict[asyncio.Future[None], Inbox[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
         self._local = LocalDelivery(self.publication.table, self._reader.wills, host)
 
@@ -287,7 +288,7 @@ class Topics:
     ) -> Subscription[Any]:
         """Implement `Node.subscribe`, which was called at the monotonic time `requested_at`."""
 
-        def start(subscription: Subscription[Any]) -> None:
+        def start(subscription: Inbox[Any]) -> None:
             entered_at = self._host.entered_at()
             if requested_at < entered_at + _LOOKBACK:
                 subscription.lookback = subscription.opened_at - entered_at + _LOOKBACK
@@ -297,7 +298,7 @@ class Topics:
                     self._tasks.create_task(serve_locally(keeper, subscription), name="stored values")
 
         options: dict[str, Any] = {"exact": exact, "own": own, "kind": kind, "max_age": max_age}
-        subscription: Subscription[Any]
+        subscription: Inbox[Any]
         if latest:
             from .latest import LatestSubscription
 
@@ -306,19 +307,19 @@ class Topics:
                 pattern, start, self._close, is_replacement_due=is_due, **options
             )
         else:
-            subscription = Subscription(pattern, start, self._close, **options)
+            subscription = Inbox(pattern, start, self._close, **options)
         subscription.is_eager = eager
         self._reader.check_limits(subscription)
-        return subscription
+        return Subscription(subscription)
 
-    def _open(self, subscription: Subscription[Any]) -> None:
+    def _open(self, subscription: Inbox[Any]) -> None:
         self._reader.open(subscription)
         if subscription.is_eager:
             self._host.watch_silent_peers(enabled=True)  # An alarm may be the first message of its node.
         if subscription.own and not subscription.has_ended:
             self._local.add(subscription)
 
-    def _close(self, subscription: Subscription[Any]) -> None:
+    def _close(self, subscription: Inbox[Any]) -> None:
         if subscription.is_eager and subscription.number in self._reader.by_number:
             self._host.watch_silent_peers(enabled=False)
         self._local.remove(subscription)
@@ -333,7 +334,7 @@ class Topics:
         """Implement `Node.get`; the options are those of `collect`."""
         from .subscribing.snapshot import collect
 
-        async def fill(snapshot: Subscription[Any]) -> None:
+        async def fill(snapshot: Inbox[Any]) -> None:
             for keeper in self.publication.stored.keepers:
                 await keeper.deliver_to(snapshot)
             await self._host.wait_for_publishers(snapshot)
@@ -347,7 +348,7 @@ class Topics:
 
         This subscribes to `topic`, which must be unused.
         """
-        probe = Subscription[Any](topic, self._open, self._close, exact=True)
+        probe = Inbox[Any](topic, self._open, self._close, exact=True)
         probe.is_barrier = True
         async with probe:
             with suppress(TimeoutError):
@@ -359,12 +360,12 @@ class Topics:
     def traffic(self, pattern: str, *, nodes: bool, values: str, exact: bool = False) -> TrafficWatch:
         """Implement `Node.traffic`."""
 
-        def start(watch: Subscription[Any]) -> None:
+        def start(watch: Inbox[Any]) -> None:
             if nodes:
                 self._host.watch_silent_peers(enabled=True)
             self._open(watch)
 
-        def stop(watch: Subscription[Any]) -> None:
+        def stop(watch: Inbox[Any]) -> None:
             self._close(watch)
             if nodes:
                 self._host.watch_silent_peers(enabled=False)
@@ -394,7 +395,7 @@ class Topics:
         self.start_publishing()
         open_store = partial(MessageStore, path, max_size, max_age)
         return Keeper(
-            subscriptions,
+            [*map(inbox_of, subscriptions)],
             self._host.uuid,
             self._reader.is_present,
             self.publication.stored,

@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 import covey
 from covey.blocking import api
 from covey.marks import is_asynchronous
+from covey.mesh.topics.inbox import Inbox
 from covey.messaging.option_types import Options
 from covey.messaging.socket import _PUBLIC_NAMES, Socket
 
@@ -42,9 +43,6 @@ _INTERNAL = {
     "Keeper": "confirm deliver_to find forget may_hold publisher_entered",
     "Offer": "reconfigure stop_checks",
     "Serving": "capacity end is_full limit run start tasks",
-    "Subscription": "end has_ended has_spare_room is_backlogged is_crowded is_full lose narrow_gap note_topic "
-    "put put_many put_replayed put_stored read_position recover stir take_all wake_readers "
-    "has_expired warn_of_delay without_expired",
     "TrafficWatch": "forget_publisher handle_report",
 }
 """Members that only covey itself uses."""
@@ -139,9 +137,11 @@ class Stubs:
 
     def blocking_class(self, kind: type) -> str:
         """Return the stub of a class."""
+        is_inbox = issubclass(kind, Inbox)  # Of its members, applications use only the context manager.
+        declared = () if is_inbox else vars(kind).get("__orig_bases__", kind.__bases__)
         bases = [
             self.text(_spelled(base), kind.__module__)
-            for base in vars(kind).get("__orig_bases__", kind.__bases__)
+            for base in declared
             if typing.get_origin(base) is typing.Generic or is_asynchronous(typing.get_origin(base) or base)
         ]
         inherited = [base for base in kind.__bases__ if is_asynchronous(base)]
@@ -165,7 +165,7 @@ class Stubs:
         if "__aiter__" in vars(kind):
             item = self.text(inspect.signature(kind.__aiter__).return_annotation, kind.__module__)  # type: ignore[attr-defined]
             body.append(f"    def __iter__(self) -> {item}: ...\n")
-        if "__aenter__" in vars(kind):
+        if "__aenter__" in vars(kind) or is_inbox:
             body.append(_CONTEXT)
             if not hasattr(kind, "close"):
                 body.append("    def close(self, *, timeout: float | None = None) -> None: ...\n")
@@ -188,6 +188,8 @@ class Stubs:
             assert original.fget is not None
             result = self.text(inspect.signature(original.fget).return_annotation, original.fget.__module__)
             return f"    @property\n    def {name}(self) -> {result}: ...\n"
+        if arguments := typing.get_args(getattr(original, "__orig_class__", None)):  # a generic descriptor
+            return f"    {name}: {getattr(arguments[0], '__name__', arguments[0])}\n"
         if name in Options.__annotations__:
             option = Options.__annotations__[name]
             return f"    {name}: {self.text(option.__forward_arg__, Options.__module__)}\n"

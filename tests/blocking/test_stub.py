@@ -203,6 +203,7 @@ def tour_keeper_and_traffic(a, b, folder):
             traffic.wait_change()
         traffic.aclose(**T)
     reopen(lambda: b.keeper("other/", folder / "other.sqlite"))
+    reopen(b.traffic)
 
 
 def tour_life_of_a_node(options):

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from covey.errors import CallRefused, KeyFileError, NoService, OptionError, PermissionDenied, ProviderGone
 from covey.mesh import Call, Entered, Exited, Joined, Node, Offence, Offered, Refused, Whisper
 from covey.mesh.topics.host import UNRESTRICTED
+from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.mesh.trust.directory_watch import DirectoryWatch
 from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
@@ -102,8 +103,10 @@ async def test_flush_returns_although_a_subscriber_may_not_get_every_topic(
         for topic in ("secret", "temp/deep/down", "temp/a", "alarm"):
             await b.publish_many(topic, range(100), wait=True)
         await b.flush(timeout=60)
-        assert [message.topic for message in everything.take_all()] == ["temp/a"] * 100 + ["alarm"] * 100
-        assert [(message.topic, message.value) for message in newest.take_all()] == [("temp/a", 99)]
+        assert [message.topic for message in inbox_of(everything).take_all()] == ["temp/a"] * 100 + [
+            "alarm"
+        ] * 100
+        assert [(message.topic, message.value) for message in inbox_of(newest).take_all()] == [("temp/a", 99)]
 
 
 async def test_programs_of_one_member_know_each_other_without_a_connection(
@@ -303,7 +306,7 @@ async def test_last_words_need_permission_too(
         await cheat.publish("temp/kitchen", "online")
         assert [message.value for message in await take(heard)] == ["online"]
         a._runtime.topics._reader.peer_exited(cheat.uuid, at_once=True, has_died=True)
-        assert [message.topic for message in heard.take_all()] == ["temp/kitchen"]
+        assert [message.topic for message in inbox_of(heard).take_all()] == ["temp/kitchen"]
 
 
 async def test_long_topics_are_cheap_to_check_and_not_cached(

@@ -7,6 +7,7 @@ import struct
 
 import pytest
 
+from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.topics.wire import HEAD, STAMP, Kind
 
 from .test_misbehaving_member import LIMITED, ca, enter, meet
@@ -33,4 +34,7 @@ async def test_its_loss_reports_and_replies_count_only_for_permitted_topics(ca, 
         subscriber.send_control(bytes((Kind.RECENT,)) + number + frame)
         await unruly.publish("x", b"2")
         assert (await anext(others)).data == b"2"
-        assert (heard.missed <= 1, heard.take_all()) == (True, [])  # once, a keeper may miss what it stored
+        assert (heard.missed <= 1, inbox_of(heard).take_all()) == (
+            True,
+            [],
+        )  # once, a keeper may miss what it stored

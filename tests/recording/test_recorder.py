@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 import covey
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.subscription import Subscription
 from covey.recording.clock import steady_time
 from covey.recording.recorder import Recorder, RingBuffer
@@ -65,8 +66,8 @@ async def test_a_recorder_that_fails_ends_its_block() -> None:
         def miss(self, _count: int) -> None:
             pass
 
-    subscription: Subscription[object] = Subscription("a", lambda _: None, lambda _: None)
-    node = SimpleNamespace(subscribe=lambda _pattern, exact: subscription)
+    subscription: Inbox[object] = Inbox("a", lambda _: None, lambda _: None)
+    node = SimpleNamespace(subscribe=lambda _pattern, exact: Subscription(subscription))
 
     async def record() -> None:
         async with Recorder(node, ["a"], Full()):  # type: ignore[arg-type]

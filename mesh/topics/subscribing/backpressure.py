@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from covey.transports.stream import StreamLink
 
-from ..subscription import Subscription
+from ..inbox import Inbox
 
 _log = logging.getLogger(__name__)
 _IDLE_TIMEOUT = 0.5
@@ -32,7 +32,7 @@ class Requests(Protocol):
         """The current connection, if there is one."""
         ...
 
-    def pause(self, subscription: Subscription[Any], *, paused: bool) -> None:
+    def pause(self, subscription: Inbox[Any], *, paused: bool) -> None:
         """Ask the publisher to pause or resume the `wait=True` messages for a subscription."""
         ...
 
@@ -51,14 +51,14 @@ class Backpressure:
         self.resumed_at = -inf
         """When a subscription last stopped blocking the connection."""
         self._requests = requests
-        self._crowded: dict[Subscription[Any], asyncio.TimerHandle] = {}
+        self._crowded: dict[Inbox[Any], asyncio.TimerHandle] = {}
         """The subscriptions above their high-water mark, each with the timer of its next idle check."""
-        self._paused: set[Subscription[Any]] = set()
-        self._blocking: set[Subscription[Any]] = set()
+        self._paused: set[Inbox[Any]] = set()
+        self._blocking: set[Inbox[Any]] = set()
         """The subscriptions that have paused reading from the connection."""
         self._is_draining = False
 
-    def apply(self, subscription: Subscription[Any]) -> None:
+    def apply(self, subscription: Inbox[Any]) -> None:
         """Check a subscription that has just received messages which must not be dropped."""
         if not subscription.is_backlogged:
             return
@@ -77,7 +77,7 @@ class Backpressure:
             if (link := self._requests.link) is not None:
                 link.pause_reading()
 
-    def _set_paused(self, subscription: Subscription[Any], *, paused: bool) -> None:
+    def _set_paused(self, subscription: Inbox[Any], *, paused: bool) -> None:
         if paused == (subscription in self._paused):
             return
         verb = "pauses" if paused else "resumes"
@@ -88,18 +88,18 @@ class Backpressure:
             self._paused.remove(subscription)
         self._requests.pause(subscription, paused=paused)
 
-    def _schedule_idle_check(self, subscription: Subscription[Any]) -> None:
+    def _schedule_idle_check(self, subscription: Inbox[Any]) -> None:
         self._crowded[subscription] = asyncio.get_running_loop().call_later(
             _IDLE_TIMEOUT, self._check_idle, subscription, subscription.read_position
         )
 
-    def _check_idle(self, subscription: Subscription[Any], earlier_position: tuple[int, int]) -> None:
+    def _check_idle(self, subscription: Inbox[Any], earlier_position: tuple[int, int]) -> None:
         is_idle = subscription.read_position == earlier_position
         if is_idle and subscription.has_spare_room:
             self._set_paused(subscription, paused=False)
         self._schedule_idle_check(subscription)
 
-    def _release(self, subscription: Subscription[Any]) -> None:
+    def _release(self, subscription: Inbox[Any]) -> None:
         timer = self._crowded.pop(subscription, None)
         if timer is None:
             return  # The connection was reset after this callback was registered.

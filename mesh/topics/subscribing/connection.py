@@ -25,9 +25,9 @@ from covey.transports.zmtp.connection import ConnectionConfig
 from covey.transports.zmtp.constants import LISTENER
 
 from ...peer import Peer
+from ..inbox import Inbox
 from ..log.frames import CURSORS_PROPERTY
 from ..message import TopicMessage
-from ..subscription import Subscription
 from ..wire import FLAGS_PROPERTY, LARGE, MULTICAST_PROPERTY, NODE_PROPERTY, PROPERTY, PROTOCOL, nearby_name
 from .progress import Progress
 from .protocol import MAX_FRAME_BYTES, CursorProtocol, Protocol
@@ -400,19 +400,19 @@ class Connection(Socket):
 
     # -- subscriptions
 
-    def subscribe(self, subscription: Subscription[Any]) -> None:
+    def subscribe(self, subscription: Inbox[Any]) -> None:
         """Send a new subscription to the peer, if connected."""
         if self._protocol is not None and self._protocol.pipe is not None:
             self._protocol.subscribe(subscription)
             self._protocol.flush()
 
-    def unsubscribe(self, subscription: Subscription[Any]) -> None:
+    def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """Cancel a subscription at the peer."""
         if self._protocol is not None and self._protocol.pipe is not None:
             self._protocol.unsubscribe(subscription)
         self.session.remove(subscription)
 
-    def refetch_stored(self, subscription: Subscription[Any]) -> None:
+    def refetch_stored(self, subscription: Inbox[Any]) -> None:
         """Ask for stored values again, because another publisher was lost before it sent its kept values."""
         stream = self.session.cursor(subscription)
         stream.needs_refetch = True

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from math import inf
 from typing import Any, Protocol
 
-from ..subscription import MAX_DELAY, Subscription
+from ..inbox import MAX_DELAY, Inbox
 from .clock import PublisherClock
 
 _INTERVAL = 1.0
@@ -25,7 +25,7 @@ class Requests(Protocol):
         """Ask for the publisher's time."""
         ...
 
-    def report_delay(self, subscription: Subscription[Any], delay: int) -> None:
+    def report_delay(self, subscription: Inbox[Any], delay: int) -> None:
         """Tell the publisher how many nanoseconds a subscription's messages take, for its traffic reports."""
         ...
 
@@ -61,9 +61,7 @@ class DelayMonitor:
         self._epoch = epoch
         self.late_before = self._publisher_time() - _MIN_DELAY if self._clock.is_known else 0
 
-    def note(
-        self, subscriptions: Iterable[Subscription[Any]], topic: str, published: int, *, waits: bool
-    ) -> None:
+    def note(self, subscriptions: Iterable[Inbox[Any]], topic: str, published: int, *, waits: bool) -> None:
         """Handle a late message. With `waits`, its publisher has chosen completeness over freshness."""
         for subscription in subscriptions:
             if subscription.number in self._reported:

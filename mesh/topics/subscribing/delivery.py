@@ -12,11 +12,11 @@ from typing import Any
 from msgspec.structs import replace
 
 from ...peer import Peer
+from ..inbox import MAX_DELAY, Inbox
 from ..log.entry import Reason
 from ..log.reader import Gap
 from ..message import TopicMessage, message_of
 from ..stored_frames import read_history, read_stored
-from ..subscription import MAX_DELAY, Subscription
 from ..wire import HEAD, STAMP, WITH_NUMBER, Kind
 from .backpressure import Backpressure
 from .delays import DelayMonitor
@@ -117,7 +117,7 @@ class Delivery:
         wills.put_many(messages)
         return messages
 
-    def _may_receive(self, subscription: Subscription[Any], topic: bytes) -> bool:
+    def _may_receive(self, subscription: Inbox[Any], topic: bytes) -> bool:
         return subscription.matcher.matches(topic) and self._reader.access.may_receive(self._peer, topic)
 
     def _replay(self, stream: Stream, messages: Messages, *, waits: bool) -> None:
@@ -181,7 +181,7 @@ class Delivery:
 
     # -- keepers and traffic reports
 
-    def handle_stored(self, subscription: Subscription[Any], frame: bytes) -> None:
+    def handle_stored(self, subscription: Inbox[Any], frame: bytes) -> None:
         """Handle a STORED or HISTORY frame."""
 
         def is_wanted(topic: bytes) -> bool:
@@ -212,7 +212,7 @@ class Delivery:
             )
         self._backpressure.apply(subscription)
 
-    def handle_report(self, subscription: Subscription[Any], frame: bytes) -> None:
+    def handle_report(self, subscription: Inbox[Any], frame: bytes) -> None:
         """Handle a COUNTERS or NODE frame."""
         if isinstance(subscription, TrafficWatch):
             subscription.handle_report(

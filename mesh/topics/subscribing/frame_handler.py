@@ -10,9 +10,9 @@ from covey.transports.shared_memory import MemoryReader
 from covey.transports.zmtp.frames import SKIPPED
 
 from ...peer import Peer
+from ..inbox import Inbox
 from ..interest import read_answer
 from ..numbers import read_numbers
-from ..subscription import Subscription
 from ..wire import CLOCK, HEAD, MAX_TIME, SKIPPED_HEAD, WITH_LONG_NUMBER, Kind
 from . import legacy
 from .backpressure import Backpressure
@@ -41,11 +41,11 @@ class Source(Protocol):
         """Whether the peer has said goodbye, or the source has released the session."""
         ...
 
-    def go_live(self, subscription: Subscription[Any], *, is_complete: bool) -> None:
+    def go_live(self, subscription: Inbox[Any], *, is_complete: bool) -> None:
         """End the catch-up of a subscription."""
         ...
 
-    def report_behind(self, subscriptions: Iterable[Subscription[Any]]) -> None:
+    def report_behind(self, subscriptions: Iterable[Inbox[Any]]) -> None:
         """Tell subscriptions whether others may overtake them."""
         ...
 
@@ -106,7 +106,7 @@ class FrameHandler:
                 self._note_answer(subscription)
                 addressed(self, subscription, head, body)
 
-    def _note_answer(self, subscription: Subscription[Any]) -> None:
+    def _note_answer(self, subscription: Inbox[Any]) -> None:
         if subscription.is_snapshot:
             subscription.answered_by[self._peer.uuid] = self._peer.name
 
@@ -129,13 +129,13 @@ class FrameHandler:
     def _handle_probe(self, head: bytes, _body: bytes | None) -> None:
         self._requests.confirm(int.from_bytes(head[1:9]))
 
-    def _handle_detached(self, subscription: Subscription[Any], head: bytes, _body: bytes | None) -> None:
+    def _handle_detached(self, subscription: Inbox[Any], head: bytes, _body: bytes | None) -> None:
         cursor = self._session.cursor(subscription)
         cursor.position = self._session.position(subscription)
         cursor.is_detached = bool(head[AT_CONTENT])
         self.live.invalidate_cache()
 
-    def _handle_behind(self, subscription: Subscription[Any], head: bytes, _body: bytes | None) -> None:
+    def _handle_behind(self, subscription: Inbox[Any], head: bytes, _body: bytes | None) -> None:
         self._session.cursor(subscription).is_overtaken = bool(head[AT_CONTENT])
         self._source.report_behind([subscription])
 
@@ -216,7 +216,7 @@ class FrameHandler:
             if subscription.matcher.matches(topic):
                 self._catch_up.lose_until(subscription, topic, number)
 
-    def _handle_numbers(self, subscription: Subscription[Any], head: bytes, _body: bytes | None) -> None:
+    def _handle_numbers(self, subscription: Inbox[Any], head: bytes, _body: bytes | None) -> None:
         numbers = read_numbers(head)
         for topic in numbers.by_topic:
             self.live.count_topic(topic)
@@ -259,7 +259,7 @@ class FrameHandler:
             self._handle_replayed(subscription, head, body, number)
 
     def _handle_replayed(
-        self, subscription: Subscription[Any], head: bytes, body: bytes | None, number: int = 0
+        self, subscription: Inbox[Any], head: bytes, body: bytes | None, number: int = 0
     ) -> None:
         _, length = HEAD.unpack_from(head, AT_CONTENT)
         topic = head[AT_TOPIC : AT_TOPIC + length]
@@ -270,7 +270,7 @@ class FrameHandler:
         if waits:
             self._backpressure.apply(subscription)
 
-    def _handle_current(self, subscription: Subscription[Any], head: bytes, _body: bytes | None) -> None:
+    def _handle_current(self, subscription: Inbox[Any], head: bytes, _body: bytes | None) -> None:
         if not subscription.is_barrier:
             self.has_keeper = bool(head[AT_CONTENT])
         cursor = self._session.cursor(subscription)
@@ -278,14 +278,14 @@ class FrameHandler:
         cursor.position = max(cursor.position, caught_up_until)
         self._source.go_live(subscription, is_complete=not head[AT_CONTENT])
 
-    def _handle_stored(self, subscription: Subscription[Any], head: bytes, body: bytes | None) -> None:
+    def _handle_stored(self, subscription: Inbox[Any], head: bytes, body: bytes | None) -> None:
         if body is SKIPPED:
             lose_skipped([subscription], "", self._peer.uuid)
         else:
             self._catch_up.handle_stored(subscription, head)
             self._backpressure.apply(subscription)
 
-    def _handle_complete(self, subscription: Subscription[Any], head: bytes, _body: bytes | None) -> None:
+    def _handle_complete(self, subscription: Inbox[Any], head: bytes, _body: bytes | None) -> None:
         self.has_keeper = True
         has_failed = len(head) > AT_CONTENT
         if has_failed and not self._session.cursor(subscription).is_complete:
@@ -293,7 +293,7 @@ class FrameHandler:
             subscription.missed += 1  # No message reports it, because it is no gap in a publisher's stream.
         self._source.go_live(subscription, is_complete=True)
 
-    def _handle_report(self, subscription: Subscription[Any], head: bytes, body: bytes | None) -> None:
+    def _handle_report(self, subscription: Inbox[Any], head: bytes, body: bytes | None) -> None:
         if body is SKIPPED:
             lose_skipped([subscription], "", self._peer.uuid)
         elif isinstance(subscription, TrafficWatch):
@@ -325,7 +325,7 @@ class FrameHandler:
         Kind.TOMBSTONE: _handle_tombstone,
     }
     _SUBSCRIPTION_HANDLERS: ClassVar[
-        dict[int, Callable[[FrameHandler, Subscription[Any], bytes, bytes | None], None]]
+        dict[int, Callable[[FrameHandler, Inbox[Any], bytes, bytes | None], None]]
     ] = {
         Kind.KEPT: _handle_replayed,
         Kind.RECENT: _handle_replayed,

@@ -12,8 +12,8 @@ from covey.bounded import BoundedTable
 from covey.timers import EarliestTimer
 
 from ..host import TopicHost
+from ..inbox import Inbox
 from ..interest import MAX_INTEREST_BYTES, Interest, RetryTimers, Use, interest_kind
-from ..subscription import Subscription
 from .traffic import TrafficWatch
 
 _FIRST_RETRY = 0.25
@@ -43,7 +43,7 @@ class Interests:
         self.version = 1
         self._host = host
         self._on_silence = on_silence
-        self._entries: dict[Subscription[Any], tuple[tuple[str, int], int]] = {}
+        self._entries: dict[Inbox[Any], tuple[tuple[str, int], int]] = {}
         """For each subscription, its pattern with its `Use`, and the first version that has it."""
         self._patterns = Counter[tuple[str, int]]()
         self._size = _FRAME_OVERHEAD
@@ -59,7 +59,7 @@ class Interests:
         self._sender = EarliestTimer(self._send_unsent)
         self._retries = RetryTimers(host, _FIRST_RETRY, self._retry)
 
-    def add(self, subscription: Subscription[Any]) -> None:
+    def add(self, subscription: Inbox[Any]) -> None:
         """Add a subscription. The caller then asks the publishers."""
         use = 0
         if subscription.matcher.is_exact:
@@ -77,7 +77,7 @@ class Interests:
             self._size += _size_of(pattern)
         self._patterns[pattern] += 1
 
-    def remove(self, subscription: Subscription[Any], publishers: Iterable[UUID]) -> None:
+    def remove(self, subscription: Inbox[Any], publishers: Iterable[UUID]) -> None:
         """Remove a subscription, and tell the unconnected `publishers` if they would invite this node for it."""
         pattern, _ = self._entries.pop(subscription)
         self._next_version()
@@ -111,7 +111,7 @@ class Interests:
             return False
         return self._size <= min(MAX_INTEREST_BYTES, self._host.max_datagram_frame())
 
-    def covered_by(self, version: int) -> list[Subscription[Any]]:
+    def covered_by(self, version: int) -> list[Inbox[Any]]:
         """Return the subscriptions that were already part of a version."""
         return [subscription for subscription, (_, added_in) in self._entries.items() if added_in <= version]
 
@@ -186,7 +186,7 @@ class Interests:
         self._retries.close()
 
 
-def _needs_all_publishers(subscription: Subscription[Any]) -> bool:
+def _needs_all_publishers(subscription: Inbox[Any]) -> bool:
     # A traffic watch gets the counters of all publishers, even of those without a matching topic.
     return subscription.is_eager or isinstance(subscription, TrafficWatch)
 

@@ -8,9 +8,9 @@ from typing import Any, Protocol
 
 from ..current import SAME_TIME, as_kept
 from ..host import TopicHost
+from ..inbox import Inbox
 from ..message import TopicMessage, message_of
 from ..pattern import PatternIndex, TopicPattern
-from ..subscription import Subscription
 from .wills import WillRegistry
 
 
@@ -49,9 +49,9 @@ class LocalDelivery:
         self._table = table
         self._wills = wills
         self._host = host
-        self._subscriptions: PatternIndex[Subscription[Any]] = PatternIndex()
+        self._subscriptions: PatternIndex[Inbox[Any]] = PatternIndex()
 
-    def add(self, subscription: Subscription[Any]) -> None:
+    def add(self, subscription: Inbox[Any]) -> None:
         """Deliver the kept values to a subscription, and new messages from now on."""
         # A snapshot never begins, so it needs no new messages.
         if not subscription.is_snapshot:
@@ -61,7 +61,7 @@ class LocalDelivery:
         for kept in self._table.kept(subscription.matcher):
             _put(subscription, as_kept(self._message(*kept)))
 
-    def remove(self, subscription: Subscription[Any]) -> None:
+    def remove(self, subscription: Inbox[Any]) -> None:
         """Stop delivering to a subscription."""
         self._subscriptions.remove(subscription)
         if not self._subscriptions:
@@ -85,7 +85,7 @@ class LocalDelivery:
         return True
 
 
-def _put(subscription: Subscription[Any], message: TopicMessage[Any]) -> None:
+def _put(subscription: Inbox[Any], message: TopicMessage[Any]) -> None:
     subscription.note_topic(message.topic.encode())
     if not message.keep or subscription.ledger.admit_kept(message):
         subscription.put(message)

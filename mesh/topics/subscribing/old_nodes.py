@@ -18,11 +18,11 @@ from covey.transports.zmtp.frames import SKIPPED
 
 from ...peer import Peer
 from ..current import SAME_TIME, as_kept
+from ..inbox import Inbox
 from ..log.entry import Reason
 from ..log.reader import Gap
 from ..message import TopicMessage, message_of
 from ..pattern import PatternIndex
-from ..subscription import Subscription
 from ..wire import (
     CLOCK,
     HAS_ALL_KEPT,
@@ -85,18 +85,18 @@ class _Unaddressed(Protocol):
 class PlainProtocol(_Unaddressed):
     """A plain PUB socket, which knows only prefixes, and sends each message as topic and data."""
 
-    def begin(self, subscriptions: Iterable[Subscription[Any]]) -> None:
+    def begin(self, subscriptions: Iterable[Inbox[Any]]) -> None:
         """Implement `Protocol.begin`."""
         for subscription in subscriptions:
             self.subscribe(subscription)
 
-    def subscribe(self, subscription: Subscription[Any]) -> None:
+    def subscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.subscribe`. Such a socket has no counters, and would send the messages themselves."""
         if self.link is not None and not isinstance(subscription, TrafficWatch):
             self.link.send_subscription(subscription.matcher.prefix, subscribe=True)
         self._go_live(self._start_request(subscription), is_complete=True)
 
-    def unsubscribe(self, subscription: Subscription[Any]) -> None:
+    def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """Cancel a prefix, unless another subscription has the same."""
         prefix = subscription.matcher.prefix
         self._live.remove(self._progress.cursor(subscription))
@@ -132,13 +132,13 @@ class OldProtocol(_Unaddressed):
 
     # -- requests
 
-    def begin(self, subscriptions: Iterable[Subscription[Any]]) -> None:
+    def begin(self, subscriptions: Iterable[Inbox[Any]]) -> None:
         """Implement `Protocol.begin`. Each connection is a new session, for which the peer counts no outage."""
         self.write(bytes((Kind.HELLO,)) + HELLO.pack(os.urandom(16), 0, time.time_ns(), 0))
         for subscription in subscriptions:
             self.subscribe(subscription)
 
-    def subscribe(self, subscription: Subscription[Any]) -> None:
+    def subscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.subscribe`."""
         stream = self._start_request(subscription)
         clock = self._progress.clock
@@ -168,7 +168,7 @@ class OldProtocol(_Unaddressed):
         fields = SUBSCRIBE.pack(subscription.number, flags, since, age)
         self.write(bytes((Kind.SUBSCRIBE,)) + fields + subscription.pattern.encode())
 
-    def unsubscribe(self, subscription: Subscription[Any]) -> None:
+    def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.unsubscribe`."""
         self._live.remove(self._progress.cursor(subscription))
         self.write(WITH_NUMBER.pack(Kind.UNSUBSCRIBE, subscription.number))

@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from typing import Any
 
+from ..inbox import Inbox
 from ..log.reader import Reader
 from ..message import TopicMessage
-from ..subscription import Subscription
 from ..wire import MAX_WILLS
 from .clock import PublisherClock
 from .state import State
@@ -38,7 +38,7 @@ class Stream:
         "requested_at", "resumed_at", "state", "subscription",
     )  # fmt: skip
 
-    def __init__(self, subscription: Subscription[Any]) -> None:
+    def __init__(self, subscription: Inbox[Any]) -> None:
         self.subscription = subscription
         self.reader = Reader()
         self.state = State.STARTING
@@ -86,7 +86,7 @@ class Progress:
         self._lost = 0
         self._created_at = time.monotonic()
 
-    def cursor(self, subscription: Subscription[Any]) -> Stream:
+    def cursor(self, subscription: Inbox[Any]) -> Stream:
         """Return the stream of a subscription, creating it if necessary."""
         stream = self.streams.get(subscription.number)
         if stream is None:
@@ -94,25 +94,25 @@ class Progress:
             self.streams[subscription.number] = stream
         return stream
 
-    def remove(self, subscription: Subscription[Any]) -> None:
+    def remove(self, subscription: Inbox[Any]) -> None:
         """Forget a subscription that was closed."""
         self.streams.pop(subscription.number, None)
 
-    def state(self, subscription: Subscription[Any]) -> State:
+    def state(self, subscription: Inbox[Any]) -> State:
         """Return the state of a subscription."""
         stream = self.streams.get(subscription.number)
         return State.STARTING if stream is None else stream.state
 
-    def position(self, subscription: Subscription[Any]) -> int:
+    def position(self, subscription: Inbox[Any]) -> int:
         """Return the timestamp up to which a subscription has the publisher's messages; 0 for none."""
         stream = self.streams.get(subscription.number)
         return 0 if stream is None else stream.reader.position
 
-    def delivered_until(self, subscription: Subscription[Any]) -> int:
+    def delivered_until(self, subscription: Inbox[Any]) -> int:
         """Return the timestamp of the newest message or kept value that a subscription may have; -1 for none."""
         return self.position(subscription) or -1
 
-    def skip_catch_up(self, subscription: Subscription[Any], until: int) -> None:
+    def skip_catch_up(self, subscription: Inbox[Any], until: int) -> None:
         """Record that the publisher has had nothing for a subscription up to a timestamp.
 
         That equals an empty catch-up on a connection which then broke, so a later connection resumes from there.

@@ -24,6 +24,7 @@ from covey.transports.zmtp.frames import SKIPPED
 from ...headers import MAX_FRAME_SIZE
 from ...peer import Peer
 from ..current import as_kept
+from ..inbox import Inbox
 from ..interest import read_answer
 from ..log.entry import EARLIER, ENCODING, FORGET, WILL, Columns, Reason, read_columns
 from ..log.frames import (
@@ -47,7 +48,6 @@ from ..log.frames import (
 from ..log.reader import ALL, Gap
 from ..message import TopicMessage, message_of, messages_of
 from ..properties import KEEP, WAITED
-from ..subscription import Subscription
 from ..wire import MAX_TIME, WITH_NUMBER, Kind
 from .backpressure import Backpressure
 from .delays import DelayMonitor
@@ -124,15 +124,15 @@ class Protocol(ABC):
         return self.link is not None and self.link.is_receiving
 
     @abstractmethod
-    def begin(self, subscriptions: Iterable[Subscription[Any]]) -> None:
+    def begin(self, subscriptions: Iterable[Inbox[Any]]) -> None:
         """Greet the publisher, and start or resume all subscriptions."""
 
     @abstractmethod
-    def subscribe(self, subscription: Subscription[Any]) -> None:
+    def subscribe(self, subscription: Inbox[Any]) -> None:
         """Start a subscription. For one that is live, this only asks for the stored values again."""
 
     @abstractmethod
-    def unsubscribe(self, subscription: Subscription[Any]) -> None:
+    def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """End a subscription."""
 
     @abstractmethod
@@ -147,10 +147,10 @@ class Protocol(ABC):
     def request_clock(self) -> None:
         """Ask for the publisher's time."""
 
-    def pause(self, subscription: Subscription[Any], *, paused: bool) -> None:  # noqa: B027 - it needs `has_acks`
+    def pause(self, subscription: Inbox[Any], *, paused: bool) -> None:  # noqa: B027 - it needs `has_acks`
         """Ask the publisher to pause or resume the `wait=True` messages for a subscription."""
 
-    def report_delay(self, subscription: Subscription[Any], delay: int) -> None:  # noqa: B027 - the same
+    def report_delay(self, subscription: Inbox[Any], delay: int) -> None:  # noqa: B027 - the same
         """Tell the publisher how many nanoseconds a subscription's messages take, for its traffic reports."""
 
     def invalidate_cache(self) -> None:
@@ -172,7 +172,7 @@ class Protocol(ABC):
         if self.pipe is not None:
             self.pipe.flush()
 
-    def _start_request(self, subscription: Subscription[Any]) -> Stream:
+    def _start_request(self, subscription: Inbox[Any]) -> Stream:
         stream = self._progress.cursor(subscription)
         if stream.state is not State.LIVE:
             stream.resumed_at = stream.reader.position
@@ -206,7 +206,7 @@ class Protocol(ABC):
                 awaits_replay = stream.state in (State.INTERRUPTED, State.REJOINING) and not self.is_retired
                 changed(self._peer.uuid, stream.is_overtaken or awaits_replay)
 
-    def _note_answer(self, subscription: Subscription[Any]) -> None:
+    def _note_answer(self, subscription: Inbox[Any]) -> None:
         if subscription.is_snapshot:
             subscription.answered_by[self._peer.uuid] = self._peer.name
 
@@ -277,7 +277,7 @@ class CursorProtocol(Protocol):
     def _send(self, frame: Frame) -> None:
         self.write(encode(frame))
 
-    def begin(self, subscriptions: Iterable[Subscription[Any]]) -> None:
+    def begin(self, subscriptions: Iterable[Inbox[Any]]) -> None:
         """Implement `Protocol.begin`."""
         subscriptions = [*subscriptions]
         self._send(Hello(next(_attempts), [subscription.number for subscription in subscriptions]))
@@ -285,7 +285,7 @@ class CursorProtocol(Protocol):
         for subscription in subscriptions:
             self.subscribe(subscription)
 
-    def subscribe(self, subscription: Subscription[Any]) -> None:
+    def subscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.subscribe`."""
         stream = self._start_request(subscription)
         clock = self._progress.clock
@@ -312,7 +312,7 @@ class CursorProtocol(Protocol):
         self._send(request)
         self.has_seen_end &= isinstance(subscription, TrafficWatch)
 
-    def unsubscribe(self, subscription: Subscription[Any]) -> None:
+    def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.unsubscribe`."""
         self._catching_up.pop(subscription.number, None)
         self._paused.discard(subscription.number)
@@ -324,7 +324,7 @@ class CursorProtocol(Protocol):
         """Implement `Protocol.request_clock`."""
         self._send(Clock(time.time_ns()))
 
-    def pause(self, subscription: Subscription[Any], *, paused: bool) -> None:
+    def pause(self, subscription: Inbox[Any], *, paused: bool) -> None:
         """Implement `Protocol.pause`."""
         if paused:
             self._paused.add(subscription.number)
@@ -332,7 +332,7 @@ class CursorProtocol(Protocol):
             self._paused.discard(subscription.number)
         self._acknowledge(0, {}, {})
 
-    def report_delay(self, subscription: Subscription[Any], delay: int) -> None:
+    def report_delay(self, subscription: Inbox[Any], delay: int) -> None:
         """Implement `Protocol.report_delay`."""
         self._after_goodbye(lambda: self._acknowledge(0, {}, {subscription.number: min(delay, MAX_TIME)}))
 

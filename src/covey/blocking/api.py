@@ -391,7 +391,7 @@ def _protocol_methods(kind: type) -> dict[str, Any]:
         fast_path = fast_path_of(kind.__anext__)
         members["next"] = FAST_PATHS[fast_path]() if fast_path else _next
         members["__next__"] = members["next"]
-    if hasattr(kind, "next_many"):
+    if hasattr(kind, "on_message"):
         members |= {"next_many": _next_many, "on_message": _on_message}
     if hasattr(kind, "__aiter__"):
         members["__iter__"] = _iterator

@@ -124,7 +124,7 @@ def finish(result: Any) -> Any:
 def converter(running: Program, source: Any, *, is_typed: bool) -> Callable[[list[Any]], list[Any]] | None:
     """Return the function that finishes the items of a subscription, a stream, `map` or `call_all`, if any."""
     if hasattr(source, "next_many"):
-        return source._read_all if is_typed else None
+        return source._inbox._read_all if is_typed else None
     if hasattr(source, "is_streamed"):
         return partial(_finish_items, running, source) if is_typed else None
     return lambda results: [*map(_finish_result, results)]

@@ -37,6 +37,8 @@ class Reader:
     def __init__(self, program: Program, source: Any) -> None:
         self.buffer: deque[Any] = deque()
         self._program = program
+        if hasattr(source, "on_message"):
+            source = source._inbox
         self._source = source
         self._filling = asyncio.Lock()
         """Only its holder waits for the source, so that the other threads wake up as soon as there are items."""

@@ -212,7 +212,7 @@ class Reruns:
             del self._callbacks[id(subscription)]
             self.release_node(subscription)
 
-        subscription._callback_task.add_done_callback(forget)
+        subscription._inbox._callback_task.add_done_callback(forget)
 
     def close_if_replaced(self, subscription: object) -> None:
         """Close a subscription that the program no longer references, if its callback has a successor."""

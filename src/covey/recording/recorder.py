@@ -13,14 +13,15 @@ from typing import TYPE_CHECKING, Any, Protocol, Self
 from msgspec.structs import replace
 
 from covey.mesh.topics.pattern import PatternIndex, TopicPattern
+from covey.mesh.topics.subscription import inbox_of
 
 from .clock import steady_time
 from .writer import RecordingWriter, free_path
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+    from covey.mesh.topics.inbox import Inbox
     from covey.mesh.topics.message import TopicMessage
-    from covey.mesh.topics.subscription import Subscription
 
 _MESSAGE_OVERHEAD = 200
 """Approximate memory overhead per message in bytes."""
@@ -44,7 +45,7 @@ class Recorder:
 
     def __init__(self, node: Node, patterns: Sequence[str], sink: Sink, *, exact: bool = False) -> None:
         self._sink = sink
-        self._subscriptions = [node.subscribe(pattern, exact=exact) for pattern in patterns]
+        self._subscriptions = [inbox_of(node.subscribe(pattern, exact=exact)) for pattern in patterns]
         self._patterns = PatternIndex.of(TopicPattern(pattern, exact=exact) for pattern in patterns)
         self._first_match: dict[str, int] = {}
         """Index of the first matching pattern for each topic."""
@@ -74,7 +75,7 @@ class Recorder:
             await subscription.aclose()
         await self._group.__aexit__(kind, error, trace)
 
-    async def _record(self, number: int, subscription: Subscription[Any]) -> None:
+    async def _record(self, number: int, subscription: Inbox[Any]) -> None:
         async for first in subscription:
             self._forward(number, [first, *subscription.take_all()])
 

@@ -11,12 +11,12 @@ import pytest
 import covey.mesh.topics.subscribing.source as source
 from covey.mesh.peer import Peer
 from covey.mesh.topics.bundle import MAX_BUNDLE_BYTES, Columns, encode_bundle, read_bundle
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.properties import WAITED, encode_properties, join
 from covey.mesh.topics.publishing import table
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.live import LiveReader
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import published_in
 
 VALID = Columns([b"a", b"b"], [0, 1, 0], [1, 2, 3], b"\0\1\3", [b"", b"x", b"\1"])
@@ -84,9 +84,7 @@ async def test_every_subscription_gets_its_messages_once_and_in_order(path, seed
             stack.push_async_callback(reader.close)
             reader.peer_entered(Peer(UUID(int=1), "a", ""), endpoint)
             for pattern in patterns:
-                heard.append(
-                    await stack.enter_async_context(Subscription(pattern, reader.open, reader.remove))
-                )
+                heard.append(await stack.enter_async_context(Inbox(pattern, reader.open, reader.remove)))
                 if path != "replay":
                     await reader.wait_complete(heard[-1])
         publisher.table.recent.expand()
@@ -156,7 +154,7 @@ async def test_a_long_burst_stops_counting_a_subscriber_whose_queue_is_full(stea
     async with TopicPublisher(linger=0) as publisher, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         reader = TopicReader(tasks)
         reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
-        async with Subscription("", reader.open, reader.remove) as subscription:
+        async with Inbox("", reader.open, reader.remove) as subscription:
             await reader.wait_complete(subscription)
             (pipe,) = publisher.table.subscribers
 

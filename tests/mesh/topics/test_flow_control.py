@@ -9,16 +9,16 @@ from uuid import UUID
 
 import pytest
 
+import covey.mesh.topics.inbox as inbox_module
 import covey.mesh.topics.publishing.draining as draining
 import covey.mesh.topics.subscribing.backpressure as backpressure
 import covey.mesh.topics.subscribing.source as source
-import covey.mesh.topics.subscription as subscription_module
 from covey.mesh.peer import Peer
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.message import message_of
 from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.publishing.publisher import TopicPublisher
-from covey.mesh.topics.subscription import Subscription
 from tests.waiting import until
 
 PEER = Peer(UUID(int=1), "a", "")
@@ -26,15 +26,15 @@ PEER = Peer(UUID(int=1), "a", "")
 
 @pytest.fixture
 def short_queues(monkeypatch):
-    monkeypatch.setattr(subscription_module, "_HIGH_WATER_MARK", 10)
-    monkeypatch.setattr(subscription_module, "MESSAGES_LIMIT", 40)
+    monkeypatch.setattr(inbox_module, "_HIGH_WATER_MARK", 10)
+    monkeypatch.setattr(inbox_module, "MESSAGES_LIMIT", 40)
 
 
 @pytest.fixture
 async def subscribe(reader, publisher):
     reader.peer_entered(PEER, await publisher.bind("tcp://127.0.0.1:*"))
 
-    async def open_one(pattern, kind=Subscription):
+    async def open_one(pattern, kind=Inbox):
         heard = aiter(kind(pattern, reader.open, reader.remove))
         await reader.wait_complete(heard)
         await publisher.flush(bool)
@@ -165,7 +165,7 @@ async def test_an_idle_subscription_leaves_room_for_the_messages_in_flight(
 
 @pytest.mark.usefixtures("short_queues")
 async def test_the_connection_pauses_at_the_hard_limit_instead_of_dropping(subscribe, publisher, monkeypatch):
-    monkeypatch.setattr(subscription_module, "_MAX_RELIABLE_BYTES", 2000)
+    monkeypatch.setattr(inbox_module, "_MAX_RELIABLE_BYTES", 2000)
     heard, found = await subscribe("t"), []
     publish_numbers(publisher, "t", 500, flags=WAITED)
     await until(lambda: heard.is_full)

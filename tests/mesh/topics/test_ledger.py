@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from covey.mesh.peer import Peer
 from covey.mesh.topics.current import as_last_words
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.ledger import Ledger
 from covey.mesh.topics.message import StoredMessage, TopicMessage
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.storage.ingest import Ingest
 from covey.mesh.topics.stored_frames import as_message
-from covey.mesh.topics.subscription import Subscription
 from tests.waiting import until
 
 ROBOT, RESTARTED, KEEPER, THIRD = (Peer(UUID(int=n), f"node {n}", "") for n in range(1, 5))
@@ -142,7 +142,7 @@ async def test_a_latest_subscription_prefers_a_returning_value_to_last_words():
 
 
 async def test_a_publisher_does_not_replay_what_a_keeper_has_overtaken(reader, publisher):
-    async with TopicPublisher(linger=0) as keeper, Subscription("t", reader.open, reader.remove) as heard:
+    async with TopicPublisher(linger=0) as keeper, Inbox("t", reader.open, reader.remove) as heard:
         endpoint = await connect(reader, ROBOT, publisher)
         await connect(reader, KEEPER, keeper)
         await reader.wait_complete(heard)
@@ -170,9 +170,9 @@ async def test_the_message_after_a_keepers_reports_only_the_gap_since_then(
             publisher.table.publish("t", bytes([number]), keep=int(keep_every and number % keep_every == 0))
         publisher.table.flush()
 
-    keeping = Subscription("t", reader.open, reader.remove)
+    keeping = Inbox("t", reader.open, reader.remove)
     keeping.forgotten = lambda *_: None
-    async with TopicPublisher(linger=0) as keeper, Subscription("t", reader.open, reader.remove) as heard:
+    async with TopicPublisher(linger=0) as keeper, Inbox("t", reader.open, reader.remove) as heard:
         endpoint = await connect(reader, ROBOT, publisher)
         await connect(reader, KEEPER, keeper)
         async with keeping:
@@ -199,7 +199,7 @@ async def test_the_message_after_a_keepers_reports_only_the_gap_since_then(
 
 async def test_a_keeper_takes_a_value_from_its_publisher_although_another_keeper_has_it(reader, publisher):
     publisher.publish("t", b"value", keep=1)
-    async with Ingest(Subscription("t", reader.open, reader.remove)).subscription as heard:
+    async with Ingest(Inbox("t", reader.open, reader.remove)).subscription as heard:
         heard.put_stored(as_message(stored(publisher, ROBOT, "t")))
         await connect(reader, ROBOT, publisher)
         await reader.wait_complete(heard)
@@ -210,7 +210,7 @@ async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_
     store = Store()
     publisher.stored.add(store)
     publisher.publish("state", b"well", keep=1)
-    async with TopicPublisher(linger=0) as third, Subscription("", reader.open, reader.remove) as heard:
+    async with TopicPublisher(linger=0) as third, Inbox("", reader.open, reader.remove) as heard:
         third.pipe_received = lambda *_: []  # It never answers.
         third.publish("last", b"stored")
         await connect(reader, ROBOT, publisher)
@@ -228,7 +228,7 @@ async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_
 async def test_last_words_of_a_former_run_do_not_replace_the_restarted_programs_value(
     reader, publisher, is_live
 ):
-    async with TopicPublisher(linger=0) as restarted, Subscription("", reader.open, reader.remove) as heard:
+    async with TopicPublisher(linger=0) as restarted, Inbox("", reader.open, reader.remove) as heard:
         for peer, run in ((ROBOT, publisher), (RESTARTED, restarted)):
             run.notices.set_will("state", 0, b"offline")
             await connect(reader, peer, run)
@@ -242,7 +242,7 @@ async def test_last_words_of_a_former_run_do_not_replace_the_restarted_programs_
         assert values(heard) == [b"online", b"online"]
 
 
-@pytest.mark.parametrize("kind", [Subscription, LatestSubscription])
+@pytest.mark.parametrize("kind", [Inbox, LatestSubscription])
 @pytest.mark.parametrize("from_keeper", [False, True], ids=["direct", "stored"])
 @pytest.mark.parametrize("will_first", [False, True], ids=["value first", "will first"])
 async def test_a_returning_publisher_undoes_its_last_words(reader, publisher, kind, from_keeper, will_first):
@@ -268,7 +268,7 @@ async def test_a_returning_publisher_undoes_its_last_words(reader, publisher, ki
 
 
 async def test_a_kept_value_that_comes_again_after_an_exit_is_marked_as_kept(reader, publisher):
-    async with Subscription("", reader.open, reader.remove) as heard:
+    async with Inbox("", reader.open, reader.remove) as heard:
         publisher.publish("t", b"value", keep=1)
         endpoint = await connect(reader, ROBOT, publisher)
         await reader.wait_complete(heard)

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import importlib
 import time
 from uuid import UUID
 
 import pytest
 
-import covey
 import covey.mesh.topics.subscribing.reader as reader_module
 from covey.errors import OptionError, StateError
 from covey.mesh.peer import Peer
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.message import TopicMessage
-from covey.mesh.topics.subscription import Subscription
+from covey.mesh.topics.subscription import Subscription, inbox_of
 from tests.mesh.paths import firewall, pair, path
 from tests.waiting import until
 
@@ -33,7 +32,7 @@ async def test_flush_waits_for_a_subscriber_that_is_still_connecting(pair):
         await until(publisher._runtime.connections.table.subscribers)
         await publisher.publish_many("t", range(1000))
         await publisher.flush(timeout=60)
-        assert [message.value for message in heard.take_all()] == [*range(1000)]
+        assert [message.value for message in inbox_of(heard).take_all()] == [*range(1000)]
 
 
 @pytest.mark.integration
@@ -43,7 +42,7 @@ async def test_the_first_messages_with_wait_may_exceed_the_replay_buffer(pair):
         await until(publisher._runtime.connections.table.subscribers)
         await publisher.publish_many("t", [bytes(1 << 20)] * 40, wait=True)
         await publisher.flush(timeout=60)
-        assert len(heard.take_all()) == 40
+        assert len(inbox_of(heard).take_all()) == 40
 
 
 async def test_a_slow_callback_lets_other_tasks_run_within_a_burst():
@@ -56,7 +55,8 @@ async def test_a_slow_callback_lets_other_tasks_run_within_a_burst():
         while time.monotonic() < busy_until:  # The suite forbids `time.sleep` in the event loop.
             pass
 
-    async with Subscription("t", bool, bool).on_message(callback) as heard:
+    heard = Inbox("t", bool, bool)
+    async with Subscription(heard).on_message(callback):
         heard.put_many([TopicMessage("t", data, Peer(UUID(int=1), "a", "")) for data in (b"1", b"2")])
         await until(lambda: b"2" in calls)
     assert calls[:3] == [b"1", "other", b"2"]
@@ -77,7 +77,11 @@ async def test_leaving_waits_for_messages_that_were_published_with_wait(enter):
             1.5, link.resume_reading
         )  # Leaving otherwise takes less than 1 s.
         await publisher.__aexit__(None, None, None)
-        assert (len(heard.take_all()), heard.missed, publisher.statistics().publish_dropped) == (30_000, 0, 0)
+        assert (len(inbox_of(heard).take_all()), heard.missed, publisher.statistics().publish_dropped) == (
+            30_000,
+            0,
+            0,
+        )
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -127,7 +131,7 @@ async def test_a_callback_may_close_its_own_subscription(enter):
 
     heard.on_message(take_one)
     await node.publish_many("t", range(3))
-    await heard._callback_task
+    await inbox_of(heard)._callback_task
     assert seen == [0]
 
 
@@ -142,7 +146,7 @@ async def test_a_node_refuses_more_subscriptions_than_publishers_accept(enter, m
         with pytest.raises(OptionError, match="at most"):
             aiter(made_early)
     async with made_early:
-        assert not made_early.has_ended
+        assert not inbox_of(made_early).has_ended
 
 
 async def test_the_repr_of_a_message_is_short(enter):
@@ -150,11 +154,6 @@ async def test_the_repr_of_a_message_is_short(enter):
     await node.publish("t", 21.5, keep=True)
     await node.publish("u", "x" * 20_000, keep=True)
     async with node.subscribe(own=True) as heard:
-        small, large = heard.take_all()
+        small, large = inbox_of(heard).take_all()
     assert repr(small) == "TopicMessage(topic='t', value=21.5, sender='a', kept=True)"
     assert len(repr(large)) < 150
-
-
-@pytest.mark.parametrize(("module", "name"), [("keeper", "Keeper"), ("traffic", "TrafficWatch")])
-def test_former_import_paths_still_work(module, name):
-    assert getattr(importlib.import_module(f"covey.mesh.topics.{module}"), name) is getattr(covey.mesh, name)

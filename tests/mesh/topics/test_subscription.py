@@ -13,8 +13,9 @@ import msgspec
 import pytest
 
 from covey.mesh.peer import Peer
+from covey.mesh.topics.inbox import MESSAGES_LIMIT, Inbox
 from covey.mesh.topics.message import MessageBlock, TopicMessage
-from covey.mesh.topics.subscription import MESSAGES_LIMIT, Subscription
+from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import BLOCK, encode_times, read_block
 from covey.mesh.values.codec import Encoding
 from tests.waiting import until
@@ -28,8 +29,8 @@ class Record:
     def __init__(self) -> None:
         self.log: list[str] = []
 
-    def make(self, kind: Any = Any) -> Subscription[Any]:
-        return Subscription(
+    def make(self, kind: Any = Any) -> Inbox[Any]:
+        return Inbox(
             "t",
             lambda _subscription: self.log.append("open"),
             lambda _subscription: self.log.append("closed"),
@@ -204,8 +205,9 @@ async def test_a_callback_that_awaits_a_cancelled_task_gets_the_next_message(cap
         (future := asyncio.get_running_loop().create_future()).cancel()
         await future
 
-    async with Subscription("", lambda _: None, lambda _: None).on_message(callback) as subscription:
+    inbox = Inbox("", lambda _: None, lambda _: None)
+    async with Subscription(inbox).on_message(callback):
         for data in (b"1", b"2"):
-            subscription.put(TopicMessage("t", data, Peer(UUID(int=1), "a", "")))
+            inbox.put(TopicMessage("t", data, Peer(UUID(int=1), "a", "")))
         await until(lambda: seen == [b"1", b"2"])
     assert "the callback for '' failed" in caplog.text

@@ -13,6 +13,7 @@ from aiohttp import ClientError, ClientSession, web
 from msgspec.msgpack import encode
 
 import covey
+from covey.mesh.topics.subscription import inbox_of
 from covey.mqtt.cluster import wire
 from covey.mqtt.http.api import WebApi
 from covey.mqtt.http.listener import HttpListener
@@ -282,7 +283,7 @@ async def test_a_member_gains_nothing_by_acting_as_a_broker(serve, connect, loop
         assert [
             retained.batch.topic for retained in serve.brokers[node].exchange.retention.messages.all()
         ] == ["safe/code"]
-        assert (asked, overheard.take_all()) == ([], [])
+        assert (asked, inbox_of(overheard).take_all()) == ([], [])
 
 
 async def test_a_broker_with_a_limited_certificate_serves_its_topics_and_refuses_others(

@@ -143,7 +143,7 @@ def replay_starts_too_early():
 
 @_bug("count", "--nodes 2 --trial first-catch-up")
 def losses_count_twice():
-    path = "covey.mesh.topics.subscription:Subscription.lose"
+    path = "covey.mesh.topics.inbox:Inbox.lose"
     _wrap(path, lambda lose, subscription, count, *rest: lose(subscription, 2 * count, *rest))
 
 
@@ -198,7 +198,7 @@ def subscriptions_take_no_turns():
 
 @_bug("age", "--drills max-age")
 def max_age_is_ignored():
-    _disable("covey.mesh.topics.subscription:Subscription.has_expired", False)
+    _disable("covey.mesh.topics.inbox:Inbox.has_expired", False)
     _disable("covey.mesh.topics.publishing.lanes:Lanes._expire")
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from math import inf
 
+from covey.mesh.topics.subscription import inbox_of
+
 PROPERTIES = {"unit": "m"}
 """What accompanies the messages on the topics that keep three values."""
 SHARED_TOPIC = "k/all/config"
@@ -65,7 +67,7 @@ class Stream:
         return self._label
 
     def matches(self, topic):
-        return self.subscription.matcher.matches(topic.encode())
+        return inbox_of(self.subscription).matcher.matches(topic.encode())
 
     def has_all(self, publisher, topic):
         """Return whether it has every message of a topic, or with `latest` the last one."""

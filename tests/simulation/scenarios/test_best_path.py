@@ -6,6 +6,7 @@ from itertools import count
 import pytest
 
 import covey
+from covey.mesh.topics.subscription import inbox_of
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import TCP, simulated
 from tests.simulation.meshes import SEED, Mesh, peer_of
@@ -225,7 +226,7 @@ async def test_a_publisher_that_waits_for_a_slow_reader_loses_nothing(world):
     mesh, wifi = Mesh(world, "link"), world.link(latency=0.003)
     reader, writer = [await mesh.add(world.host(name, wifi, wifi=True)) for name in ("reader", "writer")]
     subscription = await reader.enter(reader.call(reader.node.subscribe, "frames"))
-    subscription.max_bytes = 1 << 20
+    inbox_of(subscription).max_bytes = 1 << 20
     await asyncio.sleep(5)
 
     async def publish():

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from covey.mesh.topics.multicast.wire import Report
+from covey.mesh.topics.subscription import inbox_of
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.security import SharedSecret
 from tests.simulation.fan_out import MBIT, Scenario, Stream, Subscriber, compare, generate, run
@@ -271,7 +272,7 @@ async def test_small_messages_keep_their_order_in_bundles_and_next_to_other_topi
     both = await viewer.enter(viewer.call(viewer.node.subscribe, "*"))
     await studio.burst(0, 0)
     await asyncio.sleep(0.5)
-    both.take_all()
+    inbox_of(both).take_all()
     table = publisher.node._running.topics.publisher.table
     next(iter(table.subscribers.values())).takes_bundles = takes_bundles
     (feed,) = table.writer.multicast._feeds
@@ -284,7 +285,7 @@ async def test_small_messages_keep_their_order_in_bundles_and_next_to_other_topi
 
     await publisher.run(publish())
     await asyncio.sleep(1)
-    assert [(message.topic, message.data) for message in both.take_all()] == sent
+    assert [(message.topic, message.data) for message in inbox_of(both).take_all()] == sent
     assert [message.data for message in studio.received[1][-990:]] == [
         data for topic, data in sent if topic == "t"
     ]

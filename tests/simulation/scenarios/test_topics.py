@@ -6,6 +6,7 @@ from itertools import count, pairwise
 
 import pytest
 
+from covey.mesh.topics.subscription import inbox_of
 from tests.mesh.conftest import secret
 from tests.simulation import simulated
 from tests.waiting import until
@@ -91,7 +92,7 @@ async def test_a_reader_that_stops_reading_blocks_the_publisher(world, secret):
     host = world.host("machine", world.link())
     publisher, reader = [await host.start_node(name, secret=secret) for name in "ab"]
     messages = await reader.enter(reader.call(reader.node.subscribe, "n"))
-    messages.max_bytes = 16 << 20
+    inbox_of(messages).max_bytes = 16 << 20
     await publisher.run(publisher.node.wait_subscribed("n", timeout=60))
     published = 0
 

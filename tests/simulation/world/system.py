@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from covey import unexpected
 from covey.bounded import BoundedTable
-from covey.mesh.topics import subscription
+from covey.mesh.topics import inbox
 from covey.mesh.trust import directory_watch
 from covey.security import sodium
 from covey.security.trust import node_ids
@@ -51,7 +51,7 @@ def simulated_system(world):
     _replace_hashes(patches)
     patches.set(unexpected, "_logged", {})
     # These numbers change the sizes of frames, so a run would depend on the tests before it.
-    patches.set(subscription, "_numbers", itertools.count(1))
+    patches.set(inbox, "_numbers", itertools.count(1))
     _remember_signatures(patches)
     return patches
 

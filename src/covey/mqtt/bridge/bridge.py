@@ -13,6 +13,7 @@ from uuid import UUID
 
 from covey.errors import CoveyError, OptionError
 from covey.mesh.topics.current import is_deletion
+from covey.mesh.topics.subscription import inbox_of
 from covey.timers import wait_event
 from covey.unexpected import contained, run_until_one_ends
 
@@ -25,8 +26,8 @@ from .session import BridgeState, Session, is_mqtt_topic, marks_of
 if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.peer import Peer
+    from covey.mesh.topics.inbox import Inbox
     from covey.mesh.topics.message import TopicMessage
-    from covey.mesh.topics.subscription import Subscription
 
 _log = logging.getLogger(__name__)
 _RETRY_DELAY = 1.0
@@ -120,7 +121,7 @@ class Bridge:
         async with AsyncExitStack() as stack:
             forwarders = []
             for pattern in self._route.outward:
-                subscription = self._node.subscribe(pattern.text, exact=pattern.is_exact)
+                subscription = inbox_of(self._node.subscribe(pattern.text, exact=pattern.is_exact))
                 subscription.wants_current = False  # `KeptValues` compares the values of publishers.
                 subscription.forgotten = partial(self._handle_forgotten, state)
                 messages = await stack.enter_async_context(subscription)
@@ -180,7 +181,7 @@ class Bridge:
 
     # -- from the mesh
 
-    async def _forward(self, state: BridgeState, subscription: Subscription[Any]) -> None:
+    async def _forward(self, state: BridgeState, subscription: Inbox[Any]) -> None:
         counted = 0
         async for message in subscription:
             lost = subscription.dropped + subscription.missed

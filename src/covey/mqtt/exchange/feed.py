@@ -28,6 +28,7 @@ from covey.errors import PermissionDenied
 from covey.mesh.internal import current_values, ping_publishers
 from covey.mesh.topics.current import current_of, is_deletion, is_last_words
 from covey.mesh.topics.message import TopicMessage, all_properties
+from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.values.json_values import to_payload
 from covey.security.trust.patterns import EVERYTHING
 from covey.timers import wait_event
@@ -54,7 +55,7 @@ from .retention import Brokers, Retention
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mesh.topics.subscription import Subscription
+    from covey.mesh.topics.inbox import Inbox
 
 MAX_COVERS = 32
 _MAX_COVER_LEVELS = 8
@@ -106,7 +107,7 @@ class _Cover:
 
     def __init__(self, levels: Levels) -> None:
         self.levels = levels
-        self.subscription: Subscription[Any] | None = None
+        self.subscription: Inbox[Any] | None = None
         self.filters: set[str] = set()
         self.task: asyncio.Task[None] | None = None
         self.lost = 0
@@ -242,7 +243,7 @@ class BrokerFeed:
         cover = _Cover(levels)
         if pattern is not None:
             with suppress(PermissionDenied):  # The certificate has just expired.
-                subscription = self._node.subscribe(pattern)
+                subscription = inbox_of(self._node.subscribe(pattern))
                 subscription.wants_current = False  # `Retention` compares the values of publishers.
                 cover.subscription = aiter(subscription)
         if cover.subscription is not None:
@@ -319,7 +320,7 @@ class BrokerFeed:
 
     # -- new messages
 
-    async def _follow(self, cover: _Cover, subscription: Subscription[Any]) -> None:
+    async def _follow(self, cover: _Cover, subscription: Inbox[Any]) -> None:
         while True:
             try:
                 messages = await subscription.next_many()
@@ -362,7 +363,7 @@ class BrokerFeed:
             self._order.deliver_due()
         self._write()
 
-    def _current_among(self, messages: list[_Message], subscription: Subscription[Any]) -> list[_Message]:
+    def _current_among(self, messages: list[_Message], subscription: Inbox[Any]) -> list[_Message]:
         """Return the kept and stored values that are current, and see to topics on which an outdated one comes last."""
         is_outdated = subscription.ledger.is_outdated
         last_values = {message.topic: message for message in messages if message.keep}

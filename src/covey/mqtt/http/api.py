@@ -24,6 +24,7 @@ from covey.errors import CallFailed, CoveyError, MessageTooLarge, NoService, Opt
 from covey.mesh.internal import current_values, ping_publishers
 from covey.mesh.topics.current import is_deletion
 from covey.mesh.topics.message import size_of
+from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.values.codec import EncodingName
 from covey.mesh.values.json_values import to_payload, value_payload
 from covey.security.sodium import AeadKey
@@ -41,8 +42,8 @@ from .websocket import serve_websocket
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+    from covey.mesh.topics.inbox import Inbox
     from covey.mesh.topics.message import TopicMessage
-    from covey.mesh.topics.subscription import Subscription
 
     from ..broker import Broker
 
@@ -105,7 +106,7 @@ class WebApi:
         self._require_tls = require_tls
         self._token_key = AeadKey(os.urandom(32))
         self._lookups = asyncio.Semaphore(_MAX_LOOKUPS)
-        self._streams: list[Subscription[Any]] = []
+        self._streams: list[Inbox[Any]] = []
         """The subscriptions of the event streams that have taken their kept values."""
         self._requests = 0
         self._stream_count = 0
@@ -330,7 +331,9 @@ class WebApi:
         is_exact = _is_set(request, "exact")
         if _wants_events(request):
             pattern = pattern if is_exact else explicit_prefix(pattern)
-            return await self._follow(request, guest, self._node.subscribe(pattern, exact=is_exact, own=True))
+            return await self._follow(
+                request, guest, inbox_of(self._node.subscribe(pattern, exact=is_exact, own=True))
+            )
         is_prefix = not is_exact and pattern[-1:] in ("", "/")
         is_topic = "*" not in pattern and not is_prefix
         async with self._lookups:
@@ -381,9 +384,7 @@ class WebApi:
         finally:
             self._body_bytes -= size
 
-    async def _follow(
-        self, request: web.Request, guest: Guest, messages: Subscription[Any]
-    ) -> web.StreamResponse:
+    async def _follow(self, request: web.Request, guest: Guest, messages: Inbox[Any]) -> web.StreamResponse:
         """Send messages as server-sent events."""
         output = _Output(request, _EVENTS)
         reported = 0
@@ -425,9 +426,7 @@ class WebApi:
         while size > _SMALL_BODY and self._body_bytes > MAX_BODY_BYTES:  # noqa: ASYNC110
             await asyncio.sleep(_MEMORY_POLL_INTERVAL)
 
-    async def _open_stream(
-        self, messages: Subscription[Any], stack: AsyncExitStack
-    ) -> list[TopicMessage[Any]]:
+    async def _open_stream(self, messages: Inbox[Any], stack: AsyncExitStack) -> list[TopicMessage[Any]]:
         """Subscribe, and return the kept values. Like a list of them, they count as a body and not as backlog."""
         async with self._lookups:
             await stack.enter_async_context(messages)

@@ -10,12 +10,12 @@ import pytest
 
 from covey.mesh.peer import Peer
 from covey.mesh.topics.host import AccessPolicy, TopicHost
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.multicast.sender import FeedSender
 from covey.mesh.topics.multicast.start import FeedStarter
 from covey.mesh.topics.multicast.wire import Report, Status
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import NODE_PROPERTY, published_in
 from covey.security.trust.patterns import Patterns
 from covey.transports.multicast.group import GroupSender
@@ -56,7 +56,7 @@ class Link:
     async def subscribe(self, pattern):
         reader = TopicReader(self.tasks, Host(uuid4()))
         self.stack.push_async_callback(reader.close)
-        subscription = await self.stack.enter_async_context(Subscription(pattern, reader.open, reader.remove))
+        subscription = await self.stack.enter_async_context(Inbox(pattern, reader.open, reader.remove))
         reader.peer_entered(Peer(UUID(int=1), "publisher", ""), self.endpoint)
         await reader.wait_complete(subscription)
         return reader.host.uuid, subscription

@@ -11,9 +11,9 @@ import pytest
 
 import covey.mesh.topics.publishing.backlog as backlog
 from covey.mesh.peer import Peer
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.subscription import Subscription
 from covey.messaging import Sub
 
 KEPT = 500
@@ -28,8 +28,8 @@ async def publisher() -> AsyncIterator[TopicPublisher]:
         yield publisher
 
 
-def subscription(reader: TopicReader, pattern: str) -> Subscription[Any]:
-    return Subscription(pattern, reader.open, reader.remove)
+def subscription(reader: TopicReader, pattern: str) -> Inbox[Any]:
+    return Inbox(pattern, reader.open, reader.remove)
 
 
 async def test_live_messages_wait_behind_kept_values(publisher: TopicPublisher, reader: TopicReader) -> None:

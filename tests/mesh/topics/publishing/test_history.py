@@ -12,11 +12,11 @@ import pytest
 from covey.errors import ResourceError
 from covey.mesh import Node
 from covey.mesh.peer import Peer
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.subscription import Subscription
 from covey.security.secret import Secret
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.waiting import until
@@ -91,7 +91,7 @@ async def test_a_slow_subscriber_gets_everything_and_the_keeper_reads_no_faster(
         publisher.stored.add(keeper)
         reader = TopicReader(tasks)
         reader.peer_entered(Peer(UUID(int=2), "b", ""), await publisher.bind("tcp://127.0.0.1:*"))
-        async with Subscription("", reader.open, reader.remove) as heard:
+        async with Inbox("", reader.open, reader.remove) as heard:
             heard.max_bytes = PAGES * PAGE * SIZE // 2
             await until(lambda: heard.is_backlogged)
             count = keeper.read

@@ -17,10 +17,10 @@ import covey.mesh.topics.subscribing.source as source
 from covey.errors import MessageTooLarge
 from covey.mesh.headers import MAX_FRAME_SIZE
 from covey.mesh.peer import Peer
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.properties import join
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import nearby_name
 from tests.marks import linux_only
 from tests.waiting import until
@@ -29,7 +29,7 @@ SIZES = (4, 5, 300, 2048, 16_380, 16_384, 65_536, 300_000)
 
 
 @asynccontextmanager
-async def near_and_far(publisher: TopicPublisher) -> AsyncIterator[list[Subscription[Any]]]:
+async def near_and_far(publisher: TopicPublisher) -> AsyncIterator[list[Inbox[Any]]]:
     """Yield a subscription that reads shared memory, and one that reads TCP."""
     async with asyncio.TaskGroup() as tasks, asyncio.timeout(120), AsyncExitStack() as stack:
         endpoint, heard = await publisher.bind("tcp://127.0.0.1:*"), []
@@ -38,7 +38,7 @@ async def near_and_far(publisher: TopicPublisher) -> AsyncIterator[list[Subscrip
             reader = TopicReader(tasks)
             stack.push_async_callback(reader.close)
             reader.peer_entered(Peer(UUID(int=number), "a", ""), endpoint)
-            heard.append(await stack.enter_async_context(Subscription("t", reader.open, reader.remove)))
+            heard.append(await stack.enter_async_context(Inbox("t", reader.open, reader.remove)))
             await reader.wait_complete(heard[-1])
         publisher.publish("t", bytes(20_000))  # the memory is offered before the first large message
         for subscription in heard:

@@ -20,6 +20,7 @@ from covey.errors import OptionError, ResourceError, StateError
 from covey.mesh.topics.storage.keeper import Keeper
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from covey.mesh.topics.subscribing.source import TopicSource
+from covey.mesh.topics.subscription import inbox_of
 from tests.lan.host import environment
 from tests.waiting import until
 
@@ -93,7 +94,7 @@ async def test_subscribers_that_were_there_before_a_keeper_get_what_is_new_to_th
             await until(lambda: keeper.stored == 2)
             await sensor.__aexit__(None, None, None)
             await until(lambda: len(early.peers()) == len(storing.peers()) == 1)
-        assert [message.stored for message in heard.take_all()] == [False, False]
+        assert [message.stored for message in inbox_of(heard).take_all()] == [False, False]
         late = await enter("late")
         async with late.subscribe("") as news:
             await storing.wait_subscribed("new", 2)
@@ -189,7 +190,7 @@ async def test_keepers_stand_in_for_a_killed_publisher_and_store_its_last_words(
             assert found.count(20) == 1
             await until(lambda: min(one.stored, two.stored) == 3)
             assert [message.value for message in await late.get("**")] == ["offline", 20]
-            assert heard.take_all() == []
+            assert inbox_of(heard).take_all() == []
 
 
 async def test_a_new_node_looks_for_peers_before_it_returns_kept_values(enter: Factory) -> None:

@@ -13,11 +13,11 @@ import pytest
 
 from covey.mesh.peer import Peer
 from covey.mesh.topics.host import AccessPolicy, TopicHost
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.numbers import Reason, numbers_frames
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.local import LocalDelivery
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.tombstones import TombstoneLog
 from covey.mesh.topics.wire import STAMP, WANTS_COUNTERS, Kind
 from covey.messaging import Sub, XPub
@@ -26,11 +26,11 @@ from tests.waiting import until
 PEER = Peer(UUID(int=1), "a", "tcp://127.0.0.1:1")
 
 
-def subscription(reader: TopicReader, pattern: str, **options: Any) -> Subscription[Any]:
-    return Subscription(pattern, reader.open, reader.remove, **options)
+def subscription(reader: TopicReader, pattern: str, **options: Any) -> Inbox[Any]:
+    return Inbox(pattern, reader.open, reader.remove, **options)
 
 
-async def take(source: Subscription[Any], count: int) -> list[bytes]:
+async def take(source: Inbox[Any], count: int) -> list[bytes]:
     return [(await anext(source)).data for _ in range(count)]
 
 
@@ -588,7 +588,7 @@ async def test_own_messages_reach_only_subscriptions_with_own(
     for data in (b"replaced", b"kept", bytes(100_000)):
         publisher.publish("topic", data, keep=2)
     async with (
-        Subscription("t", local.add, local.remove, own=True) as own,
+        Inbox("t", local.add, local.remove, own=True) as own,
         subscription(reader, "t") as others,
     ):
         publisher.publish("topic", b"x")

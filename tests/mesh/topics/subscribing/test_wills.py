@@ -13,12 +13,12 @@ from uuid import UUID
 import pytest
 
 from covey.mesh.peer import Peer
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscribing.wills import WillRegistry
-from covey.mesh.topics.subscription import Subscription
 from covey.mesh.topics.wire import MAX_TOTAL_WILL_BYTES
 from tests.waiting import until
 
@@ -99,7 +99,7 @@ async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(
     for topic in ("state", "other"):
         publisher.notices.set_will(topic, 0, b"offline")
     reader.peer_entered(FORMER, await publisher.bind("tcp://127.0.0.1:*"))
-    async with Subscription("", reader.open, reader.remove) as heard:
+    async with Inbox("", reader.open, reader.remove) as heard:
         forgotten: list[str] = []
         heard.forgotten = lambda topic, _publisher, _until: forgotten.append(topic)
         assert (await anext(heard)).data == b"online"
@@ -120,7 +120,7 @@ async def test_a_returning_subscriber_learns_that_last_words_were_withdrawn(
     publisher.notices.set_will("state", 0, b"offline")
     endpoint = await publisher.bind("tcp://127.0.0.1:*")
     reader.peer_entered(FORMER, endpoint)
-    async with Subscription("", reader.open, reader.remove) as heard:
+    async with Inbox("", reader.open, reader.remove) as heard:
         await reader.wait_complete(heard)
         await until(lambda: reader.wills.covers("state"))
         (pipe,) = publisher.table.subscribers

@@ -1,0 +1,611 @@
+"""The queue behind each subscription, into which publishers' messages are put."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import count
+from math import inf
+from types import TracebackType
+from typing import Any, Generic, Self
+from uuid import UUID
+
+import msgspec
+
+from covey.durations import check_duration
+from covey.errors import StateError
+from covey.escaping import printable
+from covey.marks import asynchronous
+from covey.messaging.waiting import ResumingQueue
+from covey.system.loops import check_loop, check_loop_to_close, running_loop
+from covey.unexpected import note
+
+from ..values.codec import MSGPACK, check_type, decode_value, decoder
+from ..values.deferred import DeferredType
+from .callback import CallbackRunner, check_callback
+from .current import is_deletion
+from .ledger import Ledger
+from .losses import Losses
+from .message import Messages, T, TopicMessage, overhead_of, size_of
+from .pattern import PrefixWarnings, TopicPattern
+from .wire import WANTS_HISTORY, WANTS_KEPT
+
+_log = logging.getLogger(__name__)
+MESSAGES_LIMIT = 100_000
+_MAX_QUEUED_BYTES = 256 << 20
+"""Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted."""
+_HIGH_WATER_MARK = MESSAGES_LIMIT // 4
+"""Queue length above which publishers with `wait=True` are paused."""
+_MAX_UNREAD_FACTOR = 1.4
+_EXTRA_MESSAGES = 3
+"""While it is not being read, a subscription takes `wait=True` messages up to this multiple of its size, plus a few of
+the largest. Programs rely on being able to publish 320 MiB before they start to read."""
+_MAX_RELIABLE_BYTES = 640 << 20
+"""The hard limit for `wait=True` messages. It leaves room for the whole queue of one publisher, which fills while this
+process is blocked."""
+_BYTES_IN_FLIGHT = 24 << 20
+"""Bytes that may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels'
+buffers."""
+MAX_DELAY = 5.0
+"""Seconds by which a subscription may fall behind before that causes a warning."""
+_TIME_SLICE = 0.01
+"""Seconds for which queued messages are returned before other tasks get to run."""
+_WAKE_RETRY_DELAY = 0.1
+"""Seconds after which waiting tasks are woken if an error prevented it."""
+_numbers = count(1)
+
+
+@asynchronous
+class Inbox(Generic[T]):
+    """The queue of one subscription, and what the protocol knows of it.
+
+    Applications see it only through a `Subscription`, which documents the counters. covey's own readers use it
+    directly, and iterate over it in the same way.
+    """
+
+    latest: bool = False
+    max_age: float | None = None
+    missed: int = 0
+    dropped: int = 0
+    rejected: int = 0
+    skipped: int = 0
+    expired: int = 0
+
+    def __init__(
+        self,
+        pattern: str,
+        opened: Callable[[Inbox[Any]], None],
+        closed: Callable[[Inbox[Any]], None],
+        *,
+        exact: bool = False,
+        own: bool = False,
+        kind: Any = Any,
+        max_age: float | None = None,
+        since: int = 0,
+    ) -> None:
+        check_duration("max_age", max_age, above=0)
+        self.max_age = None if max_age is None or max_age == inf else float(max_age)
+        self.pattern = pattern
+        self.matcher = TopicPattern(pattern, exact=exact)
+        self.prefix_warnings = PrefixWarnings()
+        """The subscriptions of a node share this, so that each pattern is reported once."""
+        self.own = own
+        self.number = next(_numbers)
+        """Identifies the subscription to publishers."""
+        self.max_bytes = _MAX_QUEUED_BYTES
+        self.since = since
+        """Keepers send all messages from this time on, in nanoseconds; 0 for only the newest values."""
+        self.wants = WANTS_KEPT | WANTS_HISTORY if since else WANTS_KEPT
+        """The flags of its request (`wire.py`)."""
+        self.opened_at = 0.0
+        """The monotonic time at which it was opened."""
+        self.began = 0.0
+        """The same as Unix time. Older kept values are marked as `kept`."""
+        self.lookback = 0.0
+        """Seconds before `began` from which it also gets messages, because the node has just entered."""
+        self.forgotten: Callable[[str, UUID, int], None] | None = None
+        """Called with topic, publisher and timestamp when a publisher deletes its values up to that timestamp, even if
+        that happened while this node was away. Set it before opening the subscription."""
+        self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
+        """Called with the UUID of a peer that was lost without a goodbye."""
+        self.behind_changed: Callable[[UUID, bool], None] | None = None
+        """Called with a publisher's UUID and True before its messages for other subscriptions overtake those for this
+        one, and with False once they no longer do. Set it before the subscription reaches its publishers."""
+        is_deferred = type(kind) is DeferredType
+        self._kind = kind.kind if is_deferred else kind
+        self._converts = kind is not Any and not is_deferred
+        """Whether messages get their typed values as they leave the queue."""
+        check_type(kind)
+        self._opened = opened
+        self._closed = closed
+        self._is_open = False
+        self._ended = False
+        self._batches: deque[tuple[Messages, int, bool]] = deque()
+        """Messages that arrived together, the size of their data, and whether they were sent with `wait=True`."""
+        self._reserved: deque[tuple[Messages, int]] = deque()
+        """`wait=True` messages that were moved out of the full queue instead of being dropped. They are read first."""
+        self._reserved_count = 0
+        self._reserved_bytes = 0
+        self._reserved_overhead = 0
+        self._largest = 0
+        """The size of the largest `wait=True` message so far."""
+        self._batches_read = 0
+        self._queued_since = 0.0
+        """The monotonic time since which the queue has not been empty."""
+        self._has_warned_of_delay = False
+        self._waiting = 0
+        """Number of queued messages."""
+        self._bytes = 0
+        """The size of their data."""
+        self.drain_callbacks: list[Callable[[], None]] = []
+        """Functions to call once when `is_backlogged` becomes false."""
+        self._taken: list[TopicMessage[T]] = []
+        """The messages to return next, in reverse order."""
+        self._is_expected = False
+        """Whether a task is waiting on an empty queue, so that the next messages can bypass it."""
+        self._yield_at = 0.0
+        """The time at which to yield to the event loop."""
+        self.ledger = Ledger(self._repeat, skips_outdated=self.latest)
+        self.wants_current = True
+        """Whether the last kept value of a topic must be its current one. A reader that compares the values of
+        publishers itself clears this before it opens the subscription."""
+        self.wants_stored = True
+        """Whether it takes more than deletions from keepers."""
+        self.spares_evasive = False
+        """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
+        self.is_snapshot = False
+        """Whether it only collects the values for a `get`, and takes no live messages."""
+        self.answered_by: dict[UUID, str] = {}
+        """For a snapshot, the names of the peers that have begun to answer."""
+        self.is_eager = False
+        """Whether the node connects to all peers for it, instead of waiting for invitations."""
+        self.is_barrier = False
+        """Whether it is complete only when the node's other subscriptions have all earlier messages."""
+        self._callback: CallbackRunner | None = None
+        self._lost_before_new = Losses()
+        """Messages that were lost in transit, and are still to be reported."""
+        self._lost_before_queued = Losses()
+        """The same for messages that were dropped from the queue."""
+        self._lost_before_expired = Losses()
+        """Losses that expired messages were going to report."""
+        self._readers = ResumingQueue()
+        self._loop = running_loop()
+
+    # -- received messages
+
+    def note_topic(self, topic: bytes) -> None:
+        """Record that messages of a matching topic are about to be delivered."""
+        self.prefix_warnings.check(self.matcher, topic)
+
+    def put(self, message: TopicMessage[Any]) -> None:
+        """Queue a message."""
+        self.put_many([message])
+
+    def _repeat(self, message: TopicMessage[Any]) -> None:
+        if not self._ended and not self.has_expired(message):
+            self.put(message)
+
+    def put_many(
+        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
+    ) -> None:
+        """Queue messages, or count them as lost if memory runs out.
+
+        Args:
+            messages: one or more messages.
+            octets: the size of their data, if the caller knows it.
+            at_once: whether a waiting task may run before this returns.
+            waits: whether they must not be dropped, because their publisher waits for this subscription.
+        """
+        is_expected = self._is_expected
+        self._is_expected = False
+        try:
+            if self._lost_before_new:
+                messages = self._lost_before_new.report(messages)
+            count = len(messages)
+            if is_expected and at_once:
+                self._taken = [*messages][::-1]
+            else:
+                self._queue(messages, octets or size_of(messages), waits=waits)
+        except Exception as error:
+            self.lose(len(messages))
+            note("a subscription", error)
+            return
+        try:
+            if at_once:
+                self._readers.resume(count)
+            else:
+                self._readers.wake(count)
+        except Exception as error:
+            self._wake_later(error)
+
+    def _queue(self, messages: Messages, size: int, *, waits: bool) -> None:
+        if not self._waiting:
+            self._queued_since = time.monotonic()
+        waiting = self._waiting + len(messages)
+        self._batches.append((messages, size, waits))
+        self._waiting = waiting
+        self._bytes += size
+        if waits and size > self._largest:
+            self._largest = max(self._largest, size // len(messages))
+        if self._bytes > self.max_bytes or waiting > MESSAGES_LIMIT:
+            self._make_room()
+
+    def _wake_later(self, error: Exception) -> None:
+        """Schedule another attempt to wake waiting tasks."""
+        asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.wake_readers)
+        note("a subscription", error)
+
+    def wake_readers(self) -> None:
+        """Wake waiting tasks if there are messages, in case an error prevented that earlier."""
+        if self._waiting or self._taken:
+            self._readers.wake_all()
+
+    def _make_room(self) -> None:
+        """Drop or reserve the oldest messages until the queue is within its limits."""
+        while self._batches:
+            messages, size, waits = self._batches[0]
+            excess_bytes = self._bytes - self._reserved_bytes - self.max_bytes
+            excess = self._waiting - self._reserved_count - MESSAGES_LIMIT
+            excess_by_size = excess_bytes * len(messages) // max(1, size)
+            count = min(len(messages), max(excess, excess_by_size))
+            if count <= 0:
+                return
+            if waits:
+                messages = self._report_dropped(messages)
+                self._reserved.append((messages, size))
+                self._reserved_overhead += overhead_of(messages)
+                self._reserved_count += len(messages)
+                self._reserved_bytes += size
+                self._batches.popleft()
+                continue
+            evicted = messages[:count]
+            rest = messages[count:]
+            freed = size_of(evicted)
+            self._lost_before_queued.add_all(evicted)
+            self.dropped += count
+            self._waiting -= count
+            self._bytes -= freed
+            if rest:
+                self._batches[0] = rest, size - freed, False
+            else:
+                self._batches.popleft()
+
+    def _report_dropped(self, messages: Messages) -> Messages:
+        return self._lost_before_queued.report(messages) if self._lost_before_queued else messages
+
+    def put_replayed(
+        self, messages: list[TopicMessage[Any]], position: int, *, ignore_position: bool, waits: bool
+    ) -> None:
+        """Queue the catch-up messages that the ledger admits; see `Ledger.admit_replayed`."""
+        replay = self.ledger.admit_replayed(messages, position, ignore_position=ignore_position)
+        self.missed += replay.superseded
+        if replay.was_overtaken:
+            # The gap precedes a message that the application already has, so the next one must not report it.
+            self._lost_before_new.limit(0, messages[0].topic, messages[0].sender.uuid)
+        if replay.fresh:
+            self.put_many(replay.fresh, waits=waits)
+
+    def narrow_gap(self, count: int, topic: str, publisher: UUID) -> None:
+        """Let the next message report only the `count` lost messages that follow the one from a keeper."""
+        self.ledger.note_gap_known(topic, publisher)
+        self._lost_before_new.limit(count, topic, publisher)
+
+    def put_stored(self, message: TopicMessage[Any], position: float = -1) -> None:
+        """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
+        if not (self.wants_stored or is_deletion(message)):
+            return
+        if self.since:
+            is_admitted = self.ledger.admit_history(message)
+        else:
+            is_admitted = self.ledger.admit_stored(message, position)
+        if is_admitted:
+            self.put_many([message], waits=True)
+
+    def lose(self, count: int, topic: str = "", publisher: UUID | None = None) -> None:
+        """Count lost messages. Without a topic or publisher, the very next message reports them."""
+        if count:
+            self.missed += count
+            self._lost_before_new.add(count, topic, publisher)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the subscription gets no more messages."""
+        return self._ended
+
+    def end(self) -> None:
+        """End the iteration after the queued messages."""
+        self.ledger.close()
+        self._ended = True
+        self._readers.fail(StopAsyncIteration())
+
+    # -- for the application
+
+    def _open(self) -> None:
+        if not self._is_open and not self._ended:
+            check_loop(self._loop)
+            self.opened_at = time.monotonic()
+            self.began = self.began or time.time()
+            self._is_open = True
+            self.ledger.holds_values = self.wants_current
+            try:
+                self._opened(self)
+            except BaseException:
+                self._is_open = False
+                self._closed(self)
+                raise
+
+    def __aiter__(self) -> Self:
+        self._open()
+        return self
+
+    async def __anext__(self) -> TopicMessage[T]:
+        """Return the next message.
+
+        Cancel: no message is lost.
+        """
+        if self.max_age is None:
+            return (self._taken or await self._take()).pop()
+        while True:
+            message = (self._taken or await self._take()).pop()
+            if fresh := self.without_expired([message]):
+                return fresh[0]
+
+    async def next_many(self) -> list[TopicMessage[T]]:
+        """Wait for a message, and return it with all others that have arrived (up to about 200,000), in order.
+
+        Cancel: no message is lost.
+        """
+        while True:
+            if not self._taken:
+                await self._take()
+            if fresh := self._take_queued():
+                return fresh
+
+    def _is_readable(self) -> bool:
+        """Return whether `next_many` has messages to look at, or would end."""
+        return bool(self._taken or self._waiting or self._ended)
+
+    def _take_queued(self) -> list[TopicMessage[T]]:
+        """Like `next_many`, but return an empty list instead of waiting."""
+        found = self._taken[::-1]
+        self._taken = []
+        while self._waiting and len(found) < 2 * MESSAGES_LIMIT:
+            found += self._read_batch()
+        return found if self.max_age is None else self.without_expired(found)
+
+    def has_expired(self, message: TopicMessage[Any]) -> bool:
+        """Return whether a message is older than `max_age`."""
+        return self.max_age is not None and message.sent < time.time() - self.max_age
+
+    def without_expired(self, messages: list[TopicMessage[T]]) -> list[TopicMessage[T]]:
+        """Return the messages that are not older than `max_age`, and count the others."""
+        if self.max_age is None:
+            return messages
+        fresh = []
+        for message in messages:
+            if self._lost_before_expired:
+                (message,) = self._lost_before_expired.report([message])
+            if not self.has_expired(message):
+                fresh.append(message)
+                continue
+            self.expired += 1
+            if message.missed:
+                self._lost_before_expired.add(message.missed, message.topic, message.sender.uuid)
+        return fresh
+
+    def _start_callback(
+        self, callback: object, drain: float, start: Callable[[], asyncio.Future[None]]
+    ) -> None:
+        """Check the arguments of `on_message`, and `start` the task or thread that reads messages for the callback."""
+        check_loop(self._loop)
+        check_callback(callback, drain)
+        if self._callback is not None:
+            raise StateError("this subscription already has a callback; subscribe again for another one")
+        self._open()
+        self._callback = CallbackRunner(self, start, drain)
+
+    @property
+    def _callback_task(self) -> asyncio.Future[None] | None:
+        """Done when the task or thread that runs the callback has ended; None without a callback."""
+        return None if self._callback is None else self._callback.task
+
+    def _is_time_slice_over(self) -> bool:
+        return time.monotonic() >= self._yield_at
+
+    def _start_time_slice(self) -> None:
+        self._yield_at = time.monotonic() + _TIME_SLICE
+
+    async def _take(self) -> list[TopicMessage[T]]:
+        """Return the next messages that arrived together, in reverse order."""
+        check_loop(self._loop)
+        while not self._taken:  # Another task may have taken messages in the meantime.
+            if self._waiting:
+                if self._is_time_slice_over():
+                    await self._yield_to_loop()  # A busy subscription must not starve other tasks.
+                    self._start_time_slice()
+                    continue
+                self._taken = self._read_batch()[::-1]
+            else:
+                self._open()
+                if self._ended:
+                    raise StopAsyncIteration
+                # Messages must pass through the queue to get their type, or to report dropped ones.
+                self._is_expected = self._kind is Any and not self._lost_before_queued
+                try:
+                    await self._readers.wait()
+                finally:
+                    self._is_expected = False
+                self._start_time_slice()
+        return self._taken
+
+    def _read_batch(self) -> list[TopicMessage[T]]:
+        """Remove the next messages from the queue, and return those with the expected type."""
+        is_reserved = bool(self._reserved)  # A reserved batch already reports the losses before it.
+        batch = self._next_batch()
+        try:
+            if self._lost_before_queued and not is_reserved:
+                batch = self._lost_before_queued.report(batch)
+            taken = [*batch]
+            if self._converts:
+                taken = self._read_all(taken)
+            if self.drain_callbacks:
+                self._notify_drained()
+        except BaseException:
+            self.lose(len(batch))
+            raise
+        return taken
+
+    async def _yield_to_loop(self) -> None:
+        """Let other tasks run once."""
+        await asyncio.sleep(0)
+
+    def _next_batch(self) -> Messages:
+        """Remove the next messages from the queue, and return them."""
+        if self._reserved:
+            taken, size = self._reserved.popleft()
+            self._reserved_count -= len(taken)
+            self._reserved_bytes -= size
+            self._reserved_overhead -= overhead_of(taken)
+        else:
+            if time.monotonic() > self._queued_since + MAX_DELAY and not self._has_warned_of_delay:
+                self._check_age()
+            taken, size, _ = self._batches.popleft()
+        self._batches_read += 1
+        self._waiting -= len(taken)
+        self._bytes -= size
+        return taken
+
+    def _check_age(self) -> None:
+        """Warn if the next queued message is old, unless its publisher waits for this subscription."""
+        messages, _, waits = self._batches[0]
+        message = next(iter(messages[:1]))
+        if waits or message.kept:
+            return
+        age = time.time() - message.sent
+        if age > MAX_DELAY:
+            self.warn_of_delay(message.topic, age, "the program reads too slowly")
+
+    def warn_of_delay(self, topic: str, seconds: float, reason: str) -> None:
+        """Warn once that messages are old, unless `max_age` says how old they may be."""
+        if self._has_warned_of_delay or self.max_age is not None:
+            return
+        self._has_warned_of_delay = True
+        _log.warning(
+            "subscription %r is %.0f s behind on topic %r, because %s; subscribe with latest=True or max_age=, "
+            "or give urgent topics a separate subscription",
+            self.pattern, seconds, topic, reason,
+        )  # fmt: skip
+
+    def _read_all(self, messages: list[TopicMessage[T]]) -> list[TopicMessage[T]]:
+        """Return the messages whose values have the expected type, with those values."""
+        decode = decoder(self._kind).decode
+        replace = msgspec.structs.replace
+        with suppress(Exception):  # `_read` finds the message, and reports why.
+            typed = [replace(one, _value=decode(one.data)) for one in messages if one.encoding == MSGPACK]
+            if len(typed) == len(messages):
+                return typed
+        return [read for message in messages if (read := self._read(message)) is not None]
+
+    def _read(self, message: TopicMessage[T]) -> TopicMessage[T] | None:
+        """Decode a message's value as the expected type. If that fails, count and log it, and return None."""
+        try:
+            value = decode_value(message.encoding, message.data, self._kind)
+        except Exception as error:  # The application's type may raise anything.
+            self.rejected += 1
+            if self.rejected == 1:
+                _log.warning(
+                    "%r published %r with a value of the wrong type for %r: %s (further ones are only counted)",
+                    message.sender.name, message.topic, self.pattern, printable(str(error)),
+                )  # fmt: skip
+            return None
+        return msgspec.structs.replace(message, _value=value)
+
+    def take_all(self) -> list[TopicMessage[T]]:
+        """Remove and return all queued messages, without waiting."""
+        taken = self._taken[::-1]
+        for messages, _ in self._reserved:
+            taken += messages
+        for messages, _, _ in self._batches:
+            taken += self._report_dropped(messages)
+        self._clear()
+        return self.without_expired(taken)
+
+    def _clear(self) -> None:
+        self._taken = []
+        self._batches.clear()
+        self._reserved.clear()
+        self._waiting = 0
+        self._bytes = 0
+        self._reserved_count = 0
+        self._reserved_bytes = 0
+        self._reserved_overhead = 0
+        self._notify_drained()
+
+    @property
+    def is_backlogged(self) -> bool:
+        """Whether the queue is above its high-water mark, so that publishers with `wait=True` should pause."""
+        return self._waiting > _HIGH_WATER_MARK or self._bytes > self.max_bytes // 4
+
+    @property
+    def is_full(self) -> bool:
+        """Whether there is no room even for messages that must not be dropped."""
+        return self._reliable_bytes > _MAX_RELIABLE_BYTES
+
+    @property
+    def has_spare_room(self) -> bool:
+        """Whether it can accept `wait=True` messages above its high-water mark until the application reads."""
+        in_flight = _BYTES_IN_FLIGHT * len(self.drain_callbacks)  # Each publisher that waits has a callback.
+        limit = min(_MAX_UNREAD_FACTOR * self.max_bytes, _MAX_RELIABLE_BYTES - in_flight)
+        return self._reliable_bytes < limit
+
+    @property
+    def _reliable_bytes(self) -> int:
+        return self._bytes + self._reserved_overhead - _EXTRA_MESSAGES * self._largest
+
+    @property
+    def read_position(self) -> tuple[int, int]:
+        """A value that changes whenever the application takes a queued message."""
+        return self._batches_read, len(self._taken)
+
+    def _notify_drained(self) -> None:
+        while self.drain_callbacks and not self.is_backlogged:
+            callback = self.drain_callbacks.pop()
+            try:
+                callback()
+            except Exception as error:
+                self.drain_callbacks.append(callback)  # The next read retries it.
+                note("a subscription that is read again", error)
+                return
+
+    async def aclose(self) -> None:
+        """Unsubscribe. Queued messages are dropped, and a running callback gets its `drain` time to finish."""
+        check_loop_to_close(self._loop)
+        if self._is_open:
+            self._is_open = False
+            self._closed(self)
+        self.end()
+        self._clear()
+        if self._callback is not None:
+            await self._callback.drain()
+
+    async def _finish_callback(self) -> None:
+        """Close a subscription that has a callback, because its node is about to leave."""
+        assert self._callback is not None
+        self.end()
+        try:
+            await self._callback.wait_for_last_calls()
+        finally:
+            await self.aclose()
+
+    async def __aenter__(self) -> Self:
+        self._open()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.aclose()
