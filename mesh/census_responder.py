@@ -13,6 +13,7 @@ from .missing_members import may_lead_to_others, may_matter
 from .peers.record import PeerRecord, is_idle
 
 if TYPE_CHECKING:
+    from covey.discovery.announce.census import CensusRequest
     from covey.discovery.sighting import Place
 
     from .connections.manager import Connections
@@ -45,15 +46,21 @@ class CensusResponder:
         self._deadlines = deadlines
         self._has_met_census = has_met_census
         self._census = connections.announcer.census
-        self._census.is_established = self._is_established
-        self._census.members = self._members_for
-        self._census.may_subscribe = self._may_subscribe
+
+    def answer(self, request: CensusRequest) -> Sequence[UUID] | None:
+        """Return the nodes that a new one should find; None if this node cannot tell."""
+        if not self._is_established(request.asker, is_publisher=request.wants_only_subscribers):
+            return None
+        members = self._members_for(request.place, uses_several_links=request.uses_several_links)
+        if members is not None and request.wants_only_subscribers:
+            return list(filter(self._may_subscribe, members))
+        return members
 
     def _may_subscribe(self, uuid: UUID) -> bool:
         record = self._connections.table.records.get(uuid)
         return record is None or not record.has_no_subscriptions
 
-    def _is_established(self, asker: UUID, is_publisher: bool) -> bool:  # noqa: FBT001 - a callback
+    def _is_established(self, asker: UUID, *, is_publisher: bool) -> bool:
         """Return whether to send a census. A short publisher gets one if it would learn no more by listening."""
         now = self._deadlines.now()  # After a stall, this postpones `started_at`.
         age = now - self._deadlines.started_at
@@ -92,7 +99,7 @@ class CensusResponder:
         pending = table.records.keys() - table.peers.keys() - {asker}
         return any(table.records[uuid].via == "beacon" for uuid in pending)
 
-    def _members_for(self, place: Place, uses_several_links: bool) -> Sequence[UUID] | None:  # noqa: FBT001 - a callback
+    def _members_for(self, place: Place, *, uses_several_links: bool) -> Sequence[UUID] | None:
         """Return the nodes that a new node at a place should find; None if this node cannot tell."""
         connections = self._connections
         now = self._deadlines.now()

@@ -106,8 +106,7 @@ class Completeness:
         """The number of servers that had not answered at the last check."""
         self._changed = asyncio.Event()
         self._census = connections.announcer.census
-        self._census.on_census = self._wake
-        self._responder = CensusResponder(connections, self._deadlines, lambda: self._has_met_census)
+        self.responder = CensusResponder(connections, self._deadlines, lambda: self._has_met_census)
         self.missing_members = MissingMembers(connections, sources, self._deadlines, self._wake)
 
     # -- for callers
@@ -351,6 +350,10 @@ class Completeness:
                 self._services_due = max(self._services_due, now + timeouts.SERVICES.at(round_trip))
         if isinstance(event, Entered | Exited):
             self._wake()
+
+    def census_arrived(self) -> None:
+        """Handle a census, which may end a wait."""
+        self._wake()
 
     def close(self) -> None:
         """End all waits."""

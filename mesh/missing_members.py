@@ -93,7 +93,7 @@ class MissingMembers:
             self._timer.set(now + _FIRST_QUERY)
 
     def _want_census_for(self, timeout: timeouts.Timeout) -> None:
-        end = self._deadlines.started_at + timeout.at(self._connections.table.seed_round_trip())
+        end = self._deadlines.started_at + timeout.at(self._connections.seed_round_trip())
         self._census.wanted_until = max(self._census.wanted_until, end)
 
     def close(self) -> None:
@@ -233,7 +233,7 @@ class MissingMembers:
     @property
     def _interval(self) -> float:
         """Seconds between queries. Repeating one before its answer can arrive would only load a slow link."""
-        return max(_INTERVAL, self._connections.table.seed_round_trip())
+        return max(_INTERVAL, self._connections.seed_round_trip())
 
     def _informants(self) -> list[UUID]:
         """Return a few members that have sent a census and are still present; any peers if none has."""

@@ -67,11 +67,8 @@ class Announcer:
         is_open: whether the mesh has no secret, and plain beacons are sent too.
         census: which members a new node has yet to find.
         reports: the reports that have yet to be broadcast.
-        replayed: an optional callback that receives the source of each replayed datagram.
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
         on_off_ring: called with the time when a node is met that is not on the ring.
-        forward: sends a datagram through hubs, given its recipient and the preferred hub.
-        is_slow: returns whether the path to a node is slow.
         topics: supplies and receives the frames about topics.
         handlers: receive further kinds of notices from known nodes, with the time. They may raise ProtocolError.
     """
@@ -86,14 +83,11 @@ class Announcer:
     ) -> None:
         self.is_open = isinstance(sealing, wire.OpenSealing)
         self.advertisement: Advertisement | None = None
-        self.census = CensusExchange()
+        self.census = CensusExchange(listener)
         self.rtt = RttEstimator()
         self.retries = RetrySchedule()
-        self.replayed: Callable[[Place], None] | None = None
         self.on_heal: Callable[[float], None] = lambda _now: None
         self.on_off_ring: Callable[[float], None] = lambda _now: None
-        self.forward: Forward = lambda _uuid, _datagram, _hub: None
-        self.is_slow: Callable[[UUID], bool] = lambda _uuid: False
         self.handlers: dict[int, Callable[[Notice, float], None]] = {}
         self._returned = Quorum()
         self._dropped_by = Quorum()
@@ -222,7 +216,7 @@ class Announcer:
     def slow_links(self) -> set[str]:
         """Return the interfaces that have a neighbour with a slow path."""
         neighbours = (known for known in self._known.values() if not known.is_off_link)
-        return {known.place.interface for known in neighbours if self.is_slow(known.uuid)}
+        return {known.place.interface for known in neighbours if self.listener.is_slow(known.uuid)}
 
     def is_first_on(self, interface: str, heard_since: float) -> bool:
         """Whether this node has a lower uuid than all neighbours on an interface that were heard since a time."""
@@ -598,8 +592,8 @@ class Announcer:
             is_past = known.is_past(notice.sequence)
 
         is_replay = is_past and place.relay is None  # A hub may delay a datagram for any time.
-        if is_replay and self.replayed is not None:
-            self.replayed(place)
+        if is_replay:
+            self.listener.replayed(place)
             return
         if known is None:
             return
@@ -924,7 +918,7 @@ class Announcer:
         if place.relay is None:
             self._outgoing.append((place, datagram))
         else:
-            self.forward(uuid, datagram, place.relay)
+            self.listener.forward(uuid, datagram, place.relay)
 
     def _seal_for(self, _uuid: UUID, body: bytes) -> bytes | None:
         return self._sealing.seal(body)

@@ -8,7 +8,7 @@ place of one that answers late.
 from __future__ import annotations
 
 from binascii import crc32
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from math import inf
 from typing import NamedTuple
 from uuid import UUID
@@ -30,6 +30,26 @@ class _Reply(NamedTuple):
     is_relayed: bool
 
 
+class CensusRequest(NamedTuple):
+    """A new node that asks which members it should find."""
+
+    asker: UUID
+    place: Place
+    uses_several_links: bool
+    wants_only_subscribers: bool
+
+
+class CensusListener:
+    """The node around a `CensusExchange`. This base class answers no request."""
+
+    def census_for(self, request: CensusRequest) -> Sequence[UUID] | None:
+        """Return the nodes that a new one should find; None if this node cannot tell."""
+        return None
+
+    def census_arrived(self) -> None:
+        """Handle a member's list of the nodes that this one should find."""
+
+
 class CensusExchange:
     """The requests for a census that a node has received, and the replies to its own. Times are monotonic.
 
@@ -37,23 +57,15 @@ class CensusExchange:
         wanted_until: until when this node asks for a census.
         uses_several_links: whether this node looks for others on more than one interface.
         wants_only_subscribers: whether this node no longer needs the members that subscribe to no topic.
-        is_established: returns whether this node knows enough to answer a node, given whether that only publishes.
-        members: returns the peers that a node at a place should find, given whether it uses several links; None
-            if this node cannot tell.
-        may_subscribe: returns whether one of those may subscribe to a topic.
-        on_census: called after a census has arrived.
         has_arrived: whether any census has arrived, even if it has been released since.
         links: the interfaces on which a neighbour has sent a census.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, listener: CensusListener) -> None:
+        self._listener = listener
         self.wanted_until = -inf
         self.uses_several_links = False
         self.wants_only_subscribers = False
-        self.may_subscribe: Callable[[UUID], bool] = lambda _uuid: True
-        self.members: Callable[[Place, bool], Sequence[UUID] | None] = lambda _place, _several: None
-        self.is_established: Callable[[UUID, bool], bool] = lambda _uuid, _only_subscribers: True
-        self.on_census: Callable[[], None] = lambda: None
         self.has_arrived = False
         self.links: set[str] = set()
         self._requests: BoundedTable[int, int] = BoundedTable(_MAX_NODES)  # `UUID.int` hashes faster.
@@ -96,12 +108,9 @@ class CensusExchange:
         host = place.host if several else ""
         audience = place.interface, place.relay, host, only_subscribers
         if audience != self._audience or now >= self._reuse_until:
-            if not self.is_established(uuid, only_subscribers):
+            members = self._listener.census_for(CensusRequest(uuid, place, several, only_subscribers))
+            if members is None:
                 return None
-            if (members := self.members(place, several)) is None:
-                return None
-            if only_subscribers:
-                members = list(filter(self.may_subscribe, members))
             self._audience = audience
             cached = self._members.get
             self._members = {member.int: cached(member.int) or fingerprint(member) for member in members}
@@ -128,7 +137,7 @@ class CensusExchange:
         self.has_arrived = True
         if link:
             self.links.add(link)
-        self.on_census()
+        self._listener.census_arrived()
 
     def forget(self, uuid: UUID) -> None:
         """Stop expecting a node that has left."""

@@ -5,10 +5,11 @@ from __future__ import annotations
 from uuid import UUID
 
 from ..sighting import Place
+from .census import CensusListener
 from .wire import Advertisement, PathFlag, Suspicion
 
 
-class AnnouncementListener:
+class AnnouncementListener(CensusListener):
     """Receives events about other nodes. Methods run in the event loop's thread, and must not block or raise."""
 
     def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
@@ -17,6 +18,16 @@ class AnnouncementListener:
         `partial` means that its headers and groups did not fit.
         """
         return True
+
+    def is_slow(self, uuid: UUID) -> bool:
+        """Return whether the path to a node is slow."""
+        return False
+
+    def forward(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
+        """Send a datagram to a node through hubs, preferably through this one."""
+
+    def replayed(self, place: Place) -> None:
+        """Handle a datagram that was recorded and sent again."""
 
     def advertising(self, own: Advertisement) -> None:
         """Handle a change of this node's advertisement."""

@@ -114,7 +114,6 @@ class Catalog:
         self._discovery = discovery
         self._paths = Paths(tasks, self._path_changed)
         self._bus.add_interceptor(self._on_event)
-        self._connections.table.on_details = self._refresh
         self._services.observers.append(self.refresh_own)
         self._machine.observers.append(self._networks_changed)
         self.refresh_all()
@@ -266,12 +265,12 @@ class Catalog:
 
     def refresh_own(self) -> None:
         """Schedule an update, because this node's services or groups have changed."""
-        self._refresh(self._config.uuid)
+        self.refresh(self._config.uuid)
 
     def refresh_all(self, _public_key: bytes | None = None) -> None:
         """Schedule an update of all nodes, because a certificate has changed."""
         for uuid in (self._config.uuid, *self._connections.table.records):
-            self._refresh(uuid)
+            self.refresh(uuid)
 
     def _on_event(self, event: AnyEvent) -> bool:
         """Handle a peer event; always return False, so that other readers receive it too."""
@@ -281,10 +280,11 @@ class Catalog:
         if isinstance(event, Exited) and event.reason not in _EXPULSIONS:
             self.index.remember_lost(peer.uuid, self._loop.time(), has_vanished=event.reason in _LOSSES)
             self._store(peer.uuid, ())
-        self._refresh(peer.uuid)
+        self.refresh(peer.uuid)
         return False
 
-    def _refresh(self, uuid: UUID) -> None:
+    def refresh(self, uuid: UUID) -> None:
+        """Derive the entries of a node again, soon."""
         # The events of one change arrive together, so readers never see a port between its old and new state.
         if not self._stale:
             self._loop.call_soon(self._update)
@@ -309,7 +309,7 @@ class Catalog:
         self._wake(changed)
 
     def _path_changed(self, uuid: UUID) -> None:
-        self._refresh(uuid)
+        self.refresh(uuid)
         self._loop.call_soon(self._wake)
 
     def _networks_changed(self) -> None:
@@ -326,7 +326,7 @@ class Catalog:
                 continue  # It is this node, or has exited.
             route = route_to(self._connections, records[uuid], self.networks)
             if route != entries.route:
-                self._refresh(uuid)
+                self.refresh(uuid)
         self.warn_of_shared_names()
 
     def warn_of_shared_names(self) -> None:
@@ -391,7 +391,7 @@ class Catalog:
             elif has_changed:
                 # The instances of the machine's other nodes carry its tags too.
                 for other in self._machine_tags[place].keys() - {uuid}:
-                    self._refresh(other)
+                    self.refresh(other)
         if home is None:
             return set()
         return set().union(*self._machine_tags[home].values())

@@ -55,14 +55,9 @@ would need a longer `tcp_maxrt`, which a request just before the verdict would d
 
 
 class Dialer:
-    """Connects to nodes by any route; only directly if relaying is disabled.
-
-    Attributes:
-        on_relayed: called with the member that relays a new connection.
-    """
+    """Connects to nodes by any route; only directly if relaying is disabled."""
 
     def __init__(self, driver: PeerDriver) -> None:
-        self.on_relayed: Callable[[UUID], None] = lambda _hub: None
         self.driver = driver
         self._dialing = driver.membership.dialing
 
@@ -302,7 +297,7 @@ class _PeerTransport(TcpTransport):
             relay = Relay(hub.uuid, hub.host)
         self._dialing.connected(uuid, self._target, relay, is_direct=is_direct)
         if relay is not None and relay.uuid is not None:
-            self._dialer.on_relayed(relay.uuid)
+            self._dialer.driver.owner.relayed_by(relay.uuid)
         if is_direct:
             self._direct_at = self._driver.clock()
         record = self._driver.table.records.get(uuid)

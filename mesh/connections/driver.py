@@ -6,15 +6,13 @@ import asyncio
 import socket
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timeouts
-from covey.discovery.announce.announcer import Announcer
-from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.link_kinds import LinkKind, link_kind_towards
 from covey.discovery.sighting import Place
 from covey.system.port_check import check_port
@@ -29,15 +27,16 @@ from ..peers.membership import Membership
 from ..publishers import Publishers
 from .addresses import is_local_address
 from .arrivals import Arrivals
+from .owner import Owner
 from .ports import Ports
 
 if TYPE_CHECKING:
+    from covey.discovery.announce.census import CensusRequest
     from covey.discovery.relay.answers import Answers
     from covey.discovery.relay.client import RelayClient
 
     from ..zre.core import ZreCore
 
-NewAnnouncer = Callable[[AnnouncementListener], Announcer]
 _BACKLOG_TIME = 10.0
 """Seconds allowed for reading the datagrams that piled up while the process was stalled."""
 _MAX_PORT_CHECKS = 128
@@ -61,19 +60,18 @@ class PeerDriver(MembershipHost, ABC):
         self,
         config: NodeConfig,
         ports: Ports,
-        new_announcer: NewAnnouncer,
-        on_event: Callable[[AnyEvent], None],
+        owner: Owner,
     ) -> None:
         self.config = config
         self.ports = ports
-        self._on_event = on_event
+        self.owner = owner
         self.clock = asyncio.get_running_loop().time
         self.is_protected = config.trust is not None
         self.is_open = False
         self._is_reporting = False
         self.relays: RelayClient | None = None
         self.timer = EarliestTimer(self._on_timer, config.timings.late)
-        self.membership = Membership(config.uuid, config.mesh, config.timings, self, new_announcer)
+        self.membership = Membership(config.uuid, config.mesh, config.timings, self, owner.new_announcer)
         self.table = self.membership.table
         self.announcer = self.membership.announcer
         self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL)
@@ -164,7 +162,7 @@ class PeerDriver(MembershipHost, ABC):
 
     def _report(self, event: AnyEvent) -> None:
         try:
-            self._on_event(event)
+            self.owner.handle_event(event)
         except Exception as error:
             note("a peer event", error)
             if isinstance(event, Whisper) and is_application_message(event.frames):
@@ -231,7 +229,7 @@ class PeerDriver(MembershipHost, ABC):
         if has_sent_goodbyes:
             confirmed = asyncio.Event()
             forwarding.await_confirmations(confirmed.set)
-            await wait_event(confirmed, timeouts.GOODBYE.at(self.table.seed_round_trip()))
+            await wait_event(confirmed, timeouts.GOODBYE.at(self.seed_round_trip()))
 
     # -- `MembershipHost`, which documents these methods
     # ruff: noqa: D102
@@ -290,6 +288,27 @@ class PeerDriver(MembershipHost, ABC):
     def path_timed(self, uuid: UUID) -> None:
         if self.relays is not None:
             self.relays.follow_path(uuid)
+
+    def has_calls(self, uuid: UUID) -> bool:
+        return self.owner.has_calls(uuid)
+
+    def published_at(self, uuid: UUID) -> float:
+        return self.owner.published_at(uuid)
+
+    def seed_round_trip(self) -> float:
+        return self.owner.seed_round_trip()
+
+    def census_for(self, request: CensusRequest) -> Sequence[UUID] | None:
+        return self.owner.census_for(request)
+
+    def census_arrived(self) -> None:
+        self.owner.census_arrived()
+
+    def details_changed(self, uuid: UUID) -> None:
+        self.owner.details_changed(uuid)
+
+    def replayed(self, source: str) -> None:
+        self.owner.report_replay(source)
 
     def expect(self, uuid: UUID) -> None:
         self.arrivals.announced(uuid)

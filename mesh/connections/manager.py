@@ -26,22 +26,22 @@ from covey.unexpected import keep_running
 
 from ..config import NodeConfig, announced_mesh_name
 from ..diagnosis import why_unreached
-from ..events import AnyEvent, Event
+from ..events import Event
 from ..headers import HEADER_SILENCE, MAX_GROUPS
-from ..peer import ExitReason, Peer
+from ..peer import ExitReason
 from ..peers.actions import Action, Evidence, Introduce, Probe
 from ..peers.path import MAILBOX
 from ..peers.ping_schedule import OwnIntervals
 from ..peers.table import entry_events
 from ..wifi import LINK_HEADERS, link_headers
-from .driver import NewAnnouncer, PeerDriver
+from .driver import PeerDriver
+from .owner import Owner
 from .ports import Ports
 
 if TYPE_CHECKING:
     from ..peers.directory import PeerDirectory
     from ..peers.record import PeerRecord
     from ..topics.manager import Topics
-    from ..zre.identity import OwnNode
     from .dialer import Dialer
     from .listener import PeerListener
     from .outgoing import OutgoingConnections
@@ -61,10 +61,6 @@ class Connections(PeerDriver):
 
     Args:
         directory: receives the addresses that announcements have verified.
-        permitted: implements `MembershipHost.permitted`.
-        prepare: returns the listening sockets, the topics and this node's description for the first connection.
-        on_open: called once the connections have been created.
-        introduce: called with a newly connected peer, to send it what announcements do not carry.
 
     Attributes:
         shouts_dropped: the number of shouts that skipped a peer because its queue was full.
@@ -82,25 +78,17 @@ class Connections(PeerDriver):
         self,
         config: NodeConfig,
         ports: Ports,
-        new_announcer: NewAnnouncer,
+        owner: Owner,
         tasks: asyncio.TaskGroup,
         directory: PeerDirectory,
-        *,
-        permitted: Callable[[Advertisement, Sighting], Advertisement],
-        prepare: Callable[[], tuple[PeerListener, Topics, OwnNode]],
-        on_open: Callable[[], None],
-        on_event: Callable[[AnyEvent], None],
-        introduce: Callable[[Peer], None],
     ) -> None:
-        super().__init__(config, ports, new_announcer, on_event)
+        super().__init__(config, ports, owner)
         self._tasks = tasks
         self._directory = directory
-        self._permitted = permitted
-        self._prepare = prepare
-        self._on_open = on_open
-        self._introduce = introduce
         self._settled_at = 0.0
         self._prober: Prober | None = None
+        self._probe_dialer: Dialer | None = None
+        """Carries probes by other routes than the direct one, once the node has any."""
         self.shouts_dropped = 0
         advertisement = Advertisement(
             config.name,
@@ -124,7 +112,7 @@ class Connections(PeerDriver):
         if not self.is_open:
             from .zre_io import ZreIo
 
-            self.listener, self.topics, own = self._prepare()
+            self.listener, self.topics, own = self.owner.prepare_connections()
             zre_io = ZreIo(self._tasks, self, own, self.listener, self.topics)
             self.zre_io = zre_io
             self.core = zre_io.core
@@ -132,7 +120,7 @@ class Connections(PeerDriver):
             self.dialer = zre_io.dialer
             self.is_open = True
             try:
-                self._on_open()
+                self.owner.connections_opened()
                 reading = keep_running("the mailbox", zre_io.read_mailbox)
                 self._reading = self._tasks.create_task(reading, name=f"mailbox of {self.config.name}")
             except BaseException:
@@ -357,7 +345,7 @@ class Connections(PeerDriver):
             case Introduce(uuid=uuid):
                 self.publishers.mark_publishing(uuid)  # From now on it may only be heard over the connection.
                 if (peer := self.table.peer(uuid)) is not None:
-                    self._introduce(peer)
+                    self.owner.introduce(peer)
             case _:
                 self.open().zre_io.perform(action)
 
@@ -365,15 +353,15 @@ class Connections(PeerDriver):
         if self._prober is None:
             from .probe import Prober
 
-            self._prober = Prober(self._tasks, self._handle_probe_result)
+            self._prober = Prober(self._tasks, self._handle_probe_result, lambda: self._probe_dialer)
         record = self.table.records.get(probe.uuid)
         needs_dial_back = record is not None and record.path.is_indirect
         if self.is_open or needs_dial_back:
-            self._prober.route = self.open().dialer.probe
+            self._probe_dialer = self.open().dialer
         elif self.relays is not None:
             from .dialer import Dialer
 
-            self._prober.route = Dialer(self).probe  # Asking a hub needs no connection machinery.
+            self._probe_dialer = Dialer(self)  # Asking a hub needs no connection machinery.
         self._prober.probe(probe.uuid, probe.endpoint, probe.timeout)
 
     def _handle_probe_result(self, uuid: UUID, found: Evidence) -> None:
@@ -388,7 +376,7 @@ class Connections(PeerDriver):
     # ruff: noqa: D102
 
     def permitted(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
-        return self._permitted(advertisement, where)
+        return self.owner.permitted(advertisement, where)
 
     def greet(self, sighting: Sighting) -> None:
         self.open().core.sighting(sighting, self.clock())

@@ -411,15 +411,15 @@ class OutgoingConnections:
         security_for: returns the security of a connection for a peer's key.
         on_change: called with uuid, and whether the connection works, after each change.
         on_stuck: called with a peer that has stopped reading.
-
-    Attributes:
-        undelivered: whispers and shouts that did not reach a peer before it was gone, or may not have.
-        at_once: while it is set, messages are written without waiting for others.
-        on_event: called with the events of connections that are created from now on.
+        on_event: called with the events of connections.
         transport_for: returns the transport by which a peer is reached, given the default one.
         silent_for: returns the seconds since a peer's last sign of life.
         round_trip: returns the seconds of a round trip to a peer.
         readdress: updates this node's address in a queued HELLO, given the peer's endpoint.
+
+    Attributes:
+        undelivered: whispers and shouts that did not reach a peer before it was gone, or may not have.
+        at_once: while it is set, messages are written without waiting for others.
     """
 
     def __init__(
@@ -429,6 +429,12 @@ class OutgoingConnections:
         security_for: Callable[[bytes | None], Security | None],
         on_change: Callable[[UUID, bool], None],
         on_stuck: Callable[[UUID], None],
+        *,
+        on_event: Callable[[SocketEvent], None] | None = None,
+        transport_for: Callable[[UUID, StreamTransport], StreamTransport] = lambda _, usual: usual,
+        silent_for: Callable[[UUID], float] = lambda _uuid: 0.0,
+        round_trip: Callable[[UUID], float] = lambda _uuid: 0.0,
+        readdress: Callable[[bytes, str], list[bytes]] = lambda hello, _: [hello],
     ) -> None:
         self._tasks = tasks
         self.routing_id = routing_id
@@ -437,11 +443,11 @@ class OutgoingConnections:
         self._on_stuck = on_stuck
         self.undelivered = 0
         self.at_once = False
-        self.on_event: Callable[[SocketEvent], None] | None = None
-        self.transport_for: Callable[[UUID, StreamTransport], StreamTransport] = lambda _, usual: usual
-        self.silent_for: Callable[[UUID], float] = lambda _uuid: 0.0
-        self.round_trip: Callable[[UUID], float] = lambda _uuid: 0.0
-        self.readdress: Callable[[bytes, str], list[bytes]] = lambda hello, _: [hello]
+        self.on_event = on_event
+        self.transport_for = transport_for
+        self.silent_for = silent_for
+        self.round_trip = round_trip
+        self.readdress = readdress
         self._connections: dict[UUID, OutgoingConnection] = {}
         self._running: set[asyncio.Task[None]] = set()
         self._changed = asyncio.Event()

@@ -23,6 +23,7 @@ import socket
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
+from typing import Protocol
 from uuid import UUID
 
 from covey.endpoint import parse_tcp
@@ -182,17 +183,34 @@ class _Attempts:
         sock.close()
 
 
-ProbeRoute = Callable[
-    [UUID, Callable[[], Awaitable[Evidence]], float, Callable[[Evidence], None]], Awaitable[Evidence]
-]
-"""Probes a peer, given a function that probes its port, the timeout, and a callback for interim results."""
+class ProbeDialer(Protocol):
+    """The part of `Dialer` that reaches a peer whose port may be closed to this node."""
+
+    async def probe(
+        self,
+        uuid: UUID,
+        probe_port: Callable[[], Awaitable[Evidence]],
+        timeout: float,
+        interim: Callable[[Evidence], None],
+        /,
+    ) -> Evidence:
+        """Probe a peer by any route, given the function that probes its port."""
 
 
 class Prober:
-    """Probes a limited number of peers concurrently, and queues the rest. It also reports interim results."""
+    """Probes a limited number of peers concurrently, and queues the rest. It also reports interim results.
 
-    def __init__(self, tasks: asyncio.TaskGroup, report: Callable[[UUID, Evidence], None]) -> None:
-        self.route: ProbeRoute = lambda _uuid, probe_port, _timeout, _interim: probe_port()
+    Args:
+        dialer: returns None while there is only the direct route.
+    """
+
+    def __init__(
+        self,
+        tasks: asyncio.TaskGroup,
+        report: Callable[[UUID, Evidence], None],
+        dialer: Callable[[], ProbeDialer | None] = lambda: None,
+    ) -> None:
+        self._dialer = dialer
         self._tasks = tasks
         self._report = report
         self._running: dict[UUID, asyncio.Task[None]] = {}
@@ -262,7 +280,11 @@ class Prober:
             while True:
                 try:
                     async with self._slots:
-                        found = await self.route(uuid, probe_port, timeout, interim)
+                        dialer = self._dialer()
+                        if dialer is None:
+                            found = await probe_port()
+                        else:
+                            found = await dialer.probe(uuid, probe_port, timeout, interim)
                     break
                 except OSError:
                     await asyncio.sleep(_NO_DESCRIPTORS)

@@ -71,21 +71,24 @@ class ZreIo:
         self._topics = topics
         self._has_backlog = False
         """Whether messages wait in the ROUTER's queue. New ones are then queued too, so that they stay in order."""
-        core = ZreCore(own, config.timings, self._table, driver.membership.own_groups)
+        core = ZreCore(own, config.timings, self._table, driver.membership.own_groups, self._post)
         self.core = core
         if config.trust is not None:
             config.trust.may_claim = core.may_claim
-        outgoing = OutgoingConnections(
-            tasks, own.routing_id, config.client_security, self._on_change, self._table.departures.abandon
-        )
-        self.outgoing = outgoing
-        core.post = self._post
-        core.outbound.set_subscribing(subscribes=False)
         self.dialer = Dialer(driver)
-        outgoing.transport_for = lambda uuid, direct: self.dialer.transport(uuid, Target.MAILBOX, direct)
-        outgoing.silent_for = self._silent_for
-        outgoing.round_trip = self._table.round_trip
-        outgoing.readdress = core.outbound.readdress
+        self.outgoing = OutgoingConnections(
+            tasks,
+            own.routing_id,
+            config.client_security,
+            self._on_change,
+            self._table.departures.abandon,
+            on_event=None if config.trust is None else driver.owner.handle_connection_event,
+            transport_for=lambda uuid, direct: self.dialer.transport(uuid, Target.MAILBOX, direct),
+            silent_for=self._silent_for,
+            round_trip=self._table.round_trip,
+            readdress=core.outbound.readdress,
+        )
+        core.outbound.set_subscribing(subscribes=False)
         listener.router.shares_port = MAGIC, self._accept_relay_message
 
     def _accept_relay_message(self, sock: socket.socket) -> None:

@@ -21,6 +21,7 @@ from covey.discovery.sighting import Sighting
 
 from ..peer import ExitReason, ExpulsionReason, Timings
 from .actions import Action, Evidence, Probe, SendPing
+from .host import MembershipHost
 from .ping_schedule import PingSchedule
 from .record import ConnectionState, PeerRecord
 
@@ -47,7 +48,7 @@ class Detector(Protocol):
     """The part of the failure detector that verifies departures."""
 
     schedule: PingSchedule
-    has_incoming: Callable[[UUID], bool]
+    host: MembershipHost
 
     def plan(self, record: PeerRecord, at: float) -> None:
         """Schedule the next check of a peer."""
@@ -242,7 +243,7 @@ class Departures:
         if not record.speaks_covey:
             return False  # A plain ZRE node sends no GOODBYE to wait for.
         is_recent = now < record.leaving.said_at + timeouts.LATE_GOODBYE.at(record.path.timing.rtt)
-        return is_recent and self._detector.has_incoming(record.uuid)
+        return is_recent and self._detector.host.has_incoming(record.uuid)
 
     def paused(self, record: PeerRecord, seconds: float, now: float) -> None:
         """Give a peer more time to refute its goodbye, unless that was read only after this process's pause."""

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from math import inf
 from typing import Protocol
 from uuid import UUID
@@ -34,6 +34,7 @@ from ..peer import EVASIVE_AFTER, Timings
 from .actions import Action, Evidence, Probe, SendPing
 from .departures import Departures
 from .grace import GracePeriods
+from .host import MembershipHost
 from .mass_failure import MassFailure
 from .path import Datagrams, Route
 from .ping_schedule import (
@@ -128,27 +129,32 @@ class FailureDetector:
     Args:
         own: this node's UUID, which is its position on the ring.
         rtt: estimates the round-trip time; when replies are slow, all peers get longer.
+        host: knows of the calls, connections and topics that can excuse a silence.
 
     Attributes:
         wake_at: when `handle_timeout` is due.
-        has_calls: returns whether service calls to or from a peer are pending.
-        has_incoming: returns whether a peer has a connection to this node's mailbox.
         hubs: None until this node uses one.
     """
 
     def __init__(
-        self, peers: Peers, own: UUID, timings: Timings, intervals: OwnIntervals, rtt: RttEstimator
+        self,
+        peers: Peers,
+        own: UUID,
+        timings: Timings,
+        intervals: OwnIntervals,
+        rtt: RttEstimator,
+        host: MembershipHost,
     ) -> None:
         self.wake_at = inf
-        self.has_calls: Callable[[UUID], bool] = lambda _uuid: False
-        self.has_incoming: Callable[[UUID], bool] = lambda _uuid: False
+        self.host = host
         self.hubs: Hubs | None = None
         self.ring = Ring(own)
         self._peers = peers
         self._timings = timings
         self._rtt = rtt
         self.schedule = PingSchedule(own, self.ring, timings, intervals)
-        self.grace = GracePeriods(timings, self.schedule, dead_after=SUSPECT_AFTER + _PROBES * PROBE_TIMEOUT)
+        dead_after = SUSPECT_AFTER + _PROBES * PROBE_TIMEOUT
+        self.grace = GracePeriods(timings, self.schedule, dead_after, host.published_at)
         self._reporter = FailureReporter(self.ring, self.schedule, peers.records, peers.actions)
         self._pinger = Pinger(self.ring, self.schedule, peers.records, peers.actions)
         self._mass_failure = MassFailure()
@@ -506,7 +512,7 @@ class FailureDetector:
         if record.is_broken:
             last_sign_at = max(last_sign_at, record.health.heard_at)
         is_recent = now < last_sign_at + timeouts.LATE_GOODBYE.at(record.path.timing.rtt)
-        if is_recent and self.has_incoming(record.uuid):
+        if is_recent and self.host.has_incoming(record.uuid):
             silence.deadline = now + _CLOSING_POLL
             self._plan_by(record, silence.deadline)
         else:
@@ -709,7 +715,7 @@ class FailureDetector:
 
         # A process that keeps greeting probes is not too busy to answer.
         may_be_busy = silence.is_open and silence.greetings <= 1
-        if may_be_busy and self.has_calls(record.uuid):
+        if may_be_busy and self.host.has_calls(record.uuid):
             silence.take(Step.BUSY, record.uuid)
             silence.deadline = now + min(self._timings.expired, _BUSY_PROBE)
             self._probe(record)

@@ -99,7 +99,6 @@ class Forwarding(DatagramListener):
         self._silent_relays: dict[UUID, float] = {}
         """The evasive peers that relay topics, and when to move those."""
         self._undeliverable: dict[UUID, None] = {}
-        announcer.forward = self._forward
         self._detector.hubs = self
 
     def close(self) -> bool:
@@ -109,7 +108,6 @@ class Forwarding(DatagramListener):
         self._has_left = True
         has_peers = self._announcer.forward_goodbyes(self._forward_goodbye, self._clock())
         self.monitor.close()
-        self._announcer.forward = lambda *_: None  # In an open mesh, a later ping would refute the goodbye.
         return has_peers and bool(self.datagrams.hubs)
 
     def await_confirmations(self, then: Callable[[], None]) -> None:
@@ -192,6 +190,11 @@ class Forwarding(DatagramListener):
         self._detector.handle_indirect_ack(record.uuid, now)
         self._host.reroute(record)
         self._host.reach(record.uuid)
+
+    def forward(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
+        """Send a datagram through hubs, preferably through this one."""
+        if not self._has_left:  # In an open mesh, a later ping would refute the goodbye.
+            self._forward(uuid, datagram, hub)
 
     def _forward(self, uuid: UUID, datagram: bytes, hub: UUID, *, is_goodbye: bool = False) -> None:
         record = self._table.records.get(uuid)

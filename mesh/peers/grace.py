@@ -19,15 +19,21 @@ class GracePeriods:
 
     Args:
         dead_after: the intervals of silence after which a peer without a grace period is declared dead.
+        published_at: returns when a peer's topics last delivered a frame that had not waited for this node.
 
     Attributes:
         own_silence: the seconds for which this node has announced that it may be cut off.
-        published_at: returns when a peer's topics last delivered a frame that had not waited for this node.
     """
 
-    def __init__(self, timings: Timings, schedule: PingSchedule, dead_after: float) -> None:
+    def __init__(
+        self,
+        timings: Timings,
+        schedule: PingSchedule,
+        dead_after: float,
+        published_at: Callable[[UUID], float],
+    ) -> None:
         self.own_silence = 0.0
-        self.published_at: Callable[[UUID], float] = lambda _uuid: -inf
+        self._published_at = published_at
         self._timings = timings
         self._schedule = schedule
         self._dead_after = dead_after
@@ -56,7 +62,7 @@ class GracePeriods:
         """Return until when a silent peer is kept because its topics arrive, and may crowd out all replies."""
         silent_since = record.health.silent_since
         interval = self._schedule.interval(record)
-        published_at = self.published_at(record.uuid)
+        published_at = self._published_at(record.uuid)
         if published_at <= silent_since + SUSPECT_AFTER * interval:
             return -inf  # A machine that vanishes has usually published since its last datagram, too.
         until = published_at + max(self._dead_after * interval, self.allowed_silence(record))

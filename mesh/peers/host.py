@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from math import inf
 from uuid import UUID
 
+from covey.discovery.announce.census import CensusRequest
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.link_kinds import LinkKind
 from covey.discovery.sighting import Place, Sighting
@@ -87,7 +89,34 @@ class MembershipHost:
     def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, asks_peers: bool) -> None:
         """Ask the hubs for a node, and with `asks_peers` some peers that run one. `on_found` may be called twice."""
 
+    # -- what the rest of the node knows
+
+    def has_calls(self, uuid: UUID) -> bool:
+        """Whether service calls to or from a peer are pending."""
+        return False
+
+    def published_at(self, uuid: UUID) -> float:
+        """Return when a peer's topics last delivered a frame that had not waited for this node."""
+        return -inf
+
+    def seed_round_trip(self) -> float:
+        """Return the seconds of a round trip to this node's seeds; 0 if none has answered."""
+        return 0.0
+
+    def census_for(self, request: CensusRequest) -> Sequence[UUID] | None:
+        """Return the nodes that a new one should find; None if this node cannot tell."""
+        return None
+
     # -- news
+
+    def census_arrived(self) -> None:
+        """Handle a member's list of the nodes that this one should find."""
+
+    def details_changed(self, uuid: UUID) -> None:
+        """Handle a peer's new details, which cause no event."""
+
+    def replayed(self, source: str) -> None:
+        """Handle a replayed announcement."""
 
     def verified(self, sighting: Sighting) -> None:
         """Handle an address or a goodbye that an announcement has proved."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING
@@ -12,6 +12,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.census import CensusRequest
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.wire import Advertisement, PathFlag, Suspicion
 from covey.discovery.sighting import Place, Sighting
@@ -70,7 +71,7 @@ class Membership(AnnouncementListener):
         retries = announcer.retries
         intervals = OwnIntervals()
         self._intervals = intervals
-        self.table = PeerTable(mesh, timings, intervals, host.wall_offset, rtt, own=own, retries=retries)
+        self.table = PeerTable(mesh, timings, intervals, host, rtt, own=own, retries=retries)
         self.own_groups = OwnGroups()
         self.finder = Finder(self.table, announcer, host)
         self.dialing = Dialing(self.table, announcer, host)
@@ -81,12 +82,28 @@ class Membership(AnnouncementListener):
         self._host = host
         self._clock = host.clock
         self._detector = self.table.detector
-        self._detector.has_incoming = host.has_incoming
         self._timing_limit = TokenBucket(*_TIMING_LIMIT)
         self._overloaded_at = -inf
-        announcer.is_slow = self._is_slow
 
-    def _is_slow(self, uuid: UUID) -> bool:
+    def census_for(self, request: CensusRequest) -> Sequence[UUID] | None:
+        """Implement `AnnouncementListener.census_for`."""
+        return self._host.census_for(request)
+
+    def census_arrived(self) -> None:
+        """Implement `AnnouncementListener.census_arrived`."""
+        self._host.census_arrived()
+
+    def replayed(self, place: Place) -> None:
+        """Implement `AnnouncementListener.replayed`."""
+        self._host.replayed(place.host)
+
+    def forward(self, uuid: UUID, datagram: bytes, hub: UUID) -> None:
+        """Implement `AnnouncementListener.forward`."""
+        if self.forwarding is not None:
+            self.forwarding.forward(uuid, datagram, hub)
+
+    def is_slow(self, uuid: UUID) -> bool:
+        """Implement `AnnouncementListener.is_slow`."""
         if (record := self.table.records.get(uuid)) is None:
             return False
         # Without the kernel's round trips, a slow link looks like an overload. Neighbours keep being timed.
@@ -435,7 +452,7 @@ class Membership(AnnouncementListener):
             path.timing.timed(None if path.timing.is_timed else seconds, now)
             return
         if is_slow and not path.timing.is_timed:
-            to_seed = self.table.seed_round_trip()
+            to_seed = self._host.seed_round_trip()
             if to_seed > SLOW_RTT:
                 # This node's own link is slow, which confirms the first sample.
                 path.timing.timed(to_seed, now)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from math import inf
 from types import MappingProxyType
 from uuid import UUID
@@ -47,6 +47,7 @@ from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
 from .departures import FINAL_REASONS, Departures
 from .failure_detector import FailureDetector
+from .host import MembershipHost
 from .meeting import Attempt
 from .path import Datagrams, Path
 from .ping_schedule import OwnIntervals
@@ -70,7 +71,7 @@ class PeerTable:
     """The records of peers. Changes add to `events` and `actions`, which the caller handles after each call.
 
     Args:
-        wall_offset: returns Unix time minus the clock of `now` in seconds, for converting times for users.
+        host: the node around the table.
         own: this node's UUID, which is its position on the ring.
 
     Attributes:
@@ -78,8 +79,6 @@ class PeerTable:
         changes: the records that have entered, fallen silent or gone, with the reason for an exit.
         paths: the paths to the peers, and to the nodes that are reported or lost.
         former_sessions: the session number and the last sequence of peers that are gone.
-        on_details: called with a peer whose details have changed, which causes no event.
-        seed_round_trip: returns the seconds of a round trip to this node's seeds; 0 if none has answered.
     """
 
     def __init__(
@@ -87,7 +86,7 @@ class PeerTable:
         mesh: str,
         timings: Timings,
         intervals: OwnIntervals | None = None,
-        wall_offset: Callable[[], float] = float,
+        host: MembershipHost | None = None,
         rtt: RttEstimator | None = None,
         *,
         own: UUID = _NOBODY,
@@ -95,6 +94,8 @@ class PeerTable:
     ) -> None:
         if intervals is None:
             intervals = OwnIntervals()
+        if host is None:
+            host = MembershipHost()
         if rtt is None:
             rtt = RttEstimator()
         if retries is None:
@@ -107,13 +108,11 @@ class PeerTable:
         self.changes: deque[tuple[PeerRecord, PeerState, ExitReason | None]] = deque()
         self.paths: BoundedTable[UUID, Path] = BoundedTable(_MAX_PATHS)
         self.peers: dict[UUID, PeerRecord] = {}
-        self.on_details: Callable[[UUID], None] = lambda _uuid: None
-        self.seed_round_trip: Callable[[], float] = float
-        self.detector = FailureDetector(self, own, timings, intervals, rtt)
+        self.detector = FailureDetector(self, own, timings, intervals, rtt, host)
         self.departures = Departures(self.records, self.actions, timings, self.detector, self._exit)
         self.own = own
         self._mesh = mesh
-        self._wall_offset = wall_offset
+        self._host = host
         self._at: dict[str, UUID] = {}
         """The node that was last seen at each endpoint."""
 
@@ -131,7 +130,7 @@ class PeerTable:
             record.headers,
             frozenset(record.groups),
             record.via,
-            record.health.heard_at + self._wall_offset(),
+            record.health.heard_at + self._host.wall_offset(),
             Liveness.GONE if record.state is _GONE else liveness,
             record.public_key,
             record.services,
@@ -170,14 +169,14 @@ class PeerTable:
         record = self.records.get(uuid)
         path = self.paths.get(uuid) if record is None else record.path
         if path is None:
-            return self.seed_round_trip()
+            return self._host.seed_round_trip()
         if path.datagrams is Datagrams.LINK:
             return path.timing.recent
-        return max(path.timing.recent, self.seed_round_trip())
+        return max(path.timing.recent, self._host.seed_round_trip())
 
     def longest_round_trip(self) -> float:
         """Return the seconds of a round trip to the most distant seed or node, which need not be a peer yet."""
-        return max([self.seed_round_trip(), *map(self.round_trip, self.records)])
+        return max([self._host.seed_round_trip(), *map(self.round_trip, self.records)])
 
     def is_alive(self, uuid: UUID) -> bool:
         """Whether a node is a peer and not evasive."""
@@ -351,7 +350,7 @@ class PeerTable:
         """Set what a peer states for the catalog. Call this whenever its services are set."""
         if details != record.details:
             record.details = details
-            self.on_details(record.uuid)
+            self._host.details_changed(record.uuid)
 
     # -- announcements
 

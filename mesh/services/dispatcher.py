@@ -85,12 +85,12 @@ class ServiceDispatcher:
             self._changed,
             self._send_offers,
         )
-        connections.table.detector.has_calls = self._has_calls
         for peer in connections.membership.peers():
             for service in peer.services:
                 self.caller.providers.offered(peer.uuid, service)
 
-    def _has_calls(self, uuid: UUID) -> bool:
+    def has_calls(self, uuid: UUID) -> bool:
+        """Return whether calls to or from a peer are pending, so that its silence may only mean that it is busy."""
         return self.caller.is_calling(uuid) or self.provider.is_serving(uuid) or self._sender.has_pieces(uuid)
 
     async def close(self) -> None:

@@ -115,7 +115,6 @@ class Authorization:
         def whisper(uuid: UUID, frames: list[bytes]) -> None:
             connections.send(uuid, frames)
 
-        connections.outgoing.on_event = partial(self._on_outgoing_event, connections)
         if trust.enforces_permissions:
             self._renewals = Renewals(self.permissions, connections, dispatcher, set_header)
         if trust.shares_list:
@@ -273,7 +272,7 @@ class Authorization:
                 else:
                     self._disconnected(event)
 
-    def _on_outgoing_event(self, connections: Connections, event: SocketEvent) -> None:
+    def handle_outgoing_event(self, connections: Connections, event: SocketEvent) -> None:
         """Handle events of outgoing connections; a non-member may be listening on a member's endpoint."""
         if not isinstance(event, HandshakeFailure):
             self._disconnected(event)

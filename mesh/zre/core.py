@@ -72,15 +72,22 @@ _HELLO_GRACE = 3.0
 class ZreCore:
     """The protocol for connected peers. The caller handles `next_action` and the table's `events` after each call.
 
-    Attributes:
+    Args:
         post: the fast path that sends a message immediately; if None, all messages are returned as actions.
+
+    Attributes:
         malformed: the number of received messages that were invalid or out of order.
     """
 
     def __init__(
-        self, own: OwnNode, timings: Timings, table: PeerTable | None = None, groups: OwnGroups | None = None
+        self,
+        own: OwnNode,
+        timings: Timings,
+        table: PeerTable | None = None,
+        groups: OwnGroups | None = None,
+        post: Post | None = None,
     ) -> None:
-        self.post: Post | None = None
+        self.post = post
         self.malformed = 0
         self.table = table or PeerTable(own.mesh, timings)
         self.outbound = Outbound(own, self.table, groups or OwnGroups())

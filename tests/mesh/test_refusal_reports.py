@@ -31,9 +31,7 @@ async def test_a_replayed_announcement_is_reported(loopback: str) -> None:
     node = Node("a", secret=Secret.generate(), interface=loopback)
     async with with_timings(node, late=60.0):  # this machine may be busy
         events = node.events()
-        replayed = node._running.connections.announcer.replayed
-        assert replayed is not None
-        replayed(Place("10.0.0.66", 666, "eth0", 2))
+        node._running.connections.membership.replayed(Place("10.0.0.66", 666, "eth0", 2))
         refused = await event_of(events, Refused, offence=Offence.REPLAY)
         assert (refused.source, refused.who) == ("10.0.0.66", "")
         assert node.statistics().offences["replay"] == 1
@@ -45,8 +43,7 @@ async def test_an_announcement_read_late_is_not_reported_as_a_replay(loopback: s
         connections = node._running.connections
         connections.timer.set(asyncio.get_running_loop().time() + 30)
         assert connections.is_late()
-        assert connections.announcer.replayed is not None
-        connections.announcer.replayed(Place("10.0.0.66", 666, "eth0", 2))
+        connections.membership.replayed(Place("10.0.0.66", 666, "eth0", 2))
         assert not any(node.statistics().offences.values())
 
 

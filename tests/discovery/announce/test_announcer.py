@@ -120,7 +120,7 @@ def test_replays_are_reported_and_reordering_is_not(
 ) -> None:
     air, a, b = pair
     told: list[Place] = []
-    b.announcer.replayed = told.append
+    b.replayed = told.append
     early = air.announce(a)
     air.settle()
     late = a.announcer.announcement(air.now)
@@ -380,7 +380,7 @@ def test_a_request_from_an_address_that_never_answers_gets_few_censuses() -> Non
     air = Air()
     new, member = Speaker(air, 1), Speaker(air, 2)
     new.announcer.census.wanted_until = air.now + 3
-    member.announcer.census.members = lambda _place, _several: [UUID(int=number) for number in range(100)]
+    member.census_for = lambda _request: [UUID(int=number) for number in range(100)]
     air.lost = lambda _: True
     member.hear(request := new.announcer.announcement(air.now), new.place)
     air.settle()

@@ -14,8 +14,8 @@ CABLE, WIFI = Place("10.0.0.9", 5670, "eth0", 1), Place("10.1.0.9", 5670, "wlan0
 
 @pytest.mark.parametrize(("size", "is_reused"), [(5, False), (40, True)])
 def test_only_a_long_list_is_reused_and_only_briefly_on_the_same_link(size, is_reused):
-    members, exchange = [UUID(int=number) for number in range(size)], CensusExchange()
-    exchange.members = lambda _place, _several: members
+    members = [UUID(int=number) for number in range(size)]
+    exchange = CensusExchange(SimpleNamespace(census_for=lambda _request: members))
     exchange.handle_request(SimpleNamespace(uuid=(asking := members[0]), flags=WANTS_CENSUS))
 
     def listed(place, now):

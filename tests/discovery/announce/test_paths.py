@@ -32,7 +32,7 @@ class Pair:
         self.relays = {a: None, b: None}
         for node, other in ((a, b), (b, a)):
             node.place = Place(node.place.host, node.place.port, "", 0)
-            node.announcer.forward = lambda _, data, hub, to=other: self.forwarded.append((to, data, hub))
+            node.forward = lambda _, data, hub, to=other: self.forwarded.append((to, data, hub))
             node.rerouted = lambda _, hub, node=node: self.relays.update({node: hub})
         a.announcer.query(b.uuid, b.place, self.air.now)
         self.air.settle()
@@ -74,7 +74,7 @@ def test_a_forwarded_goodbye_counts_although_udp_has_overtaken_it(pair):
     b.said_goodbye = goodbyes.append
     a.announcer.query(b.uuid, Place.through(THIRD), pair.air.now)
     pair.deliver()
-    a.announcer.forward_goodbyes(a.announcer.forward, pair.air.now)
+    a.announcer.forward_goodbyes(a.forward, pair.air.now)
     a.announcer.query(b.uuid, b.place, pair.air.now)
     pair.deliver()
     assert goodbyes == [a.uuid]

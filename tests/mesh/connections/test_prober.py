@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from unittest.mock import Mock
 from uuid import UUID
 
 from covey.mesh.connections.probe import Prober, probe
@@ -110,8 +111,7 @@ async def test_a_repeated_interim_result_never_follows_the_final_one():
         return Evidence.REFUSED
 
     async with asyncio.TaskGroup() as tasks:
-        prober = Prober(tasks, lambda _uuid, evidence: found.append(evidence))
-        prober.route = route
+        prober = Prober(tasks, lambda _uuid, evidence: found.append(evidence), lambda: Mock(probe=route))
         prober.probe(UUID(int=1), "tcp://127.0.0.1:1", 1.0)
         await told.wait()
         finish.set()

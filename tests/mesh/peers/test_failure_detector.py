@@ -184,11 +184,11 @@ def test_a_busy_peer_with_open_calls_stays_as_long_as_its_machine_answers(end: s
     watch = Watch()
     watch.meet(ONE)
     watch.machine = (Evidence.ACCEPTS, 0.01)
-    watch.detector.has_calls = lambda _uuid: True
+    watch.detector.host.has_calls = lambda _uuid: True
     watch.pass_time(300.0)
     assert watch.names() == ["Entered", "Evasive"]
     if end == "the calls end":
-        watch.detector.has_calls = lambda _uuid: False
+        watch.detector.host.has_calls = lambda _uuid: False
     else:
         watch.machine = (Evidence.SILENT, 9.0)
     watch.pass_time(35.0)

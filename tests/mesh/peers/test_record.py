@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import inf
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -10,12 +11,15 @@ import pytest
 from covey.errors import ProtocolError
 from covey.mesh.headers import MAX_GROUPS
 from covey.mesh.peer import Liveness, Timings
+from covey.mesh.peers.host import MembershipHost
 from covey.mesh.peers.ping_schedule import fixed_times
 from covey.mesh.peers.record import MAX_ENDPOINTS, ConnectionState, PeerRecord, PeerState
 from covey.mesh.peers.session import PeerSession
 from covey.mesh.peers.table import PeerTable
 
-TABLE = PeerTable("lab", Timings(), wall_offset=lambda: 1_000_000.0)
+TABLE = PeerTable(
+    "lab", Timings(), host=Mock(MembershipHost(), wall_offset=lambda: 1_000_000.0, seed_round_trip=float)
+)
 
 
 def sighted(now: float = 0.0) -> PeerRecord:

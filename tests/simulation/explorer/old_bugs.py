@@ -255,7 +255,7 @@ def services_are_not_drained():
 
 @_bug("busy-worker", "--drills busy-worker")
 def busy_worker_is_dropped():
-    _disable("covey.mesh.services.dispatcher:ServiceDispatcher._has_calls", False)
+    _disable("covey.mesh.services.dispatcher:ServiceDispatcher.has_calls", False)
 
 
 @_bug("handlers", "--drills cancellation")

@@ -210,7 +210,7 @@ async def test_a_cancelled_transfer_frees_the_link(world, service):
     await asyncio.sleep(0.5)
     for process in (provider, caller):
         dispatcher = process.node._runtime._dispatcher
-        assert not any(dispatcher._has_calls(peer.uuid) for peer in process.node.peers())
+        assert not any(dispatcher.has_calls(peer.uuid) for peer in process.node.peers())
         assert not any(joiner._parts for joiner in dispatcher._joiners.values())
 
 

@@ -348,7 +348,7 @@ async def test_without_a_census_pub_fails_if_a_listed_node_stays_silent(world, c
     for member in seed, other:
         await member.enter(member.call(member.node.subscribe, "reading"))
     await asyncio.sleep(5)
-    seed.node._running.connections.announcer.census.members = lambda *_: None
+    seed.node._running.census_for = lambda *_: None
     other.stop()
     host = world.host("sensor", world.link(routed=True))
     assert await run_command(host, pub, "reading", "1", seeds="seed") == 1

@@ -279,5 +279,5 @@ async def test_a_lost_syn_never_makes_the_seed_seem_distant(world):
     table, round_trips = member.node._running.connections.table, []
     for _ in range(1000):
         await asyncio.sleep(0.002)
-        round_trips.append(table.seed_round_trip())
+        round_trips.append(table.detector.host.seed_round_trip())
     assert 0 < max(round_trips) < 0.1

@@ -1,0 +1,76 @@
+"""What membership tells the node that runs it, and what it asks. `Runtime` passes each call to the part concerned."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Protocol
+from uuid import UUID
+
+if TYPE_CHECKING:
+    from covey.discovery.announce.announcer import Announcer
+    from covey.discovery.announce.census import CensusRequest
+    from covey.discovery.announce.listener import AnnouncementListener
+    from covey.discovery.announce.wire import Advertisement
+    from covey.discovery.sighting import Sighting
+    from covey.messaging.events import SocketEvent
+
+    from ..events import AnyEvent
+    from ..peer import Peer
+    from ..topics.manager import Topics
+    from ..zre.identity import OwnNode
+    from .listener import PeerListener
+
+
+class Owner(Protocol):
+    """The node around `Connections`. Most of its parts are created on first use, so only it knows which exist."""
+
+    # -- parts
+
+    def new_announcer(self, listener: AnnouncementListener) -> Announcer:
+        """Return the announcer for the node's security mode."""
+
+    def prepare_connections(self) -> tuple[PeerListener, Topics, OwnNode]:
+        """Return the listening sockets, the topics and this node's description for the first connection."""
+
+    def connections_opened(self) -> None:
+        """Handle the creation of the connection machinery."""
+
+    # -- news
+
+    def handle_event(self, event: AnyEvent) -> None:
+        """Handle a peer event."""
+
+    def introduce(self, peer: Peer) -> None:
+        """Send a newly connected peer what announcements do not carry."""
+
+    def details_changed(self, uuid: UUID) -> None:
+        """Handle a peer's new details for the catalog, which cause no event."""
+
+    def relayed_by(self, hub: UUID) -> None:
+        """Handle a member that relays a new connection."""
+
+    def census_arrived(self) -> None:
+        """Handle a member's list of the nodes that this one should find."""
+
+    def handle_connection_event(self, event: SocketEvent) -> None:
+        """Handle an event of an outgoing connection in a protected mesh."""
+
+    def report_replay(self, source: str) -> None:
+        """Report a replayed announcement."""
+
+    # -- questions
+
+    def permitted(self, advertisement: Advertisement, where: Sighting) -> Advertisement:
+        """Return an advertisement without the groups and services that its node may not use."""
+
+    def census_for(self, request: CensusRequest) -> Sequence[UUID] | None:
+        """Return the nodes that a new one should find; None if this node cannot tell."""
+
+    def has_calls(self, uuid: UUID) -> bool:
+        """Return whether service calls to or from a peer are pending."""
+
+    def published_at(self, uuid: UUID) -> float:
+        """Return when a peer's topics last delivered a frame that had not waited for this node."""
+
+    def seed_round_trip(self) -> float:
+        """Return the seconds of a round trip to this node's seeds; 0 if none has answered."""
