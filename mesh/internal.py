@@ -42,7 +42,7 @@ async def current_values(
     running = node._authorize_pattern("subscribe", pattern)
     options = {"exact": exact, "includes_plain": includes_plain, "only_current": True}
     return await running.topics.get(
-        pattern, None, timeout, round_trip=running.connections.table.longest_round_trip, **options
+        pattern, None, timeout, round_trip=running.members.longest_round_trip, **options
     )
 
 

@@ -117,7 +117,7 @@ async def wait_until_complete(node: Node, wait: float) -> None:
 
 async def wait_for_announced(node: Node) -> None:
     """Wait until the nodes that were announced have entered, or have turned out to be unreachable."""
-    await node._running.connections.arrivals.wait()
+    await node._running.members.wait_for_arrivals()
 
 
 async def wait_for_slow_link(node: Node) -> None:

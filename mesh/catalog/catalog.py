@@ -18,11 +18,10 @@ from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.system.loops import check_loop, running_loop
 from covey.unexpected import contained, keep_running
 
-from ..completeness import Completeness
 from ..config import NodeConfig
-from ..connections.manager import Connections
 from ..events import AnyEvent, Exited, Shout, Whisper
 from ..headers import HEADER_HOST, MAX_STRING
+from ..members.interface import Members
 from ..names import dns_label
 from ..peer import ExpulsionReason, Peer
 from ..services.dispatcher import ServiceDispatcher
@@ -63,12 +62,11 @@ class Catalog:
 
     _task: asyncio.Task[None]
     _paths: Paths
-    _discovery: Completeness
 
     def __init__(
         self,
         config: NodeConfig,
-        connections: Connections,
+        members: Members,
         services: ServiceDispatcher,
         machine: OwnMachine,
         bus: EventBus,
@@ -76,7 +74,7 @@ class Catalog:
         self.index = InstanceIndex()
         self.version = 0
         self._config = config
-        self._connections = connections
+        self._members = members
         self._services = services
         self._machine = machine
         self._bus = bus
@@ -109,9 +107,8 @@ class Catalog:
         """The networks of this machine."""
         return self._machine.networks
 
-    def start(self, tasks: asyncio.TaskGroup, discovery: Completeness) -> None:
+    def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start a task that waits for discovery and then tracks routes, until `close`."""
-        self._discovery = discovery
         self._paths = Paths(tasks, self._path_changed)
         self._bus.add_interceptor(self._on_event)
         self._services.observers.append(self.refresh_own)
@@ -121,16 +118,16 @@ class Catalog:
         self._task = tasks.create_task(keep_running("the catalog", self._run), name="the catalog")
 
     async def _run(self) -> None:
-        await self._discovery.wait_for_anybody()
+        await self._members.discovery.wait_for_anybody()
         self._update()
         self._is_settled = True
         self._wake()
         overdue_at = self._loop.time() + _PATIENCE
         while True:
-            if self._discovery.is_complete:
+            if self._members.discovery.is_complete:
                 await asyncio.sleep(_ROUTE_INTERVAL)
             else:
-                await self._discovery.wait_complete(_ROUTE_INTERVAL)
+                await self._members.discovery.wait_complete(_ROUTE_INTERVAL)
                 self._is_overdue = self._loop.time() > overdue_at
                 if self._waiters and self._is_overdue:
                     self._warn_if_incomplete()
@@ -140,7 +137,7 @@ class Catalog:
     def _warn_if_incomplete(self) -> None:
         if self._has_warned:
             return
-        missing = self._discovery.missing()
+        missing = self._members.discovery.missing()
         if missing:
             self._has_warned = True
             _log.warning("the catalog may be incomplete: %s", "; ".join(missing))
@@ -159,7 +156,7 @@ class Catalog:
         """Whether a result may be reported. A new node waits for discovery, and for longer if the result is empty."""
         if not self._is_settled:
             return False
-        return not is_empty or self._discovery.is_complete
+        return not is_empty or self._members.discovery.is_complete
 
     async def find(
         self, name: str, tags: str | Iterable[str], count: int, timeout: float | None, *, unhealthy: bool
@@ -180,14 +177,14 @@ class Catalog:
                 if gives_up:
                     return result
                 if self.can_answer(is_empty=not usable):
-                    self._discovery.warn_of_missing()
+                    self._members.discovery.warn_of_missing()
                     return result
             had_time = await self._wait_change_until(name, deadline)
             if not had_time:
                 reasons = []
                 if len(usable) < count:
                     reasons.append(f"{len(usable)} of {count} are healthy")
-                reasons += self._discovery.missing()
+                reasons += self._members.discovery.missing()
                 raise TimeoutError("; ".join(reasons) or _STILL_STARTING)
 
     async def _probed(
@@ -269,7 +266,7 @@ class Catalog:
 
     def refresh_all(self, _public_key: bytes | None = None) -> None:
         """Schedule an update of all nodes, because a certificate has changed."""
-        for uuid in (self._config.uuid, *self._connections.table.records):
+        for uuid in (self._config.uuid, *self._members.known()):
             self.refresh(uuid)
 
     def _on_event(self, event: AnyEvent) -> bool:
@@ -293,7 +290,7 @@ class Catalog:
     def _update(self) -> None:
         while self._stale and not self._is_closed:
             uuid = self._stale.pop()
-            if uuid in self._connections.table.records:
+            if uuid in self._members.known():
                 # A node withdraws a failed port just before it leaves, and either may be heard first.
                 self.index.remember_lost(uuid, self._loop.time(), has_vanished=False)
             with contained("the offers of a node"):
@@ -318,13 +315,13 @@ class Catalog:
             self._paths.repeat(at_once=True)
 
     def _follow_routes(self) -> None:
-        records = self._connections.table.records
+        known = self._members.known()
         self.index.expire(self._loop.time())
         self._paths.repeat()
         for uuid, entries in self._entries.items():
-            if uuid not in records:
+            if uuid not in known:
                 continue  # It is this node, or has exited.
-            route = route_to(self._connections, records[uuid], self.networks)
+            route = route_to(self._members.path_to(uuid), self.networks)
             if route != entries.route:
                 self.refresh(uuid)
         self.warn_of_shared_names()
@@ -345,11 +342,11 @@ class Catalog:
 
     def _instances_of(self, uuid: UUID) -> list[Instance]:
         config = self._config
-        connections = self._connections
-        peer: Peer | None = connections.table.peer(uuid)
+        members = self._members
+        peer: Peer | None = members.peer(uuid)
         is_own = uuid == config.uuid
         if is_own:
-            groups = frozenset(connections.groups)
+            groups = frozenset(members.groups)
             services = self._services.provider.names
             peer = Peer(uuid, config.name, "", config.headers, groups, services=services)
         if peer is None or not _is_listed(peer):
@@ -363,9 +360,8 @@ class Catalog:
             entries.route = _OWN_ROUTE
             entries.details = self._machine.details
         else:
-            record = connections.table.records[uuid]
-            entries.route = route_to(connections, record, self.networks)
-            entries.read_details(record.details)
+            entries.route = route_to(members.path_to(uuid), self.networks)
+            entries.read_details(members.details_of(uuid))
         details = entries.details
         machine, permissions, key = self._identify(peer, details)
         tags = tags_of(peer, permissions)

@@ -8,13 +8,12 @@ from functools import lru_cache, partial
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.security.trust.permissions import Action, Permissions
+from covey.system.interfaces import is_local_address
 from covey.system.sockets import CONNECTS_UNNOTICED
 
-from ..connections.addresses import is_local_address
-from ..connections.manager import Connections
 from ..headers import HEADER_ADDRESS, HEADER_HOST, SEALED_GROUP_PREFIX
+from ..members.interface import PeerPath
 from ..peer import Liveness, Peer
-from ..peers.record import PeerRecord
 from . import wire
 from .choice import BEHIND_NAT, Choice, MeshRoute, choose, choose_given
 from .instance import Instance, State
@@ -33,19 +32,17 @@ _ALL_HOSTS = -1
 _decode = lru_cache(maxsize=4096)(wire.decode)
 
 
-def route_to(connections: Connections, record: PeerRecord, networks: Networks) -> MeshRoute:
+def route_to(path: PeerPath, networks: Networks) -> MeshRoute:
     """Return how the mesh reaches a peer."""
-    host, seen, port = _parse(record.endpoint)
-    is_on_link = record.via == "beacon"
-    if connections.relays is None or not record.path.is_indirect:
+    host, seen, port = _parse(path.endpoint)
+    if not path.is_indirect:
         if seen:
             is_local = wire.is_loopback(seen) or networks.has(seen)
         else:
             is_local = bool(host) and is_local_address(host)
-        return MeshRoute(seen, port, is_heard=True, is_on_link=is_on_link, is_local=is_local)
+        return MeshRoute(seen, port, is_heard=True, is_on_link=path.is_on_link, is_local=is_local)
     # Datagrams pass a firewall that blocks connections. Behind NAT, they come from the router's address.
-    place = connections.announcer.direct_place(record.uuid)
-    return MeshRoute(seen, 0, is_heard=place is not None and place.host == host, is_on_link=is_on_link)
+    return MeshRoute(seen, 0, is_heard=path.datagram_host == host, is_on_link=path.is_on_link)
 
 
 @lru_cache(maxsize=4096)

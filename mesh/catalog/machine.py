@@ -22,8 +22,8 @@ from covey.unexpected import contained, keep_running
 from covey.values import Value
 
 from ..config import NodeConfig
-from ..connections.manager import Connections
 from ..headers import HEADER_HOST
+from ..members.interface import Members
 from ..services.dispatcher import ServiceDispatcher
 from . import wire
 
@@ -116,11 +116,11 @@ class OwnMachine:
 
     _task: asyncio.Task[None]
 
-    def __init__(self, config: NodeConfig, connections: Connections, services: ServiceDispatcher) -> None:
+    def __init__(self, config: NodeConfig, members: Members, services: ServiceDispatcher) -> None:
         self.observers: list[Callable[[], None]] = []
         self.version = 0
         self._config = config
-        self._connections = connections
+        self._members = members
         self._services = services
         self._id = ""
         self._name = config.headers.get(HEADER_HOST) or first_host_name()
@@ -218,7 +218,7 @@ class OwnMachine:
     def _poll(self) -> None:
         """Announce a change of the host name, or of whether the seeds see this machine without NAT."""
         name = _host_name() if self._follows_name else self._name
-        seen = [place.rpartition(":")[0].strip("[]") for place in self._connections.seen_at]
+        seen = [place.rpartition(":")[0].strip("[]") for place in self._members.seen_at]
         seen = [host for host in seen if not wire.is_loopback(host)]
         if seen:
             is_direct = all(host in self.hosts for host in seen)

@@ -12,14 +12,13 @@ from dataclasses import dataclass
 from uuid import UUID
 
 from covey.bounded import BoundedTable
+from covey.discovery.relay.port_owner import has_other_owner
 from covey.endpoint import TcpAddress
 from covey.rate_limits import TokenBucket
 from covey.system.descriptors import OUT_OF_RESOURCES
 from covey.system.port_check import check_port
 from covey.system.sockets import CONNECTS_UNNOTICED
 from covey.unexpected import contained
-
-from ..connections.port_owner import has_other_owner
 
 _TIMEOUT = 1.2
 """Seconds per connection, which allows for one retransmission."""

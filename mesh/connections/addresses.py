@@ -34,17 +34,3 @@ class OwnAddresses:
         with suppress(OSError):  # Without a free file descriptor, the previous result has to do.
             self._last = source or own_address()
         return self._last
-
-
-def is_local_address(host: str) -> bool:
-    """Whether a numeric address belongs to this machine."""
-    if host.startswith("127."):
-        return True
-    source = route_source(host)
-    if source is None:
-        return False
-    return _without_zone(source) == _without_zone(host)
-
-
-def _without_zone(address: str) -> str:
-    return address.partition("%")[0]

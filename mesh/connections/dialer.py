@@ -18,6 +18,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey import timeouts, timers
+from covey.discovery.relay.port_owner import has_other_owner
 from covey.discovery.relay.sockets import abandon, connect, first_connected
 from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
@@ -30,7 +31,6 @@ from covey.transports.transport import StreamOptions, StreamTransport
 from ..peers.actions import Evidence
 from ..peers.path import Relay
 from ..peers.pinger import probe_timeout
-from .port_owner import has_other_owner
 
 if TYPE_CHECKING:
     from covey.discovery.relay.client import Hub

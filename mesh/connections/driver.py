@@ -15,6 +15,7 @@ from uuid import UUID
 from covey import timeouts
 from covey.discovery.link_kinds import LinkKind, link_kind_towards
 from covey.discovery.sighting import Place
+from covey.system.interfaces import is_local_address
 from covey.system.port_check import check_port
 from covey.timers import EarliestTimer, wait_event
 from covey.unexpected import contained, note
@@ -24,11 +25,10 @@ from ..events import AnyEvent, Entered, Whisper, is_application_message
 from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendReport
 from ..peers.host import MembershipHost, PortReport
 from ..peers.membership import Membership
-from ..publishers import Publishers
-from .addresses import is_local_address
 from .arrivals import Arrivals
 from .owner import Owner
 from .ports import Ports
+from .publishers import Publishers
 
 if TYPE_CHECKING:
     from covey.discovery.announce.census import CensusRequest
@@ -333,7 +333,7 @@ async def port_failure(
     except OSError as error:
         return error
     if owner is not None:
-        from .port_owner import has_other_owner
+        from covey.discovery.relay.port_owner import has_other_owner
 
         if await has_other_owner(place.endpoint(place.port), owner, 2 * timeout):
             return ConnectionRefusedError("another node has its port")

@@ -25,7 +25,6 @@ from covey.errors import OptionError
 from covey.unexpected import keep_running
 
 from ..config import NodeConfig, announced_mesh_name
-from ..diagnosis import why_unreached
 from ..events import Event
 from ..headers import HEADER_SILENCE, MAX_GROUPS
 from ..peer import ExitReason
@@ -33,10 +32,11 @@ from ..peers.actions import Action, Evidence, Introduce, Probe
 from ..peers.path import MAILBOX
 from ..peers.ping_schedule import OwnIntervals
 from ..peers.table import entry_events
-from ..wifi import LINK_HEADERS, link_headers
+from .diagnosis import why_unreached
 from .driver import PeerDriver
 from .owner import Owner
 from .ports import Ports
+from .wifi import LINK_HEADERS, link_headers
 
 if TYPE_CHECKING:
     from ..peers.directory import PeerDirectory
@@ -166,7 +166,7 @@ class Connections(PeerDriver):
 
     def adopt(self, sock: socket.socket, target: int, address: str) -> None:
         """Adopt a peer's connection that was accepted before `open`, or that came through a hub."""
-        from .port_owner import answer_owner_query
+        from covey.discovery.relay.port_owner import answer_owner_query
 
         if not self.is_open:
             # A query for the port's owner is no reason to load the connection machinery.

@@ -26,6 +26,7 @@ from functools import partial
 from typing import Protocol
 from uuid import UUID
 
+from covey.discovery.relay.port_owner import has_other_owner
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.system.readers import socket_watcher, wait_ready
@@ -35,7 +36,6 @@ from covey.transports.lookup import lookup
 from covey.unexpected import contained
 
 from ..peers.actions import Evidence
-from .port_owner import has_other_owner
 
 _MAX_CONCURRENT = 256
 _ATTEMPTS = 5

@@ -11,19 +11,19 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey.discovery.relay.port_owner import answer_owner_query
 from covey.discovery.relay.wire import MAGIC, Target
 from covey.unexpected import note
 
 from ..config import NodeConfig
 from ..headers import HEADER_KEY
 from ..peers.actions import Action, Connect, Redial
-from ..wifi import link_headers
 from ..zre.core import ZreCore
 from ..zre.identity import IDENTITY_PREFIX, OwnNode
 from .addresses import OwnAddresses
 from .dialer import Dialer
 from .outgoing import OutgoingConnections
-from .port_owner import answer_owner_query
+from .wifi import link_headers
 
 if TYPE_CHECKING:
     from ..medium import ClusterEndpoints

@@ -10,9 +10,9 @@ from uuid import UUID
 from covey.draining import DEFAULT_DRAIN
 from covey.errors import ProtocolError
 
-from ..connections.manager import Connections
 from ..events import Evasive, Event, Exited, Offered, Recovered, Shout, Whisper, Withdrew
-from ..headers import HEADER_DETAILS, HEADER_MESH, SERVICE_PREFIX
+from ..headers import HEADER_MESH, SERVICE_PREFIX
+from ..members.interface import Members
 from ..peer import Peer
 from .client import Caller
 from .messages import (
@@ -58,26 +58,24 @@ class ServiceDispatcher:
 
     def __init__(
         self,
-        connections: Connections,
+        members: Members,
         tasks: asyncio.TaskGroup,
         permits: Callable[[Peer, type, str], bool] = lambda _peer, _request, _service: True,
         may_offer: Callable[[Peer, str], bool] = lambda _peer, _service: True,
         authorize: Callable[[str], object] = lambda _service: None,
     ) -> None:
         self.observers: list[Callable[[], None]] = []
-        self._connections = connections
+        self._members = members
         self._announced_details = ""
         self._is_closed = False
         self._joiners: dict[UUID, Joiner] = {}
         self._has_woken_readers = False
         """Whether a whisper or shout has arrived since the last single answer. Its readers must run first."""
-        sender = Sender(connections, tasks)
+        sender = Sender(members, tasks)
         self._sender = sender
         self._permits = permits
         self.may_offer = may_offer
-        self.caller = Caller(
-            sender, connections.table.peer, self.may_offer, lambda name: name in self.provider.names
-        )
+        self.caller = Caller(sender, members.peer, self.may_offer, lambda name: name in self.provider.names)
         self.provider = Provider(
             sender,
             permits,
@@ -85,7 +83,7 @@ class ServiceDispatcher:
             self._changed,
             self._send_offers,
         )
-        for peer in connections.membership.peers():
+        for peer in members.peers():
             for service in peer.services:
                 self.caller.providers.offered(peer.uuid, service)
 
@@ -170,22 +168,17 @@ class ServiceDispatcher:
     def _changed(self) -> None:
         """Send this node's current services to connected peers, and announce them to the others."""
         offers = self.provider.offers
-        own = self._connections.announcer.advertisement
-        changes = {}
-        if own and offers.details:
-            changes["headers"] = {**own.headers, HEADER_DETAILS: offers.details}
         self._announced_details = offers.details
-        self._connections.announce(services=offers.services, **changes)
+        self._members.announce_services(offers.services, offers.details)
         self._send_offers()
         for callback in self.observers:
             callback()
 
     def _send_offers(self) -> None:
-        if self._connections.is_open:
-            offers = self.provider.offers
-            for peer in self._connections.core.peers():
-                if HEADER_MESH in peer.headers:
-                    self._sender.send(peer.uuid, offers)
+        offers = self.provider.offers
+        for peer in self._members.connected_peers():
+            if HEADER_MESH in peer.headers:
+                self._sender.send(peer.uuid, offers)
 
     def heard(self, event: Whisper) -> None:
         """Handle a whisper with service messages. What can be answered at once goes back in one whisper."""
@@ -197,7 +190,7 @@ class ServiceDispatcher:
             else:
                 messages = [decode(event.frames)]
         except ProtocolError:
-            self._connections.core.malformed += 1
+            self._members.count_malformed()
             return
         if len(messages) == 1 and type(answer := messages[0]) is Answer:
             came_alone = not self._has_woken_readers
@@ -272,11 +265,9 @@ class ServiceDispatcher:
         self._handle(peer, message)
 
     def _handle_offers(self, peer: Peer, offers: Offers) -> None:
-        if (record := self._connections.table.records.get(peer.uuid)) is not None:
-            self._connections.table.set_details(record, offers.details)
+        self._members.set_details(peer.uuid, offers.details)
         permitted = [service for service in offers.services if self._permits(peer, Offers, service)]
-        if record is not None and record.is_ready:
-            self._connections.table.restate(record, record.groups, permitted)
+        self._members.set_services(peer.uuid, permitted)
         if offers.accepts_bundles:
             self._sender.use_bundles(peer.uuid)
         if offers.clock is not None:  # Pieces have no flag of their own; see `Offers.clock`.

@@ -15,9 +15,9 @@ from covey.errors import CallRefused, CallTimeout, NoRoute, NoService, OptionErr
 from covey.unexpected import run_until_one_ends
 
 from ..config import as_tags, checked_group, checked_timeout
-from ..connections.manager import Connections
 from ..gate import Gate
 from ..headers import HEADER_MESH
+from ..members.interface import Members
 from ..peer import Peer
 from ..streams import EventBus
 from ..topics.properties import encode_properties
@@ -30,7 +30,6 @@ from .open_call import ItemHandler
 from .values import encode_content
 
 if TYPE_CHECKING:
-    from ..completeness import Completeness
     from .fan_out import Answers
     from .jobs import Jobs
     from .server import Handler, Serving
@@ -50,18 +49,17 @@ class Services:
     def __init__(
         self,
         dispatcher: ServiceDispatcher,
-        connections: Connections,
+        members: Members,
         bus: EventBus,
-        discovery: Completeness,
         authority: Trust | None,
         list_gate: Gate,
     ) -> None:
         self._list_gate = list_gate
         self._authority = authority
         self._dispatcher = dispatcher
-        self._connections = connections
+        self._members = members
         self._bus = bus
-        self._discovery = discovery
+        self._discovery = members.discovery
         self._caller = dispatcher.caller
 
     def serve(self, name: str, handler: Handler, limit: int, *, thread: bool, drain: float) -> Serving:
@@ -195,13 +193,13 @@ class Services:
         from .targets import matching, why_not_found
 
         def details_of(known: Peer) -> str:
-            return self._connections.table.records[known.uuid].details
+            return self._members.details_of(known.uuid)
 
         def search() -> list[Peer]:
             if isinstance(peer, str):
-                peers = self._connections.membership.peers()
+                peers = self._members.peers()
                 return matching(peers, peer, service, self._authority, details_of, suffix)
-            known = self._connections.table.peer(peer.uuid if isinstance(peer, Peer) else peer)
+            known = self._members.peer(peer.uuid if isinstance(peer, Peer) else peer)
             return [] if known is None else [known]
 
         found = search()
@@ -211,13 +209,13 @@ class Services:
             found = search()
         if len(found) == 1:
             return found[0]
-        config = self._connections.config
+        config = self._members.config
         own_names = (config.name, config.uuid, str(config.uuid), config.uuid.hex)
         if not found and peer in own_names:
             raise NoRoute(peer, f"that is this node, and {NOT_ITSELF}")
         reasons = []
         if isinstance(peer, str):
-            reasons.append(why_not_found(self._connections.membership.peers(), peer, found))
+            reasons.append(why_not_found(self._members.peers(), peer, found))
         if not found:
             reasons += self._discovery.unheard().reasons
         raise NoRoute(peer, "; ".join(reasons))
@@ -231,7 +229,7 @@ class Services:
             await asyncio.sleep(patience)
             await self._discovery.wait_for_anybody()
             clock = asyncio.get_running_loop().time
-            while (left := self._connections.settled_at - clock()) > 0:  # noqa: ASYNC110 - new peers extend the time
+            while (left := self._members.settled_at - clock()) > 0:  # noqa: ASYNC110 - new peers extend the time
                 await asyncio.sleep(left)
 
         with suppress(TimeoutError):
@@ -306,7 +304,7 @@ class Services:
             await self._list_gate.wait()
             await self._discovery.wait_for_anybody()
             unheard = await self._discovery.unheard_providers(service, groups)
-            peers = self._connections.membership.peers()
+            peers = self._members.peers()
             providers = set(self._dispatcher.providers(service))
             offering = [peer for peer in peers if peer in providers]
             chosen = recipients(peers, offering, groups, self._authority)

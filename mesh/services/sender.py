@@ -13,8 +13,7 @@ from collections.abc import Callable, Collection
 from math import inf
 from uuid import UUID
 
-from ..connections.manager import Connections
-from ..peers.record import ConnectionState
+from ..members.interface import Members
 from .messages import (
     BUNDLED_TYPES,
     CALLER_LOST,
@@ -90,11 +89,11 @@ class Sender:
         will_flush: set by whoever calls `flush` before the event loop continues, which saves an iteration.
     """
 
-    def __init__(self, connections: Connections, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, members: Members, tasks: asyncio.TaskGroup) -> None:
         self.congested: set[int] = set()
         self.on_room: Callable[[], None] = lambda: None
         self.will_flush = False
-        self._connections = connections
+        self._members = members
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._outboxes: dict[int, _Outbox] = {}
@@ -106,34 +105,27 @@ class Sender:
     @property
     def is_discovering(self) -> bool:
         """Whether this node has just started, or is meeting new peers."""
-        return self._connections.clock() < self._connections.settled_at
+        return self._loop.time() < self._members.settled_at
 
     def connect(self, uuid: UUID) -> None:
         """Connect to a peer if necessary."""
-        self._connections.reach(uuid)
+        self._members.connect(uuid)
 
     def round_trip(self, uuid: UUID) -> float:
         """Return the seconds of a round trip to a peer."""
-        return self._connections.table.round_trip(uuid)
+        return self._members.round_trip(uuid)
 
     def is_up(self, uuid: UUID) -> bool:
         """Whether a peer is alive, and the connection to it is established."""
-        table = self._connections.table
-        return table.is_alive(uuid) and table.records[uuid].connection.state is ConnectionState.UP
+        return self._members.is_up(uuid)
 
     def has_stalled(self, uuid: UUID) -> bool:
         """Whether a peer has been silent for the time after which it would exit if it had no calls."""
-        table = self._connections.table
-        record = table.records.get(uuid)
-        if record is None or table.is_alive(uuid):
-            return False
-        silence = self._connections.clock() - record.health.silent_since
-        return silence >= table.detector.grace.stall_time(record)
+        return self._members.has_stalled(uuid)
 
     def heard_at(self, uuid: UUID) -> float:
         """Return when the failure detector last heard from a peer; infinity if it is none."""
-        record = self._connections.table.records.get(uuid)
-        return inf if record is None else record.health.heard_at
+        return self._members.heard_at(uuid)
 
     def connected(self, within: float = inf) -> list[UUID]:
         """Return the peers that have got their first message, at most `within` seconds ago."""
@@ -280,14 +272,8 @@ class Sender:
     async def wait_read(self, peers: Collection[UUID]) -> None:
         """Wait until some peers have read all messages so far, except for silent ones."""
         self.flush()
-        connections = self._connections
-        tests = []
-        for uuid in peers:
-            if connections.table.is_alive(uuid):
-                has_read = connections.core.ping(uuid)
-                tests.append(has_read)
-        connections.process_actions()
-        while not all(has_read() for has_read in tests):  # noqa: ASYNC110 - no event reports this
+        have_read = self._members.ping(peers)
+        while not have_read():  # noqa: ASYNC110 - no event reports this
             await asyncio.sleep(_POLL_INTERVAL)
 
     async def wait_sent(self, peers: Collection[UUID], deadline: float, patience: float) -> list[UUID]:
@@ -313,9 +299,9 @@ class Sender:
     def _has_unsent(self, uuid: UUID) -> bool:
         if self.has_pieces(uuid):
             return True
-        if not self._connections.table.is_alive(uuid):
+        if not self._members.is_alive(uuid):
             return False
-        return self.backlog(uuid) > 0 or self._connections.outgoing.has_unsent(uuid)
+        return self.backlog(uuid) > 0 or self._members.has_unsent(uuid)
 
     def exited(self, uuid: UUID) -> None:
         """Drop the messages for a peer that exited."""
@@ -340,7 +326,7 @@ class Sender:
         """Return the outbox for a node. It is kept only for a peer, because only `exited` would remove it."""
         if (outbox := self._outboxes.get(uuid.int)) is None:
             outbox = _Outbox(uuid, self._loop.time())
-            if uuid in self._connections.table and not self._is_closed:
+            if uuid in self._members and not self._is_closed:
                 self._outboxes[uuid.int] = outbox
         return outbox
 
@@ -368,12 +354,12 @@ class Sender:
         if self._is_closed:
             return
         uuid = outbox.uuid
-        is_peer = self._connections.send(uuid, frames, at_once=True)
+        is_peer = self._members.send(uuid, frames, at_once=True)
         if not is_peer:
             return
         if outbox.waiter is not None:
             return  # It is waiting for room already.
-        if self._connections.outgoing.has_room(uuid):
+        if self._members.has_room(uuid):
             return
         if self._outboxes.get(uuid.int) is not outbox:
             return  # The peer has exited.
@@ -382,7 +368,7 @@ class Sender:
 
     async def _resume(self, outbox: _Outbox) -> None:
         try:
-            await self._connections.wait_for_room(outbox.uuid)
+            await self._members.wait_for_room(outbox.uuid)
         finally:
             outbox.waiter = None
         while outbox.backlog and outbox.waiter is None:

@@ -43,8 +43,7 @@ from .renewals import Renewals
 from .revocations import RevocationExchange
 
 if TYPE_CHECKING:
-    from ..connections.listener import PeerListener
-    from ..connections.manager import Connections
+    from ..members.interface import Members
     from ..services.dispatcher import ServiceDispatcher
     from ..statistics import NodeStatistics
     from ..trust_mode import Trust
@@ -59,9 +58,16 @@ _MAX_LOGGED_REFUSERS = 64
 
 
 class Authorization:
-    """Runs in the event loop's thread from `start` to `stop`, and emits `Refused` events to `bus`."""
+    """Runs in the event loop's thread from `start` to `stop`, and emits `Refused` events to `bus`.
 
-    def __init__(self, trust: Trust, bus: EventBus, timings: Timings) -> None:
+    Args:
+        on_new_permissions: called when the certificate of this node or of a peer has been replaced.
+    """
+
+    def __init__(
+        self, trust: Trust, bus: EventBus, timings: Timings, on_new_permissions: Callable[[], None]
+    ) -> None:
+        self._on_new_permissions = on_new_permissions
         self.trust = trust
         self._timings = timings
         self._bus = bus
@@ -81,9 +87,9 @@ class Authorization:
 
     # -- lifecycle
 
-    def monitor_listener(self, listener: PeerListener) -> None:
-        """Monitor a listener's connections. Call this before it accepts any."""
-        self._streams = [listener.router.events(), listener.publisher.events()]
+    def monitor(self, *streams: SocketEvents) -> None:
+        """Monitor the events of the listening sockets. Call this before they accept any connection."""
+        self._streams = list(streams)
 
     def topic_access(self) -> AccessPolicy:
         """Return the policy that enforces certificates on topics."""
@@ -100,37 +106,37 @@ class Authorization:
     def start(
         self,
         tasks: asyncio.TaskGroup,
-        connections: Connections,
+        members: Members,
         dispatcher: Callable[[], ServiceDispatcher | None],
     ) -> None:
         """Start watching members, certificates and revocations for a running node."""
         trust = self.trust
-        self._groups = lambda: connections.groups
+        self._groups = lambda: members.groups
 
         def set_header(header: str, text: str) -> None:
             """Add a header to HELLO and announcements, alongside the application's headers."""
             self._headers[header] = text
-            connections.set_header(header, text)
+            members.set_header(header, text)
 
         def whisper(uuid: UUID, frames: list[bytes]) -> None:
-            connections.send(uuid, frames)
+            members.send(uuid, frames)
 
         if trust.enforces_permissions:
-            self._renewals = Renewals(self.permissions, connections, dispatcher, set_header)
+            self._renewals = Renewals(self.permissions, members, dispatcher, set_header)
         if trust.shares_list:
             self._exchange = RevocationExchange(
-                trust, connections.membership.peers, whisper, set_header, self._report_invalid_list
+                trust, members.peers, whisper, set_header, self._report_invalid_list
             )
             trust.list_changed = self._exchange.changed
 
-        recheck = partial(self._recheck, connections)
+        recheck = partial(self._recheck, members)
         # Deferred, because a certificate may arrive during a handshake or while the core is handling a message.
         trust.changed = partial(self._loop.call_soon, recheck)
         watching = keep_running("the membership watcher", lambda: trust.watch(recheck, self._timings))
         self._workers = [tasks.create_task(watching, name="the membership watcher")]
         if trust.machine:
             set_header(HEADER_MACHINE, trust.machine)
-            checking = _check_keys_periodically(trust, connections.membership.peers, self._timings.key_check)
+            checking = _check_keys_periodically(trust, members.peers, self._timings.key_check)
             self._workers.append(tasks.create_task(checking, name="duplicate key check"))
         for stream in self._streams:
             self._workers.append(tasks.create_task(self._watch(stream), name="refused handshakes"))
@@ -144,7 +150,7 @@ class Authorization:
         self.on_stop()
 
     def _recheck(
-        self, connections: Connections, public_key: bytes | None, expulsion: ExitReason | None = None
+        self, members: Members, public_key: bytes | None, expulsion: ExitReason | None = None
     ) -> None:
         """Apply a change of trust to everything that is open. Every such change comes through here.
 
@@ -153,12 +159,9 @@ class Authorization:
             expulsion: why its key is no longer accepted; None if it has a new certificate.
         """
         if public_key is not None and expulsion is not None:
-            for peer in connections.membership.peers():
-                if peer.public_key == public_key:
-                    connections.topics.peer_expelled(peer.uuid)
-            connections.expel(public_key, expulsion)
+            members.expel(public_key, expulsion)
         elif self._renewals is not None:
-            connections.topics.permissions_changed()
+            self._on_new_permissions()
             self._renewals.apply(public_key)
         for watcher in tuple(self.permissions.watchers):
             with contained("a change of trust"):
@@ -272,7 +275,7 @@ class Authorization:
                 else:
                     self._disconnected(event)
 
-    def handle_outgoing_event(self, connections: Connections, event: SocketEvent) -> None:
+    def handle_outgoing_event(self, members: Members, event: SocketEvent) -> None:
         """Handle events of outgoing connections; a non-member may be listening on a member's endpoint."""
         if not isinstance(event, HandshakeFailure):
             self._disconnected(event)
@@ -280,15 +283,15 @@ class Authorization:
             self._log_refused_by(event.endpoint)
             # With a list, a refusal may only mean that the peer lacks the newest one, and a new secret ends the rest.
             if self.trust.has_long_term_keys and not self.trust.shares_list:
-                self._loop.call_soon(self._drop_refuser, connections, event.endpoint)
+                self._loop.call_soon(self._drop_refuser, members, event.endpoint)
         elif not _is_benign(event.error):
             self._handshake_failed(event)
 
-    def _drop_refuser(self, connections: Connections, endpoint: str) -> None:
+    def _drop_refuser(self, members: Members, endpoint: str) -> None:
         """Remove the peer at a mailbox's endpoint, because it has unpinned this node."""
-        record = connections.table.record_at(endpoint)
-        if record is not None and record.is_ready and record.public_key is not None:
-            self._recheck(connections, record.public_key, "refused")
+        public_key = members.key_at(endpoint)
+        if public_key is not None:
+            self._recheck(members, public_key, "refused")
 
     def _log_refused_by(self, endpoint: str) -> None:
         """Log the first refusal from each member, so that a revoked node learns why it has no peers."""

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from ..completeness import Completeness
     from ..gate import Gate
+    from ..members.interface import Completeness
 
 _LIST_TIMEOUT = 3.0
 """Seconds for which a newer list is awaited. A rumour of one is not authenticated, so it must not stop the node."""

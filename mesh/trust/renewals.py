@@ -14,7 +14,7 @@ from covey.security.trust.permissions import Action
 from ..peer import Peer
 
 if TYPE_CHECKING:
-    from ..connections.manager import Connections
+    from ..members.interface import Members
     from ..services.dispatcher import ServiceDispatcher
     from .permissions import PermissionChecks
 
@@ -41,13 +41,13 @@ class Renewals:
     def __init__(
         self,
         permissions: PermissionChecks,
-        connections: Connections,
+        members: Members,
         dispatcher: Callable[[], ServiceDispatcher | None],
         set_header: Callable[[str, str], None],
     ) -> None:
         self._trust = permissions.trust
         self._permissions = permissions
-        self._connections = connections
+        self._members = members
         self._dispatcher = dispatcher
         self._set_header = set_header
 
@@ -71,11 +71,11 @@ class Renewals:
 
     def _apply_own(self) -> None:
         """Enforce our new certificate, send it to all peers, and advertise groups and services again."""
-        connections = self._connections
+        members = self._members
         dispatcher = self._dispatcher()
-        for group in sorted(connections.groups):
+        for group in sorted(members.groups):
             if not self._is_permitted(Action.GROUP, group):
-                connections.change_group(group, is_member=False)
+                members.change_group(group, is_member=False)
         if dispatcher is not None:
             dispatcher.restrict_to(
                 partial(self._is_permitted, Action.OFFER), partial(self._is_permitted, Action.CALL)
@@ -83,13 +83,12 @@ class Renewals:
         certificate = self._trust.encoded_certificate()
         self._set_header(HEADER_CERTIFICATE, f"{crc32(certificate):08x}")
         # A certificate that is too large for announcements is sent to all peers.
-        peers = connections.core.peers() if self._trust.announces else connections.membership.peers()
+        peers = members.connected_peers() if self._trust.announces else members.peers()
         for peer in peers:
-            connections.send(peer.uuid, [CERTIFICATE_PREFIX, certificate])
-        connections.core.repeat_joins()
+            members.send(peer.uuid, [CERTIFICATE_PREFIX, certificate])
+        members.repeat_groups()
         if dispatcher is not None:
             dispatcher.repeat_offers()
-        connections.process_actions()
 
     def _is_permitted(self, action: Action, subject: str) -> bool:
         try:
@@ -103,14 +102,14 @@ class Renewals:
 
     def _apply_peer(self, public_key: bytes) -> None:
         """Withdraw the groups, services and calls that a peer's new certificate no longer permits."""
-        connections = self._connections
+        members = self._members
         permissions = self._trust.permissions_of(public_key)
         dispatcher = self._dispatcher()
-        for peer in [peer for peer in connections.membership.peers() if peer.public_key == public_key]:
+        for peer in [peer for peer in members.peers() if peer.public_key == public_key]:
             groups = frozenset(group for group in peer.groups if permissions.allow(Action.GROUP, group))
             services = frozenset(
                 service for service in peer.services if permissions.allow(Action.OFFER, service)
             )
-            connections.restate(peer.uuid, groups, services)
+            members.restrict(peer.uuid, groups, services)
             if dispatcher is not None:
                 dispatcher.recheck_permissions(peer)

@@ -15,10 +15,10 @@ from covey.discovery.gossip.core import GossipCore
 from covey.discovery.ranking import Ranker
 from covey.discovery.sighting import Place, Sighting
 from covey.endpoint import parse_tcp
+from covey.mesh.connections.publishers import topics_endpoint
 from covey.mesh.medium import ClusterEndpoints
 from covey.mesh.peer import Timings
 from covey.mesh.peers.actions import Evidence
-from covey.mesh.publishers import topics_endpoint
 from covey.mesh.zre import messages as zre
 from covey.mesh.zre.core import ZreCore
 from covey.mesh.zre.identity import OwnNode

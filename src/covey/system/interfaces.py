@@ -86,3 +86,17 @@ def route_source(host: str) -> str | None:
             return f"{source}%{zone_of(index)}" if index else str(source)
     except (OSError, ValueError):
         return None
+
+
+def is_local_address(host: str) -> bool:
+    """Whether a numeric address belongs to this machine."""
+    if host.startswith("127."):
+        return True
+    source = route_source(host)
+    if source is None:
+        return False
+    return _without_zone(source) == _without_zone(host)
+
+
+def _without_zone(address: str) -> str:
+    return address.partition("%")[0]

@@ -35,7 +35,7 @@ async def test_questions_for_the_owner_count_against_the_limit(enter, monkeypatc
         running.remove(uuid)
         return False
 
-    monkeypatch.setattr("covey.mesh.connections.port_owner.has_other_owner", has_other_owner)
+    monkeypatch.setattr("covey.discovery.relay.port_owner.has_other_owner", has_other_owner)
     monkeypatch.setattr("covey.mesh.connections.driver._MAX_PORT_CHECKS", 3)
     driver = (await enter("a"))._running.connections
     with socket.create_server(("127.0.0.1", 0)) as listening:

@@ -6,7 +6,7 @@ import pytest
 
 import covey
 from covey.mesh import config
-from covey.mesh.publishers import topics_endpoint
+from covey.mesh.connections.publishers import topics_endpoint
 from covey.mesh.topics.log import cursor
 from tests.mesh.timings import with_small_mesh
 from tests.simulation import TCP, simulated

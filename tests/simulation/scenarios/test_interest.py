@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 import covey
 from covey.discovery.announce.announcer import Announcer
-from covey.mesh.publishers import topics_endpoint
-from covey.mesh.topic_host import NodeTopicHost
+from covey.mesh.connections.publishers import topics_endpoint
+from covey.mesh.members.topic_host import NodeTopicHost
 from covey.security.trust.authority import Authority
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions

@@ -67,7 +67,7 @@ async def test_members_ask_who_owns_a_newcomers_port_only_if_it_stays_silent(
         askers.add(PROCESS.get())
         return False
 
-    monkeypatch.setattr("covey.mesh.connections.port_owner.has_other_owner", has_other_owner)
+    monkeypatch.setattr("covey.discovery.relay.port_owner.has_other_owner", has_other_owner)
     # A busy node's kernel accepts connections at once, but its datagrams are late.
     world.delay(pause, lambda packet, _: packet.protocol is UDP and packet.sender is host)
     await mesh.add(host)

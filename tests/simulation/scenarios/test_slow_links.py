@@ -313,7 +313,8 @@ async def test_a_node_learns_no_prefix_of_a_member_that_has_unpinned_it(world, t
     await asyncio.sleep(5)
     learned = []
     monkeypatch.setattr(
-        "covey.mesh.missing_members.may_match", lambda digests, _: learned.append(digests) or True
+        "covey.mesh.completeness.missing_members.may_match",
+        lambda digests, _: learned.append(digests) or True,
     )
     sensor = await world.host("sensor", lan).start_node(**options["sensor"])
     await sensor.run(sensor.node.publish("reading", 21.5, wait=True))

@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from covey.discovery.beacon.udp import Datagram
     from covey.discovery.sighting import Place
 
-    from .trust_mode import Trust
+    from ..trust_mode import Trust
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("covey.mesh.diagnosis")  # Programs configure it by this name.
 REFUSED = "refuses connections; its program has ended, or a firewall blocks its port"
 """The result of `why_unreached` for a closed port."""
 _LISTEN_AFTER = 0.5

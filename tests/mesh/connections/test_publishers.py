@@ -10,10 +10,10 @@ import pytest
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place
 from covey.discovery.tipc.core import ServiceNames
+from covey.mesh.connections.publishers import Publishers, topics_endpoint
 from covey.mesh.headers import HEADER_TOPICS
 from covey.mesh.peer import Peer, Timings
 from covey.mesh.peers.table import PeerTable
-from covey.mesh.publishers import Publishers, topics_endpoint
 
 TALKING, SILENT = UUID(int=1), UUID(int=2)
 TIPC_MAILBOX = ServiceNames.of("lab").mailbox(TALKING, node=7)

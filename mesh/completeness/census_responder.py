@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timeouts
+from covey.system.interfaces import is_local_address
 
-from .connections.addresses import is_local_address
+from ..peers.record import PeerRecord, is_idle
 from .missing_members import may_lead_to_others, may_matter
-from .peers.record import PeerRecord, is_idle
 
 if TYPE_CHECKING:
     from covey.discovery.announce.census import CensusRequest
     from covey.discovery.sighting import Place
 
-    from .connections.manager import Connections
+    from ..connections.manager import Connections
     from .deadlines import DiscoveryDeadlines
 
 ESTABLISHED_AFTER = 2.0

@@ -12,9 +12,9 @@ from contextlib import suppress
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.interfaces import interface_addresses, is_wireless
 
-from .headers import HEADER_SILENCE, HEADER_WIFI, silence_text
-from .peer import Timings
-from .peers.record import PeerRecord
+from ..headers import HEADER_SILENCE, HEADER_WIFI, silence_text
+from ..peer import Timings
+from ..peers.record import PeerRecord
 
 _MAX_ADDRESSES = 8
 ROAMING_TIME = 10.0

@@ -29,8 +29,8 @@ from covey.errors import ProtocolError
 if TYPE_CHECKING:
     from covey.discovery.announce.announcer import Announcer
 
-    from .peers.table import PeerTable
-    from .trust_mode import Trust
+    from ..peers.table import PeerTable
+    from ..trust_mode import Trust
 
 MAX_QUERIED = 8
 """Maximum number of members in one query."""

@@ -12,14 +12,14 @@ from uuid import UUID
 
 from covey.errors import EndpointError
 
-from .headers import HEADER_TOPICS
-from .peer import Peer
-from .peers.table import PeerTable
+from ..headers import HEADER_TOPICS
+from ..peer import Peer
+from ..peers.table import PeerTable
 
 if TYPE_CHECKING:
-    from .topics.manager import Topics
+    from ..topics.manager import Topics
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("covey.mesh.publishers")  # Programs configure it by this name.
 
 
 class Publishers:
@@ -69,7 +69,7 @@ def topics_endpoint(peer: Peer, *, is_in_cluster: bool = False) -> str | None:
     """Return the endpoint of a peer's topics: the port that it announced, at the address where it is connected."""
     from covey.endpoint import TcpAddress, parse_tcp  # A node without connections never needs these.
 
-    from .zre.identity import TIPC, is_valid_endpoint
+    from ..zre.identity import TIPC, is_valid_endpoint
 
     announced = peer.headers.get(HEADER_TOPICS)
     if announced is None:

@@ -15,13 +15,13 @@ from uuid import UUID
 from covey import timeouts
 from covey.timers import StallTimer
 
-from .headers import HEADER_HUB
-from .wifi import is_on_wifi
+from ..connections.wifi import is_on_wifi
+from ..headers import HEADER_HUB
 
 if TYPE_CHECKING:
-    from .connections.manager import Connections
-    from .media.manager import Sources
-    from .peer import Peer
+    from ..connections.manager import Connections
+    from ..media.manager import Sources
+    from ..peer import Peer
 
 _UNHEARD_ON_WIFI = 2.1
 """Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there."""

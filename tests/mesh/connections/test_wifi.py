@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from covey.mesh import wifi
+from covey.mesh.connections import wifi
 from covey.mesh.headers import HEADER_SILENCE, HEADER_WIFI, MAX_SILENCE, silence_in
 from covey.mesh.peer import Timings
 from covey.system.interface import Flag, Hardware, Interface

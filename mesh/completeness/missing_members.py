@@ -13,17 +13,17 @@ from covey import timeouts
 from covey.discovery.announce.census import fingerprint
 from covey.timers import EarliestTimer
 
-from .headers import HEADER_DETAILS, HEADER_HUB, HEADER_PREFIXES
-from .peers.record import is_idle
+from ..headers import HEADER_DETAILS, HEADER_HUB, HEADER_PREFIXES
+from ..peers.record import is_idle
 from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
 from .provider_queries import ProviderQueries, Standing
 
 if TYPE_CHECKING:
     from covey.discovery.announce.precautions import Challenge, Claim
 
-    from .connections.manager import Connections
+    from ..connections.manager import Connections
+    from ..media.manager import Sources
     from .deadlines import DiscoveryDeadlines
-    from .media.manager import Sources
 
 _FIRST_QUERY = 0.05
 """Seconds after the start by which running members have answered on a LAN."""

@@ -30,13 +30,13 @@ from uuid import UUID
 
 from covey import timeouts, timers
 
-from .completeness import Completeness
-from .connections.manager import Connections
-from .gate import Gate
-from .peers.path import Datagrams
-from .peers.record import ConnectionState
+from ..completeness.tracker import Completeness
+from ..connections.manager import Connections
+from ..gate import Gate
+from ..peers.path import Datagrams
+from ..peers.record import ConnectionState
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("covey.mesh.shutdown")  # Programs configure it by this name.
 _QUIET_PERIOD = 0.1
 """Seconds without a new peer after which a leaving node stops waiting for further subscribers."""
 _FLUSH_RESERVE = 0.2

@@ -21,11 +21,11 @@ from covey.discovery.announce.wire import KIND_PROVIDER_ANSWER, KIND_PROVIDER_QU
 from covey.errors import ProtocolError
 from covey.timers import wait_event
 
-from .headers import HEADER_HOST
-from .peer import Peer
+from ..headers import HEADER_HOST
+from ..peer import Peer
 
 if TYPE_CHECKING:
-    from .connections.manager import Connections
+    from ..connections.manager import Connections
 
 _QUERY = Struct("!IHI")
 """The number of the query, the fingerprint of the member, and the digest of the service. Those of the tags follow."""

@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from covey.mesh.prefixes import may_match, with_prefix
+from covey.mesh.completeness.prefixes import may_match, with_prefix
 from covey.mesh.topics.pattern import TopicPattern
 
 

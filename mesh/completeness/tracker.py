@@ -27,14 +27,14 @@ from covey import timeouts, timers
 from covey.system.readers import poll_sockets
 from covey.values import Value
 
+from ..events import Entered, Event, Exited
 from .census_responder import ESTABLISHED_AFTER, CensusResponder
 from .deadlines import DiscoveryDeadlines
-from .events import Entered, Event, Exited
 from .missing_members import MissingMembers
 
 if TYPE_CHECKING:
-    from .connections.manager import Connections
-    from .media.manager import Sources
+    from ..connections.manager import Connections
+    from ..media.manager import Sources
 
 _log = logging.getLogger("covey.mesh.diagnosis")  # Commands that print the reasons themselves disable it.
 

@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from covey.mesh import Node, diagnosis
+from covey.mesh import Node
+from covey.mesh.connections import diagnosis
 from covey.mesh.media.manager import configured_media
 from covey.security.secret import Secret
 from covey.system.neighbours import NeighbourTable

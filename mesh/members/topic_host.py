@@ -16,22 +16,22 @@ from covey.discovery.announce.topics_listener import TopicsListener
 from covey.discovery.relay.wire import Target
 from covey.unexpected import contained
 
-from .completeness import Completeness
-from .config import SMALL_MESH
-from .connections.manager import Connections
-from .gate import Gate
-from .headers import HEADER_PREFIXES, HEADER_TOPICS, TOPICS_PREFIX
-from .peer import Peer
-from .prefixes import announces_match, header_text, with_prefix
-from .topics.host import NodeCounters, ServiceCounters, Snapshot, TopicHost
-from .wifi import wifi_addresses
+from ..completeness.prefixes import announces_match, header_text, with_prefix
+from ..completeness.tracker import Completeness
+from ..config import SMALL_MESH
+from ..connections.manager import Connections
+from ..connections.wifi import wifi_addresses
+from ..gate import Gate
+from ..headers import HEADER_PREFIXES, HEADER_TOPICS, TOPICS_PREFIX
+from ..peer import Peer
+from ..topics.host import NodeCounters, ServiceCounters, Snapshot, TopicHost
 
 if TYPE_CHECKING:
     from covey.messaging.events import SocketEvent
     from covey.security.mechanism import Security
     from covey.transports.transport import StreamTransport
 
-    from .topics.manager import Topics
+    from ..topics.manager import Topics
 
 _log = logging.getLogger(__name__)
 

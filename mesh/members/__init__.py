@@ -1,0 +1,10 @@
+"""The edge of membership. The rest of a node reaches `peers`, `zre`, `connections` and `completeness` only through it.
+
+| module | serves |
+| --- | --- |
+| `interface.py` | services, the catalog, trust and `Node` |
+| `topic_host.py` | topics, which define their own view of the node, so that they can be tested without one |
+| `shutdown.py` | a leaving node, which waits for both peers and topics |
+
+In the other direction, membership knows only the `Owner` of `connections/owner.py`.
+"""

@@ -1,0 +1,233 @@
+"""`Members`, through which the parts of a node use membership."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from math import inf
+from typing import TYPE_CHECKING, NamedTuple
+from uuid import UUID
+
+from ..completeness.tracker import Completeness
+from ..headers import HEADER_DETAILS
+from ..peers.record import ConnectionState
+
+if TYPE_CHECKING:
+    from ..connections.manager import Connections
+    from ..events import Event
+    from ..peer import ExitReason, Peer
+
+__all__ = ["Completeness", "Members", "PeerPath"]
+
+
+class PeerPath(NamedTuple):
+    """How this node reaches a peer."""
+
+    endpoint: str
+    is_on_link: bool
+    is_indirect: bool
+    """Whether connections need a dial-back or a relay."""
+    datagram_host: str | None
+    """The address from which its datagrams come; None if they take a hub."""
+
+
+class Members:
+    """A node's view of the other members of its mesh. Times are those of the event loop.
+
+    Peer events arrive at the `handle_event` of each part, from `Runtime.handle_event`.
+
+    Attributes:
+        config: the node's settings.
+        discovery: waits until the node has found its peers.
+    """
+
+    def __init__(self, connections: Connections, discovery: Completeness) -> None:
+        self.config = connections.config
+        self.discovery = discovery
+        self._connections = connections
+        self._table = connections.table
+
+    # -- peers
+
+    def __contains__(self, uuid: UUID) -> bool:
+        return uuid in self._table.peers
+
+    def peers(self) -> tuple[Peer, ...]:
+        """Return all peers, in the order in which they entered."""
+        return self._connections.membership.peers()
+
+    def connected_peers(self) -> Sequence[Peer]:
+        """Return the peers to which this node has a connection."""
+        return self._connections.core.peers() if self._connections.is_open else ()
+
+    def known(self) -> Collection[UUID]:
+        """Return the peers, and the nodes that are about to become peers."""
+        return self._table.records.keys()
+
+    def peer(self, uuid: UUID) -> Peer | None:
+        """Return the peer with a UUID, if there is one."""
+        return self._table.peer(uuid)
+
+    def key_at(self, endpoint: str) -> bytes | None:
+        """Return the public key of the peer at an endpoint, if there is one."""
+        record = self._table.record_at(endpoint)
+        return record.public_key if record is not None and record.is_ready else None
+
+    def details_of(self, uuid: UUID) -> str:
+        """Return what a known node states for the catalog."""
+        return self._table.records[uuid].details
+
+    def is_alive(self, uuid: UUID) -> bool:
+        """Return whether a node is a peer, and not evasive."""
+        return self._table.is_alive(uuid)
+
+    def heard_at(self, uuid: UUID) -> float:
+        """Return when the failure detector last heard from a node; infinity if it is unknown."""
+        record = self._table.records.get(uuid)
+        return inf if record is None else record.health.heard_at
+
+    def has_stalled(self, uuid: UUID) -> bool:
+        """Return whether a peer has been silent for the time after which it would exit if it had no calls."""
+        record = self._table.records.get(uuid)
+        if record is None or self._table.is_alive(uuid):
+            return False
+        silence = self._connections.clock() - record.health.silent_since
+        return silence >= self._table.detector.grace.stall_time(record)
+
+    def round_trip(self, uuid: UUID) -> float:
+        """Return the seconds of a round trip to a node, for `covey.timeouts`."""
+        return self._table.round_trip(uuid)
+
+    def longest_round_trip(self) -> float:
+        """Return the seconds of the slowest round trip to any node or seed."""
+        return self._table.longest_round_trip()
+
+    # -- events
+
+    def as_events(self) -> list[Event]:
+        """Return the current peers as synthetic events, for late readers."""
+        return self._connections.as_events()
+
+    def set_details(self, uuid: UUID, details: str) -> None:
+        """Set the details that a node has sent over its connection."""
+        record = self._table.records.get(uuid)
+        if record is not None:
+            self._table.set_details(record, details)
+
+    def set_services(self, uuid: UUID, services: Collection[str]) -> None:
+        """Set the services that a peer has sent over its connection. The events follow that message's."""
+        record = self._table.records.get(uuid)
+        if record is not None and record.is_ready:
+            self._table.restate(record, record.groups, services)
+
+    def restrict(self, uuid: UUID, groups: frozenset[str], services: frozenset[str]) -> None:
+        """Set the groups and services that a peer's certificate now permits."""
+        self._connections.restate(uuid, groups, services)
+
+    def expel(self, public_key: bytes, reason: ExitReason) -> None:
+        """Remove all peers with a key that is no longer accepted, and close their connections."""
+        for peer in self.peers():
+            if peer.public_key == public_key:
+                self._connections.topics.peer_expelled(peer.uuid)
+        self._connections.expel(public_key, reason)
+
+    def count_malformed(self) -> None:
+        """Count an invalid message of a peer."""
+        self._connections.core.malformed += 1
+
+    # -- sending
+
+    def send(self, uuid: UUID, frames: Sequence[bytes], *, at_once: bool = False) -> bool:
+        """Send or queue a whisper; return False if the node is no peer.
+
+        Args:
+            at_once: whether to write it now, instead of with the other messages of this iteration of the event loop.
+        """
+        return self._connections.send(uuid, frames, at_once=at_once)
+
+    def shout(self, group: str, frames: Sequence[bytes]) -> int:
+        """Send a message to the peers in a group whose queues have room; return their number."""
+        return self._connections.shout(group, frames)
+
+    def has_room(self, uuid: UUID) -> bool:
+        """Return whether the queue for a peer can take another message."""
+        return self._connections.outgoing.has_room(uuid)
+
+    async def wait_for_room(self, uuid: UUID) -> None:
+        """Connect to a peer if necessary, and wait until its queue has room, or it is gone."""
+        await self._connections.wait_for_room(uuid)
+
+    def has_unsent(self, uuid: UUID) -> bool:
+        """Return whether messages for a peer have yet to leave this process."""
+        return self._connections.outgoing.has_unsent(uuid)
+
+    def ping(self, peers: Iterable[UUID]) -> Callable[[], bool]:
+        """Ping those of some peers that are alive; return a test of whether they have read all earlier messages."""
+        tests = [self._connections.core.ping(uuid) for uuid in peers if self._table.is_alive(uuid)]
+        self._connections.process_actions()
+        return lambda: all(has_read() for has_read in tests)
+
+    # -- dialing
+
+    def connect(self, uuid: UUID) -> None:
+        """Connect to a peer if there is no connection yet."""
+        self._connections.reach(uuid)
+
+    def is_up(self, uuid: UUID) -> bool:
+        """Return whether a peer is alive, and the connection to it is established."""
+        return self._table.is_alive(uuid) and self._table.records[uuid].connection.state is ConnectionState.UP
+
+    def path_to(self, uuid: UUID) -> PeerPath:
+        """Return how this node reaches a known one."""
+        record = self._table.records[uuid]
+        is_indirect = self._connections.relays is not None and record.path.is_indirect
+        place = self._connections.announcer.direct_place(uuid)
+        datagram_host = None if place is None else place.host
+        return PeerPath(record.endpoint, record.via == "beacon", is_indirect, datagram_host)
+
+    def unreached(self) -> dict[str, str]:
+        """Return why nodes that were announced cannot be reached, by endpoint."""
+        return self._connections.unreached()
+
+    # -- this node
+
+    @property
+    def groups(self) -> Collection[str]:
+        """The groups of this node."""
+        return self._connections.groups
+
+    @property
+    def seen_at(self) -> tuple[str, ...]:
+        """This node's addresses as hubs see them."""
+        return self._connections.seen_at
+
+    def change_group(self, group: str, *, is_member: bool) -> None:
+        """Join or leave a group. Raises OptionError if the node is in too many groups."""
+        self._connections.change_group(group, is_member=is_member)
+
+    def repeat_groups(self) -> None:
+        """Tell the connected peers this node's groups again, because they may accept more of them by now."""
+        self._connections.core.repeat_joins()
+        self._connections.process_actions()
+
+    def set_header(self, header: str, text: str) -> None:
+        """Add a header to announcements, alongside the application's headers."""
+        self._connections.set_header(header, text)
+
+    def announce_services(self, services: Sequence[str], details: str) -> None:
+        """Announce this node's services, and what it states for the catalog."""
+        own = self._connections.announcer.advertisement
+        if own is not None and details:
+            self._connections.announce(services=services, headers={**own.headers, HEADER_DETAILS: details})
+        else:
+            self._connections.announce(services=services)
+
+    # -- waiting for discovery, which is otherwise the job of `discovery`
+
+    @property
+    def settled_at(self) -> float:
+        """When new peers have had their time to connect and offer services. It may move, so read it again then."""
+        return self._connections.settled_at
+
+    async def wait_for_arrivals(self) -> None:
+        """Wait until the nodes that were announced have entered, or have turned out to be unreachable."""
+        await self._connections.arrivals.wait()
