@@ -2,7 +2,7 @@
 
 It exists as long as something subscribes to it, as every node does. Linux keeps it current with notifications, which
 arrive on one socket. Every loop with a subscriber watches that socket, so a loop that is blocked delays no other. Other
-systems are polled. Without a subscriber, no descriptor stays open, and each caller reads the interfaces anew.
+systems are polled. Without a subscriber, no descriptor stays open, and each caller asks the system itself.
 """
 
 from __future__ import annotations

@@ -113,17 +113,19 @@ def _decode_address(body: bytes) -> Address | None:
         return None
     fields = attributes(body[_ADDRESS_HEAD.size :])
     is_ipv6 = family == socket.AF_INET6
+    packed = fields.get(_IFA_LOCAL) or fields[_IFA_ADDRESS]
     broadcast = fields.get(_IFA_BROADCAST)
+    is_temporary = is_ipv6 and bool(flags & (_TEMPORARY | _DEPRECATED))
     return Address(
         index,
         6 if is_ipv6 else 4,
-        socket.inet_ntop(family, fields.get(_IFA_LOCAL) or fields[_IFA_ADDRESS]),
+        socket.inet_ntop(family, packed),
         prefix_length,
         peer=fields.get(_IFA_ADDRESS, b""),
         label=_text(fields, _IFA_LABEL),
         configured_broadcast=socket.inet_ntop(family, broadcast) if broadcast else "",
         is_tentative=flags & (_TENTATIVE | _OPTIMISTIC) == _TENTATIVE,
-        is_temporary=is_ipv6 and bool(flags & (_TEMPORARY | _DEPRECATED)),
+        is_temporary=is_temporary,
     )
 
 
