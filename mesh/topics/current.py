@@ -202,7 +202,8 @@ def sent_of(message: _Message) -> int:
 def is_state(message: _Message) -> bool:
     """Return whether a message is a kept value, last words or a deletion."""
     # Early releases do not set `keep`, but only kept values come in their catch-ups.
-    return message.keep or (message.kept and not message.stored) or is_last_words(message)
+    is_from_catch_up = message.kept and not message.stored
+    return message.keep or is_from_catch_up or is_last_words(message)
 
 
 def is_deletion(message: _Message) -> bool:

@@ -21,6 +21,7 @@ import msgspec
 
 from covey.bounded import BoundedTable
 
+from ..peer import Peer
 from .current import (
     as_last_words,
     current_of,
@@ -270,10 +271,7 @@ class Ledger:
             states[key] = state
             current = state.current
             # The usual case needs no comparison, because one connection delivers live messages in order.
-            is_update = (
-                current is not None and current.sender is sender and current.keep and not current.stored
-            )
-            if current is None or not is_update or not message.data:
+            if current is None or not message.data or not _is_kept_by(current, sender):
                 self._add(state, message)
             elif self.holds_values:
                 self._bytes += len(message.topic) + len(message.data) - len(current.topic) - len(current.data)
@@ -382,9 +380,7 @@ class Ledger:
             self._presumed_dead[message.publisher.uuid] = None
             self._rewind(state, message)
         if current is held:
-            is_known = (
-                previous is not None and (message.stored or previous.stored) and is_same(previous, message)
-            )
+            is_known = previous is not None and _is_keepers_copy(previous, message)
             if not is_known:
                 self._overwritten.pop(message.topic, None)
             return not is_known
@@ -514,6 +510,15 @@ def _merged(values: list[_Message], message: _Message) -> list[_Message]:
     if is_last_words(message):
         others += [value for value in own if value.keep and not is_last_words(value)]
     return [*others, message]
+
+
+def _is_kept_by(value: _Message, sender: Peer) -> bool:
+    return value.sender is sender and value.keep and not value.stored
+
+
+def _is_keepers_copy(first: _Message, second: _Message) -> bool:
+    """Return whether two messages are the same, and one of them comes from a keeper."""
+    return (first.stored or second.stored) and is_same(first, second)
 
 
 def _without_data(value: _Message) -> _Message:
