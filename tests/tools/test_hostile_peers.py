@@ -70,6 +70,7 @@ RUNS: dict[str, list[Run]] = {
         *shows("serve echo --name server", "->")[::2],
         Run("serve echo --name server --json", "answer"),
     ],
+    "clear": [Run("clear t --wait 30"), Run("clear t --wait 30 --json")],
     "offer": [Run("offer web 80 -v", "offering", on_terminal=True)],
     "find": [
         Run("find web --wait 30 --format table"),
@@ -134,6 +135,7 @@ async def hostile(tmp_path: Path) -> AsyncIterator[None]:
                 f"{WILD}{number}", str(value) if encoding else value, keep=True, encoding=encoding
             )
         await node.join(WILD)
+        await stack.enter_async_context(node.keeper("t", tmp_path / "hostile.db", exact=True))
         await stack.enter_async_context(node.serve("answers", lambda _: WILD.encode()))
         await stack.enter_async_context(node.serve("fails", fail))
         for service in (WILD, f"port://web 80 up mark={MARK}", f"port://web 81 up {quote(WILD)}"):

@@ -74,6 +74,8 @@ class _Seen(NamedTuple):
     """Unix time of its publication."""
     until: float
     """A `time.perf_counter` value."""
+    is_deletable: bool = True
+    """False for the value of a running program, which a deletion spares."""
 
 
 class Retention:
@@ -523,9 +525,11 @@ class Retention:
         self._clear(topic, at, sent)
         self._brokers.broadcast(Retained.tombstone(topic, at, sent))
         seen = self._seen.get(hash(topic))
-        has_deleted_value = seen is not None and seen.sent < sent and seen.payload_hash != hash(b"")
-        if not (deletion.stored and has_deleted_value):
+        if seen is None or not deletion.stored:
             return  # Subscribers have nothing to delete, or get the deletion as it is published.
+        has_deleted_value = seen.is_deletable and seen.sent < sent
+        if not has_deleted_value or seen.payload_hash == hash(b""):
+            return
         batch = Batch(topic, [b""], 1, retain=True)
         for part, recipient in self._router.deliveries(batch):
             if not recipient.session.awaits_replay:  # A new subscriber has not got the value.
@@ -582,6 +586,8 @@ class Retention:
             self._correct(batch, value.sent)
         else:
             self._offer(batch, value.sent)
+        if key in self._seen and not current.is_deletable(value):
+            self._seen[key] = self._seen[key]._replace(is_deletable=False)
 
     # -- what subscribers have received
 
