@@ -97,6 +97,12 @@ class Members:
         """Return the seconds of a round trip to a node, for `covey.timeouts`."""
         return self._table.round_trip(uuid)
 
+    def fastest_round_trip(self, uuid: UUID) -> float:
+        """Like `round_trip`, but the fastest recent one, which includes no computation of either node."""
+        record = self._table.records.get(uuid)
+        fastest = 0.0 if record is None else record.path.timing.fastest
+        return fastest or self._table.round_trip(uuid)
+
     def longest_round_trip(self) -> float:
         """Return the seconds of the slowest round trip to any node or seed."""
         return self._table.longest_round_trip()

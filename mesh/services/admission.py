@@ -68,7 +68,6 @@ class Admission:
         self._promised = 0
         """The slots of all holds, whether exclusive or not."""
         self._timer = EarliestTimer(self._review)
-        runner.on_vacancy = self._grant
 
     def __len__(self) -> int:
         """Return the number of reservations that wait."""
@@ -92,6 +91,7 @@ class Admission:
         now = self._loop.time()
         key = uuid.int, message.number
         self._reservations[key] = _Reservation(uuid, message, now - message.waited)
+        self._runner.on_vacancy = self._grant
         self._grant()
         if key in self._reservations:
             self._sender.send(uuid, Grant(message.number, message.service, 0))
@@ -156,11 +156,11 @@ class Admission:
             execution.overdue_at = due
 
     def _patience(self, uuid: UUID) -> float:
-        return timeouts.SLOT.at(self._sender.round_trip(uuid))
+        return timeouts.SLOT.at(self._sender.fastest_round_trip(uuid))
 
     def _depth(self, uuid: UUID) -> int:
         """Return how many calls may run or wait here at once, if a peer could send its own elsewhere."""
-        seconds = timeouts.QUEUED_WORK.at(self._sender.round_trip(uuid))
+        seconds = timeouts.QUEUED_WORK.at(self._sender.fastest_round_trip(uuid))
         return self._runner.slots * (1 + int(seconds / self._runner.peak_duration))
 
     # -- grants
@@ -180,6 +180,7 @@ class Admission:
             slots = min(message.slots, free)
             self._hold(uuid, slots, is_exclusive=depth == self._runner.slots)
             self._sender.send(uuid, Grant(message.number, message.service, slots))
+        self._runner.on_vacancy = None
 
     def _calls_before(self, since: float) -> int:
         return sum(1 for _ in takewhile(lambda call: call.waiting_since <= since, self._runner.waiting))

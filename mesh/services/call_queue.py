@@ -65,6 +65,7 @@ class CallQueue:
     ) -> None:
         self.scheduler = Scheduler(caller, service, self)
         self._send = send
+        self._congested = caller.sender.congested
         self._on_close = on_close
         self._calls: deque[AwaitedCall] = deque()
         self._are_all_silent = False
@@ -74,11 +75,15 @@ class CallQueue:
 
     def submit(self, call: AwaitedCall, now: float) -> None:
         """Send a call as soon as a provider can take it. It must later be passed to `end`."""
-        candidate = None if self._calls else self.scheduler.next_with_room(now)
-        if candidate is not None:
-            self.scheduler.assign(call, candidate, now)
-            self._send(call, now)
-            return
+        if not self._calls:
+            direct = self.scheduler.direct
+            if direct is not None and not self._congested:
+                self.scheduler.assign(call, direct, now)
+                self._send(call, now)
+                return
+            if self.scheduler.assign_at_once(call, now):
+                self._send(call, now)
+                return
         call.is_queued = True
         if self._calls and call.made_at < self._calls[-1].made_at:
             insort(self._calls, call, key=attrgetter("made_at"))
@@ -90,7 +95,8 @@ class CallQueue:
         """Forget a call, whether it has been sent or not."""
         if call.candidate is not None:
             del call.candidate.running[call]
-            self.scheduler.note_outcome(call, call.outcome)
+            if call.is_movable or type(call.outcome) is not Answer:
+                self.scheduler.note_outcome(call, call.outcome)
             if self._calls:
                 self.scheduler.wake()
         elif call.is_queued:
@@ -139,7 +145,7 @@ class CallQueue:
 
     def has_call_for(self, candidate: Candidate, _now: float) -> bool:
         """Implement `Backlog`. A silent provider is better than none, because it may only be computing."""
-        return bool(self._calls) and (self._are_all_silent or not candidate.is_silent)
+        return bool(self._calls) and (self._are_all_silent or not candidate.is_avoided)
 
     def send_next(self, candidate: Candidate, now: float) -> None:
         """Implement `Backlog`."""

@@ -388,8 +388,8 @@ class Caller:
             call.on_items is not None,
             time_limit,
             call.properties,
-            wants_notice=True,
-            is_movable=call.is_movable,
+            True,
+            call.is_movable,
         )
         self.sender.send(uuid, request, len(data), is_last=len(waiting) == 1)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf
 from uuid import UUID
 
 
@@ -12,6 +13,8 @@ class Providers:
         self._by_service: dict[str, dict[UUID, None]] = {}
         self.capacities: dict[int, dict[str, int]] = {}
         """By `UUID.int`, each peer's capacities by service, once it has sent its offers; empty for older nodes."""
+        self.known_at = -inf
+        """The loop time before which a new node chooses no provider; minus infinity until it has had to choose."""
         self.reserving: set[int] = set()
         """The peers that take reservations, by `UUID.int`."""
 

@@ -44,17 +44,8 @@ class JobQueue:
         else:
             self._others.appendleft(job)
 
-    def has_job_for(self, worker: Worker) -> bool:
-        """Whether the next job may run beside those of a worker."""
-        return self._queue_for(worker) is not None
-
-    def take(self, worker: Worker) -> Job:
-        """Remove and return the next job for a worker, for which `has_job_for` holds."""
-        queue = self._queue_for(worker)
-        assert queue is not None
-        return queue.popleft()
-
-    def _queue_for(self, worker: Worker) -> deque[Job] | None:
+    def source_for(self, worker: Worker) -> deque[Job] | None:
+        """Return the jobs of which the first may run beside those of a worker; None if there is no such job."""
         if self._last_tries and not any(attempt.job.losses for attempt in worker.running):
             return self._last_tries
         if not self._others:

@@ -237,22 +237,22 @@ class Jobs(Generic[J, R]):
         if pool.has_new_worker:
             pool.has_new_worker = False
             self._stalled_for = 0.0
-        for worker in list(pool.workers):
-            self._handle_silence(worker, worker.measure_silence(now))
-        available = pool.available(now)
-        pool.is_paused = len(self._results) > sum(worker.capacity for worker in available)
-        if not pool.is_paused:
-            self._wanted = sum(worker.spare_capacity for worker in available) + _SPARE_JOBS
-            self._source.read_ahead()
-
         if now >= self._review_at:
             self._review_at = now + REVIEW_INTERVAL
+            for worker in list(pool.workers):
+                self._handle_silence(worker, worker.measure_silence(now))
             self._replace_silent_attempts(now)
             self._measure_stall()
         start_limit = inf if self._timeout is None else max(_LONG_SILENCE, self._timeout)
         if self._stalled_for > start_limit:
             self._fail_waiting(now)
         self._poll.set(self._review_at)
+
+        available = pool.available(now)
+        pool.is_paused = len(self._results) > sum(worker.capacity for worker in available)
+        if not pool.is_paused:
+            self._wanted = sum(worker.spare_capacity for worker in available) + _SPARE_JOBS
+            self._source.read_ahead()
 
     def _needs_job(self) -> bool:
         return self._queue.supply < self._wanted
@@ -316,10 +316,11 @@ class Jobs(Generic[J, R]):
             return
         job = attempt.job
         worker = attempt.worker
-        self._schedule()
+        scheduler = self._pool.scheduler
+        scheduler.wake()
         if attempt.code == CANCELLED and attempt.is_recalled and attempt.awaits_start:
             outcome = Returned(None)  # This is how the oldest workers return a recalled job.
-        self._pool.scheduler.note_outcome(attempt, outcome)
+        scheduler.note_outcome(attempt, outcome)
         is_current = job in self._open and not attempt.is_replaced
         if is_current and isinstance(outcome, ProviderGone):
             self._handle_loss(attempt, outcome)
@@ -381,6 +382,7 @@ class Jobs(Generic[J, R]):
             self._queue.discard(job)  # It was requeued, and must not run again once it has a result.
         error = CallTimeout(f"no answer within {self._timeout:g} s", self._service, worker.peer.name)
         self._fail_at(worker, job, error)
+        self._schedule()
         if attempt.is_tracked:
             self._caller.cancel(attempt)
 
@@ -399,7 +401,6 @@ class Jobs(Generic[J, R]):
         if not self._results:
             self._changed.set()
         self._results.append(JobResult(request, value, error, worker))
-        self._schedule()
 
     def _cancel(self, attempt: Attempt) -> None:
         self._release(attempt)
@@ -474,7 +475,12 @@ class Jobs(Generic[J, R]):
             f"{self._pool.scheduler.describe_limits()}"
         )
         waiting = [attempt.job for attempt in self._attempts if attempt.sent_at + PATIENCE <= now]
-        for job in [*waiting, *self._queue]:
+        free_slots = sum(worker.spare_capacity for worker in self._pool.available(now))
+        for index, job in enumerate(self._queue):
+            if index >= free_slots or job.read_at + PATIENCE <= now:
+                waiting.append(job)
+        for job in waiting:
             if job in self._open:
                 self._queue.discard(job)
                 self._finish(job, "", error=CallTimeout(reason, self._service))
+                self._schedule()

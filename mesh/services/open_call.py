@@ -77,6 +77,8 @@ class Candidate:
     """What one scheduler knows of a provider's slots. All times are those of the event loop.
 
     Attributes:
+        is_silent: whether the failure detector has stopped hearing from it.
+        is_avoided: whether it is silent, and would get calls without first showing by a grant that it is back.
         has_reported: whether its offers have arrived.
         offered: the capacity in its offers; None before they arrive, and for the oldest nodes.
         takes_reservations: False before its offers arrive, and for older nodes.
@@ -85,6 +87,8 @@ class Candidate:
         invited_until: until when it may get calls without a reservation; minus infinity if it has not said so.
         asked: the slots that it is being asked for, even if this node is still connecting; 0 for none.
         reservation: the number of the open reservation; 0 for none.
+        asked_at: when the open reservation was sent.
+        fastest_reply: the seconds of its fastest answer to a reservation.
         expected_until: until when the scheduler counts on the slots that it has asked for.
         is_full: whether it has answered the open reservation with no slots.
         granted: the slots that it holds for this scheduler.
@@ -94,6 +98,8 @@ class Candidate:
 
     def __init__(self, peer: Peer) -> None:
         self.peer = peer
+        self.is_silent = False
+        self.is_avoided = False
         self.has_reported = False
         self.offered: int | None = None
         self.takes_reservations = False
@@ -102,16 +108,13 @@ class Candidate:
         self.invited_until = -inf
         self.asked = 0
         self.reservation = 0
+        self.asked_at = -inf
+        self.fastest_reply = inf
         self.expected_until = -inf
         self.is_full = False
         self.granted = 0
         self.paused_until = -inf
         self.assigned_at = -inf
-
-    @property
-    def is_silent(self) -> bool:
-        """Whether the failure detector has stopped hearing from it."""
-        return self.peer.liveness is not Liveness.ALIVE
 
     @property
     def spare_capacity(self) -> int:
@@ -123,6 +126,7 @@ class Candidate:
     ) -> None:
         """Take over what the node knows of the provider."""
         self.peer = peer
+        self.is_silent = peer.liveness is not Liveness.ALIVE
         self.has_reported = has_reported
         self.takes_reservations = takes_reservations
         if offered != self.offered:

@@ -423,11 +423,13 @@ class Provider:
             return
         runner = serving._runner
         has_slot = request.is_movable and self._admission(serving).claim(uuid)
-        refusal = self._refusal(serving, client, request, has_slot=has_slot)
-        if refusal is not None:
-            self._refuse(serving, uuid, refusal)
-            runner.fill_slots()
-            return
+        must_wait = bool(runner.waiting) or len(runner.running) + runner.held >= runner.slots
+        if must_wait or request.is_tracked or self.sender.congested or number in client.calls:
+            refusal = self._refusal(serving, client, request, must_wait=must_wait and not has_slot)
+            if refusal is not None:
+                self._refuse(serving, uuid, refusal)
+                runner.fill_slots()
+                return
 
         state = self._state_of(client, request)
         call = Call(peer, request.service, request.data, request.encoding or 0)
@@ -464,23 +466,21 @@ class Provider:
         return serving
 
     def _refusal(
-        self, serving: Serving, client: _Client, request: Request, *, has_slot: bool
+        self, serving: Serving, client: _Client, request: Request, *, must_wait: bool
     ) -> Failure | None:
         """Return why a permitted call can neither start nor wait; None if it can."""
         number = request.number
-        runner = serving._runner
         # Unsent answers take up room too, or a caller that does not read could pile them up.
         backlog = self.sender.backlog(client.uuid) if self.sender.congested else 0
         if serving._room() <= backlog or number in client.calls:
             return Failure(number, BUSY, "too many calls are waiting for it")
-        if request.is_movable and not has_slot:
+        if must_wait and request.is_movable:
             admission = self._admission(serving)
             if len(admission) >= MAX_WAITING:
                 return Failure(number, BUSY, "too many calls are waiting for it")
             if not admission.admits(client.uuid):
                 return Failure(number, NO_SLOT, _NO_SLOT)
-        must_wait = runner.waiting or len(runner.running) + runner.held >= runner.slots
-        if must_wait and not has_slot:
+        if must_wait:
             waiting_size = sum(other._runner.waiting_size for other in self._services.values())
             if waiting_size + len(request.data) > _MAX_WAITING_SIZE:
                 return Failure(number, BUSY, "too many calls are waiting for it: they would exceed 1 GiB")

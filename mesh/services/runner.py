@@ -141,7 +141,7 @@ class Runner:
         held: the slots that are kept for calls on their way.
         waiting_size: the bytes of the waiting requests.
         peak_duration: the seconds of the longest recent call.
-        on_vacancy: called when a slot may be free, before a waiting call gets it.
+        on_vacancy: called when a slot may be free, before a waiting call gets it; None while no reservation waits.
     """
 
     def __init__(
@@ -170,8 +170,8 @@ class Runner:
         self.waiting_size = 0
         self.peak_duration = _FIRST_PEAK
         self.on_vacancy: Callable[[], None] | None = None
-        self._is_fast = False
-        """Whether the handler's last call in the event loop returned within `_FAST_HANDLER_TIME`."""
+        self.may_block = not self._is_concurrent
+        """False for a concurrent handler, and after a call in the event loop within `_FAST_HANDLER_TIME`."""
         self._has_warned = False
         self._is_starting = False
         self._is_yielding = False
@@ -190,11 +190,6 @@ class Runner:
         if allow_queue:
             capacity += self._short_calls // _CALLS_PER_PREFETCH
         return capacity if capacity < MAX_CAPACITY else MAX_CAPACITY
-
-    @property
-    def may_block(self) -> bool:
-        """Whether the next call is likely to occupy the event loop for long."""
-        return not (self._is_concurrent or self._is_fast)
 
     def set_limit(self, limit: int) -> None:
         """Change the limit. Calls that run beyond a lower one continue."""
@@ -348,7 +343,7 @@ class Runner:
         except BaseException as raised:  # A handler may raise anything.
             error = raised
         seconds = time.monotonic() - began
-        self._is_fast = seconds < _FAST_HANDLER_TIME
+        self.may_block = seconds >= _FAST_HANDLER_TIME and not self._is_concurrent
         if seconds > _MAX_BLOCKING_TIME:
             self._warn_of_blocking(call, seconds)
         if type(answer) in _PLAIN_TYPES:
@@ -367,6 +362,7 @@ class Runner:
             execution.work = task, answer
             if not self._is_concurrent:
                 self._is_concurrent = True
+                self.may_block = False
                 self.set_limit(self.limit)
 
     async def _await(self, execution: Execution, answer: Any) -> None:

@@ -21,7 +21,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import os
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from math import inf
 from typing import Any, Final, Generic, Protocol, TypeVar
@@ -31,7 +31,7 @@ from covey.timers import EarliestTimer
 
 from ..peer import Peer
 from .directory import Providers
-from .messages import MAX_CAPACITY, MAX_TIMEOUT, Answer, Grant, Release, Reserve
+from .messages import MAX_TIMEOUT, Answer, Grant, Release, Reserve
 from .open_call import PATIENCE, Candidate, NotStarted, OpenCall, Returned, describe_limits
 from .sender import Sender
 
@@ -101,19 +101,21 @@ class Scheduler(Generic[C]):
 
     Attributes:
         candidates: the providers by `UUID.int`; the one that was chosen longest ago comes first.
+        direct: the only provider, while nothing has changed since it got a call at once. Further ones need no decision.
     """
 
     def __init__(self, caller: SchedulerHost, service: str, backlog: Backlog[C]) -> None:
         self.service = service
         self.candidates: OrderedDict[int, C] = OrderedDict()
+        self.direct: C | None = None
         self._caller = caller
         self._sender = caller.sender
         self._backlog = backlog
         self._loop = asyncio.get_running_loop()
         self._soon: asyncio.Handle | None = None
-        self._timer = EarliestTimer(self.wake)
+        self._timer = EarliestTimer(self.invalidate)
         self._recall_at = -inf
-        self._opens_at = -inf
+        self._only: C | None = None
         self._has_choice = False
         self._can_reserve = False
         """Whether there is a choice of providers, and one of them takes reservations."""
@@ -139,6 +141,7 @@ class Scheduler(Generic[C]):
     def invalidate(self) -> None:
         """Look up the providers again before the next call."""
         self._is_current = False
+        self.direct = None
         self.wake()
 
     def describe_limits(self) -> str:
@@ -152,16 +155,19 @@ class Scheduler(Generic[C]):
 
     # -- sending
 
-    def next_with_room(self, now: float) -> C | None:
-        """Return the next provider in rotation if it can get a call at once, which saves an iteration of the loop."""
+    def assign_at_once(self, call: OpenCall, now: float) -> bool:
+        """Bind a call to the next provider in rotation if that has room, which saves an iteration of the loop."""
         if not self._is_current:
             self._update(now)
-        for candidate in self.candidates.values():
-            is_usable = not candidate.is_silent and now >= candidate.paused_until
-            if is_usable and self._has_room(candidate, now):
-                return candidate if self._caller.may_offer(candidate.peer, self.service) else None
-            break
-        return None
+        candidate = next(iter(self.candidates.values()), None)
+        if candidate is None or candidate.is_silent or now < candidate.paused_until:
+            return False
+        if not (self._has_room(candidate, now) and self._caller.may_offer(candidate.peer, self.service)):
+            return False
+        self.assign(call, candidate, now)
+        if candidate.has_reported:
+            self.direct = self._only
+        return True
 
     def assign(self, call: OpenCall, candidate: C, now: float) -> None:
         """Bind a call to a provider. It must then be passed to `Caller.send`."""
@@ -192,24 +198,42 @@ class Scheduler(Generic[C]):
     def _dispatch(self) -> None:
         self._soon = None
         now = self._loop.time()
-        self._update(now)
+        if not self._is_current:
+            self._update(now)
         self._backlog.prepare(now)
         if self._is_closed:
             return
         self._sender.will_flush = True
         try:
-            for candidate in list(self.candidates.values()):
-                self._use_grant(candidate, now)
-            self._distribute(now)
-            for candidate in list(self.candidates.values()):
-                # An unanswered reservation stays, or a provider that computes would be sent one for every call.
-                if candidate.is_full and not self._backlog.has_call_for(candidate, now):
-                    self._release(candidate)
-            if now >= self._recall_at:
-                self._recall_at = now + REVIEW_INTERVAL
-                self._recall_waiting(now)
+            if self._has_choice:
+                self._choose(now)
+            elif self._only is not None:
+                self._fill(self._only, now)
         finally:
             self._sender.flush()
+
+    def _fill(self, only: C, now: float) -> None:
+        """Send the only provider all calls for which it has room."""
+        backlog = self._backlog
+        while backlog.has_call_for(only, now):
+            if now < only.paused_until or not self._has_room(only, now):
+                self._timer.set(only.paused_until if now < only.paused_until else now + REVIEW_INTERVAL)
+                return
+            backlog.send_next(only, now)
+
+    def _choose(self, now: float) -> None:
+        """Assign calls to several providers, and keep the reservations in step with the backlog."""
+        candidates = list(self.candidates.values())
+        for candidate in candidates:
+            self._use_grant(candidate, now)
+        self._distribute(now)
+        for candidate in candidates:
+            # An unanswered reservation stays, or a provider that computes would be sent one for every call.
+            if candidate.is_full and not self._backlog.has_call_for(candidate, now):
+                self._release(candidate)
+        if now >= self._recall_at:
+            self._recall_at = now + REVIEW_INTERVAL
+            self._recall_waiting(now)
         self._timer.set(self._next_check(now))
 
     def _update(self, now: float) -> None:
@@ -222,6 +246,7 @@ class Scheduler(Generic[C]):
         new_keys = [key for key in present if key not in self.candidates]
         if new_keys:
             self._add([present[key] for key in new_keys], now)
+        self._has_choice = len(present) > 1
         for key, candidate in self.candidates.items():
             capacities = providers.capacities.get(key)
             candidate.update(
@@ -230,19 +255,25 @@ class Scheduler(Generic[C]):
                 has_reported=capacities is not None,
                 takes_reservations=key in providers.reserving,
             )
-        self._has_choice = len(present) > 1
+            # A provider that has computed for long is free well before the failure detector hears it again.
+            is_asked_first = self._has_choice and candidate.takes_reservations
+            candidate.is_avoided = candidate.is_silent and not is_asked_first
+        self._only = None if self._has_choice else next(iter(self.candidates.values()), None)
+        if self._only is not None:
+            self._release(self._only)
         self._can_reserve = self._has_choice and not providers.reserving.isdisjoint(present)
 
     def _add(self, peers: list[Peer], now: float) -> None:
         """Add candidates. Many callers make only one call, and must not all choose the provider they meet first."""
-        if not self.candidates and self._sender.is_discovering:
+        providers = self._caller.providers
+        if providers.known_at == -inf and self._sender.is_discovering:
             # The answers of farther providers to this node's announcement are still on their way.
-            self._opens_at = now + timeouts.SLOT.at(self._sender.round_trip(peers[0].uuid))
+            providers.known_at = now + timeouts.SLOT.at(self._sender.round_trip(peers[0].uuid))
             if len(peers) == 1:
                 self._sender.connect(peers[0].uuid)  # If it stays the only one, the pause then costs no time.
         for peer in peers:
             candidate = self._backlog.new_candidate(peer, now)
-            candidate.paused_until = self._opens_at
+            candidate.paused_until = providers.known_at
             self.candidates[peer.uuid.int] = candidate
         for key in sorted(self.candidates, key=lambda _: os.urandom(4)):
             self.candidates.move_to_end(key)
@@ -262,6 +293,8 @@ class Scheduler(Generic[C]):
     def _distribute(self, now: float) -> None:
         """For each call that no slot is expected for, send it to the least loaded provider, or ask that for a slot."""
         backlog = self._backlog
+        if not len(backlog):
+            return
         usable = [
             candidate
             for candidate in self.candidates.values()
@@ -270,31 +303,29 @@ class Scheduler(Generic[C]):
         usable.sort(key=lambda candidate: len(candidate.running))
         expected = sum(candidate.asked for candidate in usable if now < candidate.expected_until)
         uncovered = len(backlog) - expected
-        shares: Counter[C] = Counter()
+        shares: dict[C, int] = {}
         by_load = [(len(candidate.running), index) for index, candidate in enumerate(usable)]
         while by_load and uncovered > 0:
-            load, index = heapq.heappop(by_load)
+            load, index = by_load[0]
             candidate = usable[index]
-            if not backlog.has_call_for(candidate, now):
-                continue
-            largest_share = candidate.capacity if candidate.has_reported else MAX_CAPACITY
-            if self._has_room(candidate, now):
+            if backlog.has_call_for(candidate, now) and self._has_room(candidate, now):
                 backlog.send_next(candidate, now)
-            elif self._may_ask(candidate) and shares[candidate] < largest_share:
-                shares[candidate] += 1
+            elif self._may_ask(candidate, now, shares.get(candidate, 0)):
+                shares[candidate] = shares.get(candidate, 0) + 1
             else:
+                heapq.heappop(by_load)
                 continue
             uncovered -= 1
-            heapq.heappush(by_load, (load + 1, index))
+            heapq.heapreplace(by_load, (load + 1, index))
         if shares and len(backlog):
             self._ask_for(shares, usable, now)
 
-    def _ask_for(self, shares: Counter[C], usable: list[C], now: float) -> None:
+    def _ask_for(self, shares: dict[C, int], usable: list[C], now: float) -> None:
         """Ask providers for their shares, and further ones for a slot if some have had none or have not answered."""
         disappointing = sum(1 for one in usable if one.asked and now >= one.expected_until)
         for candidate in usable:
             is_wanted = len(shares) < _WIDENING * disappointing and candidate not in shares
-            if is_wanted and self._may_ask(candidate):
+            if is_wanted and self._may_ask(candidate, now, 0):
                 shares[candidate] = 1
         for candidate, slots in shares.items():
             self._ask(candidate, slots, now)
@@ -303,32 +334,34 @@ class Scheduler(Generic[C]):
         candidates = self.candidates.values()
         if not len(self._backlog):
             may_recall = any(one.running and not one.takes_reservations for one in candidates)
-            return now + REVIEW_INTERVAL if may_recall and self._has_choice else inf
+            return now + REVIEW_INTERVAL if may_recall else inf
         times = [time for one in candidates for time in (one.expected_until, one.paused_until) if time > now]
         return min([now + REVIEW_INTERVAL, *times])
 
     # -- reservations
 
-    def _may_ask(self, candidate: C) -> bool:
-        if candidate.asked:
+    def _may_ask(self, candidate: C, now: float, share: int) -> bool:
+        """Whether a provider may be asked for one more slot than `share`."""
+        if candidate.asked or not self._backlog.has_call_for(candidate, now):
             return False
         if not candidate.has_reported:
             return True
+        if not (self._can_reserve and candidate.takes_reservations) or share >= candidate.capacity:
+            return False
         if candidate.invited_until > -inf and not candidate.spare_capacity:
             return False  # The answer to one of its calls will say whether it wants more.
-        is_reachable = self._caller.can_send(candidate.peer, self.service)
-        return self._can_reserve and candidate.takes_reservations and is_reachable
+        return self._caller.can_send(candidate.peer, self.service)
 
     def _ask(self, candidate: C, slots: int, now: float) -> None:
         """Reserve slots, or connect to a provider and keep its share until its offers arrive."""
         uuid = candidate.peer.uuid
-        round_trip = self._sender.round_trip(uuid)
         candidate.asked = slots
         if not candidate.has_reported:
-            candidate.expected_until = now + timeouts.FIRST_SLOT.at(round_trip)
+            candidate.expected_until = now + timeouts.FIRST_SLOT.at(self._round_trip(candidate))
             self._sender.connect(uuid)
             return
-        candidate.expected_until = now + timeouts.SLOT.at(round_trip)
+        candidate.expected_until = now + timeouts.SLOT.at(self._round_trip(candidate))
+        candidate.asked_at = now
         candidate.reservation = self._caller.open_reservation(self)
         self.candidates.move_to_end(uuid.int)
         waited = min(max(0.0, now - self._backlog.waiting_since()), MAX_TIMEOUT)
@@ -356,6 +389,7 @@ class Scheduler(Generic[C]):
         candidate = self.candidates.get(peer.uuid.int)
         if candidate is None or candidate.reservation != grant.number:
             return False
+        candidate.fastest_reply = min(candidate.fastest_reply, self._loop.time() - candidate.asked_at)
         if grant.slots:
             self._stop_asking(candidate)
             candidate.granted = grant.slots
@@ -366,7 +400,7 @@ class Scheduler(Generic[C]):
         return True
 
     def handle_offers(self, peer: Peer) -> None:
-        """Ask a provider anew, because it may have lost this node or restarted its service."""
+        """Ask a provider again, because it may have lost this node or restarted its service."""
         candidate = self.candidates.get(peer.uuid.int)
         if candidate is not None:
             self._release(candidate)
@@ -396,14 +430,15 @@ class Scheduler(Generic[C]):
                 candidate.paused_until = self._loop.time() + _REFUSAL_PAUSE
 
     def _invited_until(self, candidate: Candidate) -> float:
-        return self._loop.time() + timeouts.SLOT.at(self._sender.round_trip(candidate.peer.uuid))
+        return self._loop.time() + timeouts.SLOT.at(self._round_trip(candidate))
+
+    def _round_trip(self, candidate: Candidate) -> float:
+        return min(candidate.fastest_reply, self._sender.fastest_round_trip(candidate.peer.uuid))
 
     # -- calls that wait at a provider
 
     def _recall_waiting(self, now: float) -> None:
         """Ask for the calls back that their providers would let wait. One that has started stays where it is."""
-        if not self._has_choice:
-            return
         for candidate in list(self.candidates.values()):
             calls = [
                 call

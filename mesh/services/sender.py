@@ -115,6 +115,10 @@ class Sender:
         """Return the seconds of a round trip to a peer."""
         return self._members.round_trip(uuid)
 
+    def fastest_round_trip(self, uuid: UUID) -> float:
+        """Like `round_trip`, but not prolonged by a node that computes most of the time, as a busy worker may."""
+        return self._members.fastest_round_trip(uuid)
+
     def is_up(self, uuid: UUID) -> bool:
         """Whether a peer is alive, and the connection to it is established."""
         return self._members.is_up(uuid)

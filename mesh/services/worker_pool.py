@@ -93,13 +93,19 @@ class WorkerPool:
 
     def has_call_for(self, worker: Worker, now: float) -> bool:
         """Implement `Backlog`."""
-        return not self.is_paused and self._is_eligible(worker, now) and self._queue.has_job_for(worker)
+        if self.is_paused or worker.is_avoided:
+            return False
+        if worker.is_restricted and not worker.is_due_for_trial(now, self._result_count):
+            return False
+        return self._queue.source_for(worker) is not None
 
     def send_next(self, worker: Worker, now: float) -> None:
         """Implement `Backlog`."""
         if worker.is_restricted:
             worker.trials += 1
-        self._send(self._queue.take(worker), worker, now)
+        jobs = self._queue.source_for(worker)
+        assert jobs is not None
+        self._send(jobs.popleft(), worker, now)
 
     # -- which workers get jobs
 
@@ -134,14 +140,16 @@ class WorkerPool:
                     worker.failures,
                 )
 
-    def _is_eligible(self, worker: Worker, now: float) -> bool:
-        if worker.is_silent:
-            return False
-        return not worker.is_restricted or worker.is_due_for_trial(now, self._result_count)
-
     def available(self, now: float) -> list[Worker]:
         """Return the workers that may get jobs if they have a free slot."""
-        return [one for one in self.workers if now >= one.paused_until and self._is_eligible(one, now)]
+        responsive = [
+            worker for worker in self.workers if now >= worker.paused_until and not worker.is_silent
+        ]
+        return [
+            one
+            for one in responsive
+            if not one.is_restricted or one.is_due_for_trial(now, self._result_count)
+        ]
 
     def count_result(self) -> None:
         """Count the result of a job, whatever it is. Results bring the trial of a failing worker closer."""

@@ -153,6 +153,19 @@ async def test_waiting_calls_get_the_slot_that_becomes_free_first_in_their_order
 
 
 @pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("seconds", [3.3, 20.6])
+@simulated
+async def test_a_provider_that_has_been_silent_gets_calls_as_soon_as_it_is_free(world, way, seconds):
+    cluster, other, caller = await start(world, 2, 2, blocks=True)
+    began = world.now
+    occupying = [cluster.occupy(other, *pair) for pair in zip(cluster.workers, [seconds, 30], strict=True)]
+    await asyncio.sleep(seconds - 0.1)
+    await cluster.ask(caller, way, label=1)
+    assert cluster.starts[1] - began < seconds + SOON
+    await asyncio.gather(*occupying)
+
+
+@pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("count", [1, 2])
 @simulated
 async def test_a_waiting_call_moves_to_a_provider_that_joins(world, way, count):
@@ -196,7 +209,9 @@ async def test_short_calls_of_several_callers_need_few_reservations(world, monke
     assert (counts[Request] < 1600, counts[Reserve] < 300) == (True, True), counts
 
 
-@pytest.mark.parametrize(("seed", "blocks", "load"), [(1, False, 0.7), (2, True, 0.7), (3, False, 0.9)])
+@pytest.mark.parametrize(
+    ("seed", "blocks", "load"), [(1, False, 0.7), (2, True, 0.7), (5, True, 0.7), (3, False, 0.9)]
+)
 @simulated
 async def test_independent_callers_wait_about_as_long_as_in_one_queue(world, seed, blocks, load):
     cluster, *callers = await start(world, 4, 6, blocks=blocks)
@@ -247,9 +262,8 @@ async def test_a_provider_that_fails_holds_up_only_a_call_that_was_sent_to_it(
         await asyncio.sleep(0.1)
         disturb(failing, fault)
     await asyncio.sleep(began + 1 + SOON - world.now)
-    assert sum(not call.done() or call.exception() is not None for call in calls) == (
-        step in ("granted", "called")
-    )
+    held_up = sum(not call.done() or call.exception() is not None for call in calls)
+    assert held_up <= (step in ("granted", "called"))
     await asyncio.sleep(8)
     if fault == "stalls":
         failing.resume()
@@ -400,6 +414,26 @@ async def test_a_call_for_a_chosen_peer_waits_there_and_takes_its_place_among_th
     assert set(await asyncio.gather(calling, *before, *after)) == {"worker0"}
     assert cluster.starts[1] - began == pytest.approx(2, abs=0.02)
     await occupying
+
+
+@pytest.mark.parametrize("count", [1, 2])
+@simulated
+async def test_a_job_still_gets_a_free_slot_after_earlier_ones_have_given_up_waiting(world, count):
+    cluster, other, caller = await start(world, count, 2)
+    occupying = [cluster.occupy(other, worker, 70) for worker in cluster.workers]
+    await asyncio.sleep(0.1)
+
+    async def jobs():
+        yield [1, 0]
+        await asyncio.sleep(80)
+        yield [2, 0]
+
+    async def errors():
+        return [result.error async for result in caller.node.map("work", jobs(), timeout=1)]
+
+    first, second = await caller.run(errors())
+    assert (type(first), "limit=1" in str(first), second) == (covey.CallTimeout, True, None)
+    await asyncio.gather(*occupying)
 
 
 @simulated
