@@ -23,6 +23,7 @@ from covey.bounded import BoundedTable
 
 from ..peer import Peer
 from .current import (
+    MQTT_RETAIN,
     as_last_words,
     current_of,
     follows,
@@ -38,7 +39,7 @@ from .current import (
     rank,
     sent_of,
 )
-from .message import TopicMessage
+from .message import TopicMessage, all_properties
 
 _log = logging.getLogger(__name__)
 _MAX_TOPICS = 100_000
@@ -51,6 +52,8 @@ _MAX_RIVALS = 6
 """The values of a topic that are held besides its current one: enough for the values and last words of three nodes."""
 _WITHOUT_DATA = -1
 """The encoding of a value whose topic and data the ledger has discarded."""
+_RESEND_TIME = 10.0
+"""Seconds within which a publisher that has returned sends its kept values again, even on a slow path."""
 _REPEAT_DELAY = 0.1
 """Seconds before a value is repeated. One repetition then covers several catch-ups, and a busy topic needs none."""
 
@@ -128,6 +131,9 @@ class Ledger:
         self._overwritten: dict[str, _Message] = {}
         """The current values of the topics on which an older value was delivered last."""
         self._timer: asyncio.TimerHandle | None = None
+        self._awaited: dict[str, _Message] = {}
+        """The values that false last words have hidden, and that their publishers are expected to send again."""
+        self._resend_timer: asyncio.TimerHandle | None = None
         self._out_of_order: BoundedTable[int, int] = BoundedTable(_MAX_TOPICS)
         """By topic and publisher, the timestamp of the last message that arrived outside the publisher's order."""
         self._presumed_dead: BoundedTable[UUID, None] = BoundedTable(_MAX_TOPICS)
@@ -339,6 +345,9 @@ class Ledger:
     def close(self) -> None:
         """Make the repetitions that are due, and release all values, because the subscription is ending."""
         self._repeat_overwritten()
+        if self._resend_timer is not None:
+            self._resend_timer.cancel()
+        self._awaited = {}
         if self._bytes:
             for state in self._states.values():
                 self._discard_data(state)
@@ -432,8 +441,24 @@ class Ledger:
         self._overwritten.pop(previous.topic, None)
         if current is None or not is_last_words(previous):
             return
-        if current.publisher.uuid != previous.publisher.uuid:  # Their author repeats its value itself.
+        if current.publisher.uuid != previous.publisher.uuid:
             self._schedule_repeat(current)
+        elif current.encoding != _WITHOUT_DATA and MQTT_RETAIN in all_properties(current):
+            # Their author sends its value again, or a newer one. Only a broker may have handed it to another.
+            self._awaited[current.topic] = current
+            if self._resend_timer is not None:
+                self._resend_timer.cancel()
+            self._resend_timer = asyncio.get_running_loop().call_later(_RESEND_TIME, self._repeat_awaited)
+
+    def _repeat_awaited(self) -> None:
+        """Repeat the values that their publishers have not sent again after their return."""
+        awaited = self._awaited
+        self._awaited = {}
+        self._resend_timer = None
+        for topic, value in awaited.items():
+            state = self._states.get(hash(topic))
+            if state is not None and state.current is value:
+                self._schedule_repeat(value)
 
     def _set_values(self, state: _State, values: list[_Message]) -> None:
         self._bytes -= sum(map(_size, state.values))
