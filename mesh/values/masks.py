@@ -7,6 +7,7 @@ decides what is sent, and a part of the Python dump takes its place only where t
 
 from __future__ import annotations
 
+import inspect
 import json
 from base64 import b64encode, urlsafe_b64encode
 from collections import deque
@@ -26,57 +27,103 @@ import msgspec
 
 from .iterators import replayed
 from .models import is_binary, is_pydantic
-from .schemas import RECORDS, Schema, fields_in, may_mask, parses_input, runs_application_code, schemas_in
+from .parts import all_parts
+from .schemas import (
+    RECORDS,
+    Schema,
+    fields_in,
+    may_mask,
+    parses_input,
+    runs_application_code,
+    schema_of,
+    schemas_in,
+)
 
 _STAND_IN = uuid4().hex
 """The start of the text that stands for a part without a JSON form. No value contains it by chance."""
 _SECRET = "*" * 10
 """What pydantic's JSON shows of a secret."""
 _NUMBERS = frozenset({int, float})
+_MSGPACK_INTEGERS = range(-(1 << 63), 1 << 64)
 _CACHE_SIZE = 256
 
 
 class Serializers(NamedTuple):
-    """What the classes in a value customize."""
+    """What the classes in a value customize. Fields are known only by name, so a rule holds for all of that name."""
 
-    exist: bool
-    """Whether the two dumps can differ. Even a serializer for both may return a model that has one only for JSON."""
     may_mask: bool
     """Whether one runs only for JSON, or can ask which dump it runs for."""
-    is_parsed: dict[str, bool]
-    """By the name of a field, whether it has a validator that may expect exactly what its serializer writes."""
+    has_others: bool
+    """Whether one belongs to no field, such as that of the whole model."""
+    asks_for_round_trip: bool
+    """Whether one may show in pydantic's dump for round trips what the usual JSON hides."""
     uses_aliases: bool
     """Whether the JSON of a class has aliases by default, which its serializer may look for."""
+    aliases: dict[str, set[str]]
+    """The aliases in JSON, by the names of all fields."""
+    serialized: set[str]
+    """The fields for which the application has a serializer."""
+    masked: set[str]
+    """The fields whose own schema may hide something."""
+    parsed: set[str]
+    """The fields with a validator that may expect exactly what their serializer writes."""
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def serializers_of(kinds: frozenset[type]) -> Serializers:
     """Describe the serializers of those types that are pydantic's, and of the types of their fields."""
-    schemas = [part for kind in filter(is_pydantic, kinds) for part in schemas_in(_schema_of(kind))]
-    serializers = [schema["serialization"] for schema in schemas if "serialization" in schema]
-    is_masking = any(map(may_mask, serializers)) or any(map(_has_own_json, kinds))
-
-    is_parsed: dict[str, bool] = {}
+    schemas = [part for kind in filter(is_pydantic, kinds) for part in schemas_in(schema_of(kind))]
+    serializers = _serializers_in(schemas)
+    functions = [serializer["function"] for serializer in serializers if runs_application_code(serializer)]
+    found = Serializers(
+        may_mask=any(map(_may_hide, serializers)) or any(map(_has_own_json, kinds)),
+        has_others=False,
+        asks_for_round_trip=any(map(_names_round_trip, functions)),
+        uses_aliases=any(schema.get("config", {}).get("serialize_by_alias") for schema in schemas),
+        aliases={},
+        serialized=set(),
+        masked=set(),
+        parsed=set(),
+    )
+    others = {id(serializer) for serializer in serializers if runs_application_code(serializer)}
     for record in (schema for schema in schemas if schema["type"] in RECORDS):
         for name, field in fields_in(record).items():
-            is_parsed[name] = is_parsed.get(name, False) or _reads_own_format(field)
-    uses_aliases = any(schema.get("config", {}).get("serialize_by_alias") for schema in schemas)
-    return Serializers(
-        is_masking or any(map(runs_application_code, serializers)), is_masking, is_parsed, uses_aliases
-    )
+            parts = list(schemas_in(field, enters_records=False))
+            own = _serializers_in(parts)
+            others -= set(map(id, own))
+            found.aliases.setdefault(name, set()).add(field.get("serialization_alias", name))
+            if any(map(runs_application_code, own)):
+                found.serialized.add(name)
+            if any(map(_may_hide, own)) or any(
+                part["type"] in (*RECORDS, "definition-ref") for part in parts
+            ):
+                found.masked.add(name)
+            if any(map(may_mask, own)) and any(map(_may_expect_json, parts)):
+                found.parsed.add(name)
+    return found._replace(has_others=bool(others))
 
 
-def _schema_of(kind: Any) -> Schema:
-    try:
-        return dict(kind.__pydantic_core_schema__)
-    except (AttributeError, TypeError, RuntimeError):
-        return {}  # The class is complete only as a part of another, whose schema then includes it.
+def _serializers_in(schemas: list[Schema]) -> list[Schema]:
+    return [schema["serialization"] for schema in schemas if "serialization" in schema]
 
 
-def _reads_own_format(field: Schema) -> bool:
-    schemas = list(schemas_in(field, enters_records=False))
-    has_format = any(may_mask(schema["serialization"]) for schema in schemas if "serialization" in schema)
-    return has_format and any(map(_may_expect_json, schemas))
+def _may_hide(serializer: Schema) -> bool:
+    """Return whether a serializer may mask, or names a class that may. The dump of that can be plain text."""
+    if may_mask(serializer):
+        return True
+    function = serializer.get("function")
+    if not inspect.isfunction(function):
+        return False
+    named = [function.__globals__.get(name) for name in function.__code__.co_names]
+    for cell in function.__closure__ or ():
+        with suppress(ValueError):  # The variable may not be assigned yet.
+            named.append(cell.cell_contents)
+    schemas = [part for kind in filter(is_pydantic, named) for part in schemas_in(schema_of(kind))]
+    return any(map(may_mask, _serializers_in(schemas)))
+
+
+def _names_round_trip(function: Any) -> bool:
+    return hasattr(function, "__code__") and "round_trip" in function.__code__.co_names
 
 
 def _may_expect_json(schema: Schema) -> bool:
@@ -92,24 +139,50 @@ def _has_own_json(kind: type) -> bool:
 class Mask:
     """The JSON of a model, which limits what is sent of it.
 
+    Args:
+        model: the model.
+        dumped: its Python dump.
+        serializers: those of the model and its parts.
+        rewind: is called before each further dump.
+
     Raises:
         ValueError: pydantic cannot dump the model as JSON.
     """
 
-    def __init__(self, model: Any, serializers: Serializers) -> None:
+    def __init__(self, model: Any, dumped: Any, serializers: Serializers, rewind: Callable[[], None]) -> None:
+        self._dumped = dumped
         self._serializers = serializers
+        self._rewind = rewind
         self._has_own_json = _has_own_json(type(model))
+        self._exempt = self._exempt_fields(model)
+        self._may_have_aliases = False
         self._originals: dict[str, Any] = {}
         """Arrays, binary data and the like, by the text that stands for them in the JSON."""
         self._shown = self._dump_with_stand_ins(model)
 
-    def apply(self, dumped: Any) -> Any:
+    def apply(self) -> Any:
         """Return the model's Python dump without what the JSON hides.
 
         Raises:
             TypeError: a serializer has made text of a part that has no JSON form.
         """
-        return self._merge(dumped, self._shown, is_parsed=False)
+        merged = self._merge(self._dumped, self._shown, is_parsed=False)
+        if not self._exempt:
+            return merged
+        merged |= {name: self._dumped[name] for name in self._exempt}
+        return {key: merged[key] for key in self._dumped if key in merged} | merged
+
+    def _exempt_fields(self, model: Any) -> set[str]:
+        """Return the fields whose serializers return bytes in both dumps. Binary data would have no JSON."""
+        is_root = getattr(model, "__pydantic_root_model__", False)
+        if self._has_own_json or is_root or model.__pydantic_decorators__.model_serializers:
+            return set()
+        return {
+            name
+            for name in self._dumped.keys() & self._serializers.serialized - self._serializers.masked
+            if type(self._dumped[name]) is bytes
+            and not any(is_pydantic(type(part)) for part in all_parts(getattr(model, name, None)))
+        }
 
     # -- The JSON
 
@@ -144,25 +217,39 @@ class Mask:
             prepare: returns the model with unread iterators.
         """
 
-        def dump(*, by_alias: bool | None) -> Any:
+        def dump(*, by_alias: bool | None, round_trip: bool) -> Any:
+            self._rewind()
             model = prepare()
             return model.__pydantic_serializer__.to_python(
                 model,
                 mode="json",
                 by_alias=by_alias,
-                round_trip=True,
+                exclude=self._exempt or None,
+                round_trip=round_trip,
                 warnings=False,
                 fallback=self._stand_in,
             )
 
-        by_name = dump(by_alias=False)
-        usual = dump(by_alias=None) if self._serializers.uses_aliases else by_name
+        def dump_by_own_method(**options: bool) -> Any:
+            self._rewind()
+            # The method may have no `fallback`, so it gets the stand-ins in place of arrays.
+            texts = {id(part): text for text, part in self._originals.items()}
+            model = replayed(prepare(), lambda part: part if is_binary(part) else texts.get(id(part), part))
+            return json.loads(model.model_dump_json(**options))
+
+        by_name = dump(by_alias=False, round_trip=True)
+        round_trip = not self._serializers.asks_for_round_trip
         if self._has_own_json:
-            for options in ({"round_trip": True}, {}):
-                with suppress(TypeError, ValueError):  # It may take no options, or fail at an array.
-                    usual = json.loads(prepare().model_dump_json(**options))
-                    break
-        return by_name if usual is by_name or _leaves_of(usual) == _leaves_of(by_name) else usual
+            try:
+                usual = dump_by_own_method(round_trip=round_trip)
+            except TypeError:  # It may take no options.
+                usual = dump_by_own_method()
+        elif self._serializers.uses_aliases or not round_trip:
+            usual = dump(by_alias=None if self._serializers.uses_aliases else False, round_trip=round_trip)
+        else:
+            return by_name
+        self._may_have_aliases = _leaves_of(usual) != _leaves_of(by_name)
+        return usual if self._may_have_aliases else by_name
 
     def _stand_in(self, part: Any) -> str:
         text = f"{_STAND_IN}{id(part):x}"
@@ -201,14 +288,16 @@ class Mask:
     ) -> dict[Any, Any]:
         keys = {} if is_parsed else {form: key for key in dumped for form in _other_forms(key)}
         keys |= {key if type(key) is str else self._key_to_json(key): key for key in dumped}
+        if self._may_have_aliases and not shown.keys() <= keys.keys():
+            keys |= {alias: key for key in dumped for alias in self._serializers.aliases.get(key, ())}
         merged = {}
         for text, item in shown.items():
             key = keys[text] if text in keys else self._merge(None, text, is_parsed=True)
-            is_field_parsed = is_parsed or self._serializers.is_parsed.get(key, False)
+            is_field_parsed = is_parsed or key in self._serializers.parsed
             merged[key] = self._merge(dumped.get(key), item, is_parsed=is_field_parsed)
         if len(merged) < len(dumped) and merged.keys() < dumped.keys():
             # Omitting None hides nothing, and the reader may require the field.
-            is_field = self._serializers.is_parsed.__contains__
+            is_field = self._serializers.aliases.__contains__
             return {
                 key: merged.get(key)
                 for key in dumped
@@ -233,7 +322,7 @@ class Mask:
             return True
         if isinstance(part, (date, time)) and shown == part.isoformat():
             return True
-        return not is_parsed and shown in _other_forms(part)
+        return not is_parsed and (shown in _other_forms(part) or _is_spelled_as(part, shown))
 
     def _to_json(self, part: Any) -> Any:
         """Return the JSON form that a part has without a serializer, or an object that equals no JSON."""
@@ -268,7 +357,17 @@ def _other_forms(part: Any) -> list[Any]:
         return [float(part)] if is_exact else []
     if isinstance(part, UUID):
         return [part.hex]
-    return [str(part)] if isinstance(part, (int, float)) else []
+    is_number = isinstance(part, float) or (isinstance(part, int) and int(part) in _MSGPACK_INTEGERS)
+    return [str(part)] if is_number else []
+
+
+def _is_spelled_as(part: Any, shown: Any) -> bool:
+    """Return whether text is a time or a decimal number, whatever its number of digits."""
+    with suppress(TypeError, ValueError, ArithmeticError):
+        if isinstance(part, (datetime, time)):
+            return type(part).fromisoformat(shown) == part
+        return isinstance(part, Decimal) and isinstance(shown, str) and Decimal(shown) == part
+    return False
 
 
 def _leaves_of(shown: Any, *, with_keys: bool = False) -> list[Any]:

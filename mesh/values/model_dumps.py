@@ -9,12 +9,13 @@ from __future__ import annotations
 import os
 from base64 import b64encode, encodebytes, urlsafe_b64encode
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache
 from importlib import import_module
+from io import IOBase
 from itertools import combinations
-from types import UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from types import NoneType, UnionType
+from typing import Any, TypeAlias, Union, get_args, get_origin
 
 from msgspec import UNSET
 
@@ -22,9 +23,12 @@ from .iterators import IteratorReader, is_iterator, replayed
 from .masks import Mask, Serializers, serializers_of
 from .models import SCALAR_TYPES, derived_fields, field_aliases, is_pydantic, pydantic_fields
 from .parts import all_parts, replace_parts
+from .schemas import RECORDS, Schema, alias_of, fields_in, parses_input, schema_of, schemas_in
 
 _SEQUENCES = (list, tuple, deque)
 _CACHE_SIZE = 256
+_Aliases: TypeAlias = frozenset[tuple[str, str]]
+"""Pairs of an alias and the name of its field."""
 
 
 def dump_pydantic(model: Any) -> Any:
@@ -34,20 +38,25 @@ def dump_pydantic(model: Any) -> Any:
         TypeError, ValueError: it would arrive incomplete, or with something that its JSON hides.
         MessageTooLarge: it has an iterator that is too long.
     """
-    return _correct(model, _dump_fields(model), is_in_model=False, needs_aliases=False, is_part=False)
+    return _correct(
+        model, _dump_fields(model), needs_aliases=False, restorable=None, is_in_model=False, is_part=False
+    )
 
 
 def _dump_fields(model: Any) -> Any:
     kinds = frozenset(map(type, all_parts(model)))
     serializers = serializers_of(kinds)
+    rewind = _rewinder(model) if _has_file(kinds) else lambda: None
     if _has_iterator(kinds):
         reader = IteratorReader()
         try:
             # The items may be models of any class.
-            return _dump_masked(replace_parts(model, reader.record), serializers._replace(may_mask=True))
+            return _dump_masked(
+                replace_parts(model, reader.record), serializers._replace(may_mask=True), rewind
+            )
         finally:
             reader.check()
-    return _dump_masked(model, serializers)
+    return _dump_masked(model, serializers, rewind)
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
@@ -55,24 +64,44 @@ def _has_iterator(kinds: frozenset[type]) -> bool:
     return any(map(is_iterator, kinds))
 
 
+@lru_cache(maxsize=_CACHE_SIZE)
+def _has_file(kinds: frozenset[type]) -> bool:
+    return any(issubclass(kind, IOBase) for kind in kinds)
+
+
+def _rewinder(model: Any) -> Callable[[], None]:
+    """Return a function that lets serializers read the files of a model once more. It fails for a pipe."""
+    files = [
+        part for part in all_parts(model) if isinstance(part, IOBase) and not part.closed and part.readable()
+    ]
+    positions = [file.tell() if file.seekable() else None for file in files]
+
+    def rewind() -> None:
+        for file, position in zip(files, positions, strict=True):
+            if position is None:
+                raise TypeError("it has a file that cannot be read twice")
+            file.seek(position)
+
+    return rewind
+
+
 def _dump(model: Any) -> Any:
     return model.__pydantic_serializer__.to_python(model, round_trip=True, by_alias=False)
 
 
-def _dump_masked(model: Any, serializers: Serializers) -> Any:
+def _dump_masked(model: Any, serializers: Serializers, rewind: Callable[[], None]) -> Any:
     try:
         dumped = _dump(replayed(model) if serializers.may_mask else model)
     except (TypeError, ValueError):
         # pydantic has no Python dump of models in a set. The mask can also be applied to the fields themselves.
         fields = {name: getattr(model, name, None) for name in _dumped_fields(model.__class__) or ()}
         unserialized = replayed(fields["root"] if _is_root_model(model) else fields)
-        return Mask(model, serializers).apply(unserialized)
+        return Mask(model, unserialized, serializers._replace(serialized=set()), rewind).apply()
 
-    needs_mask = serializers.may_mask or (serializers.exist and _may_have_other_model(model, dumped))
-    if not needs_mask:
+    if not serializers.may_mask and not _may_have_other_model(dumped, serializers):
         return dumped
     try:
-        mask = Mask(model, serializers)
+        mask = Mask(model, dumped, serializers, rewind)
     except (TypeError, ValueError, RecursionError) as error:
         if not serializers.may_mask:
             return dumped
@@ -80,14 +109,16 @@ def _dump_masked(model: Any, serializers: Serializers) -> Any:
             f"this {type(model).__name__} cannot be published, because its serializers may hide fields in JSON, and"
             f" pydantic cannot write that JSON: {error}"
         ) from error
-    return mask.apply(dumped)
+    return mask.apply()
 
 
-def _may_have_other_model(model: Any, dumped: Any) -> bool:
+def _may_have_other_model(dumped: Any, serializers: Serializers) -> bool:
     """Return whether a serializer may have returned a model, which has serializers of its own. That leaves a dict."""
-    if model.__pydantic_decorators__.model_serializers or _is_root_model(model):
-        return True
-    return any(isinstance(part, (dict, Iterator)) and part is not dumped for part in all_parts(dumped))
+    if serializers.has_others or not serializers.serialized:
+        return serializers.has_others
+    records = [part for part in all_parts(dumped) if isinstance(part, dict)]
+    results = [record[name] for record in records for name in serializers.serialized.intersection(record)]
+    return any(isinstance(part, (dict, Iterator)) for part in all_parts(results))
 
 
 def _is_root_model(value: Any) -> bool:
@@ -135,12 +166,21 @@ def _dumped_fields(kind: Any) -> list[str] | None:
 # -- corrections
 
 
-def _correct(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool, is_part: bool = True) -> Any:
+def _correct(
+    value: Any,
+    dumped: Any,
+    *,
+    needs_aliases: bool,
+    restorable: _Aliases | None,
+    is_in_model: bool,
+    is_part: bool = True,
+) -> Any:
     """Return the corrected dump of a value.
 
     Args:
-        is_in_model: whether a model encloses the value, and not only dataclasses.
         needs_aliases: whether a reader could not restore the value from the names of its fields.
+        restorable: if the application's validator may build the value, the aliases that a reader can give it.
+        is_in_model: whether a model encloses the value, and not only dataclasses.
         is_part: whether the value was dumped by the annotation of a field, and not by its own class.
 
     Raises:
@@ -155,10 +195,16 @@ def _correct(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool,
 
     kind: type = type(value)
     is_in_model = is_in_model or hasattr(kind, "model_fields")
-    needs_aliases = needs_aliases or _needs_aliases(kind)
+    is_unknown = restorable is not None and not _required_aliases(kind) <= restorable
+    needs_aliases = needs_aliases or is_unknown or _needs_aliases(kind)
 
-    def correct(part: Any, dumped_part: Any) -> Any:
-        return _correct(part, dumped_part, is_in_model=is_in_model, needs_aliases=needs_aliases)
+    def correct(part: Any, dumped_part: Any, name: str = "root") -> Any:
+        if part is dumped_part:
+            return part
+        aliases = _validated_fields(kind).get(name, restorable)
+        return _correct(
+            part, dumped_part, needs_aliases=needs_aliases, restorable=aliases, is_in_model=is_in_model
+        )
 
     if _is_root_model(value):
         return correct(value.root, dumped)
@@ -179,38 +225,16 @@ def _correct(value: Any, dumped: Any, *, is_in_model: bool, needs_aliases: bool,
 
     if is_part:
         _check_subclass(value, fields, dumped)
-    corrected = {}
-    for key, part in dumped.items():
-        if (
-            part is not UNSET
-        ):  # As in other dataclasses, msgspec's marker for an absent value omits the field.
-            corrected[key] = correct(getattr(value, key, None), part) if key in fields else part
-    if not is_in_model:
-        for name in _overlooked_fields(kind):
-            if name not in dumped and hasattr(value, name):
-                corrected[name] = getattr(value, name)
+    if clashes := (getattr(value, "__pydantic_extra__", None) or {}).keys() & fields:
+        raise TypeError(
+            f"this {kind.__name__} has both a field and an extra value named {min(clashes)}; remove one"
+        )
+    corrected = {
+        key: correct(getattr(value, key, None), part, key) if key in fields else part
+        for key, part in dumped.items()
+        if part is not UNSET  # As in other dataclasses, msgspec's marker for an absent value omits the field.
+    }
     return _with_aliases(kind, corrected) if needs_aliases else corrected
-
-
-@lru_cache(maxsize=_CACHE_SIZE)
-def _overlooked_fields(kind: Any) -> list[str]:
-    """Return the `derived_fields` of a dataclass, except for those that it may have meant to hide."""
-    if not derived_fields(kind):
-        return []
-    decorators = getattr(kind, "__pydantic_decorators__", None)
-    serializers = decorators.field_serializers.values() if decorators else ()
-    serialized = {name for serializer in serializers for name in serializer.info.fields}
-    if "*" in serialized or (decorators and decorators.model_serializers):
-        return []
-    try:
-        hints = get_type_hints(kind, include_extras=True)
-    except NameError:
-        hints = {name: field.type for name, field in kind.__dataclass_fields__.items()}
-    return [
-        name
-        for name in derived_fields(kind)
-        if name not in serialized and "Annotated" not in str(hints[name])
-    ]
 
 
 def _check_subclass(value: Any, fields: list[str], dumped: dict[str, Any]) -> None:
@@ -253,18 +277,73 @@ def _needs_aliases(kind: Any) -> bool:
     return any(_differ_only_in_aliases(field.annotation) for field in (pydantic_fields(kind) or {}).values())
 
 
+@lru_cache(maxsize=_CACHE_SIZE)
+def _required_aliases(kind: Any) -> _Aliases:
+    """Return the aliases without which a class cannot be built."""
+    config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
+    if not is_pydantic(kind) or config.get("populate_by_name") or config.get("validate_by_name"):
+        return frozenset()
+    fields = pydantic_fields(kind) or {}
+    # A field whose JSON has no alias is dumped by name anyway.
+    aliases = {(field.serialization_alias, name) for name, field in fields.items()}
+    return frozenset(pair for pair in aliases & field_aliases(kind).items() if pair[0] != pair[1])
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _validated_fields(kind: Any) -> dict[str, _Aliases]:
+    """Return the fields whose input goes to a validator, each with the aliases that a reader finds in the schema.
+
+    Such a validator may build a class that the annotation does not name, for instance a subclass from a registry.
+    """
+    if not is_pydantic(kind):
+        return {}
+    records = [schema for schema in schemas_in(schema_of(kind)) if schema["type"] in RECORDS]
+    fields = [item for record in records for item in fields_in(record).items()]
+    known = frozenset((alias_of(field) or name, name) for name, field in fields)
+    validators = kind.__pydantic_decorators__.model_validators.values()
+    sees_all = any(validator.info.mode != "after" for validator in validators)
+    validated = dict.fromkeys(pydantic_fields(kind) or (), known) if sees_all else {}
+    for name, field in fields:
+        kinds = {
+            part["type"] for part in schemas_in(field, enters_records=False) if _is_input_validator(part)
+        }
+        if kinds:
+            # A plain validator replaces the schema of its annotation.
+            validated[name] = frozenset() if "function-plain" in kinds else known
+    return validated
+
+
+def _is_input_validator(schema: Schema) -> bool:
+    return isinstance(schema.get("function"), dict) and parses_input(schema)
+
+
 def _differ_only_in_aliases(annotation: Any) -> bool:
     """Return whether an annotation has a union of classes that have the same fields under different aliases."""
     arguments = get_args(annotation)
     if get_origin(annotation) in (Union, UnionType):
         for one, other in combinations(filter(is_pydantic, arguments), 2):
-            if _annotations(one) == _annotations(other) and field_aliases(one) != field_aliases(other):
+            if field_aliases(one) != field_aliases(other) and _have_same_fields(one, other):
                 return True
     return any(map(_differ_only_in_aliases, arguments))
 
 
-def _annotations(kind: type) -> dict[str, Any]:
-    return {name: field.annotation for name, field in (pydantic_fields(kind) or {}).items()}
+def _have_same_fields(one: type, other: type) -> bool:
+    """Return whether the same names and values fit both classes."""
+    first = _field_types(one)
+    second = _field_types(other)
+    if first.keys() != second.keys():
+        return False
+    return all(any(kind in second[name] for kind in kinds) for name, kinds in first.items())
+
+
+def _field_types(kind: type) -> dict[str, list[Any]]:
+    """Return the alternatives of each field's annotation, except for None."""
+    types = {}
+    for name, field in (pydantic_fields(kind) or {}).items():
+        is_union = get_origin(field.annotation) in (Union, UnionType)
+        alternatives = [part for part in get_args(field.annotation) if part is not NoneType]
+        types[name] = alternatives if is_union else [field.annotation]
+    return types
 
 
 def _with_aliases(kind: type, dumped: dict[str, Any]) -> dict[str, Any]:

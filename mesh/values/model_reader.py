@@ -8,16 +8,19 @@ array. Before that, the names of fields become their aliases, because validators
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from importlib import import_module
 from itertools import chain, repeat
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from .models import SCALAR_TYPES, derived_fields, is_binary
+from .parts import all_parts, parts_of
 from .schemas import (
     RECORDS,
     Schema,
@@ -25,7 +28,6 @@ from .schemas import (
     alias_of,
     decodes_text,
     fields_in,
-    may_mask,
     parses_input,
     runs_application_code,
     schemas_in,
@@ -49,6 +51,12 @@ _SCALARS: dict[str, tuple[type, ...]] = {
     **dict.fromkeys(("date", "time", "timedelta", "decimal", "uuid", "url"), (str,)),
 }
 """The types in which the values of these schemas travel."""
+_KEEP_TIMES = frozenset(
+    {"none", "bool", "int", "float", "decimal", "uuid", "datetime", "date", "time", "list", "dict", *RECORDS}
+)
+"""These schemas treat the text of a `datetime` as they treat the object, so that its JSON can be validated."""
+_WORD = re.compile(r"[A-Z]?[a-z]*\d*|[A-Z]+|[\da-f]+|[\dA-F]+")
+"""Words and numbers that are valid base64 by chance. About one in 400 random values of six bytes looks like one."""
 _UNCHANGED_PROBLEMS = frozenset({"bool_type", "int_type", "float_type", "string_type", "bytes_type"})
 """pydantic's errors for fields whose type does not change on the way."""
 
@@ -68,9 +76,13 @@ class ModelReader:
         self._has_bytes = any(schema["type"] == "bytes" for schema in schemas)
         has_aliases = any("validation_alias" in schema for schema in schemas)
         is_renamed = has_aliases and not self._validator.reads_all_names
-        self._is_simple = not is_renamed and not any(map(_depends_on_mode, schemas))
         custom = list(filter(runs_application_code, schemas))
-        self._may_undo_serializers = any(map(_asks_for_mode, custom)) and any(map(may_mask, custom))
+        validators = [schema for schema in custom if isinstance(schema["function"], dict)]
+        self._parses_input = any(parses_input(schema) or _asks_for_mode(schema) for schema in validators)
+        has_serializers = len(validators) < len(custom)
+        self._may_undo_serializers = has_serializers and any(map(_asks_for_mode, validators))
+        self._depends_on_mode = self._may_undo_serializers or any(map(_depends_on_mode, schemas))
+        self._is_simple = not is_renamed and not self._depends_on_mode
         self._union_validators = {
             id(schema): self._core.SchemaValidator(schema) for schema in schemas if _is_plain_union(schema)
         }
@@ -81,8 +93,20 @@ class ModelReader:
         Raises:
             ValueError: the value is invalid, or the application's validator has failed on it.
         """
+        result = self._read(value, _Adapter(self._index, is_json=is_json))
+        if not (is_json and self._has_bytes and self._parses_input):
+            return result
+        # A validator gets the text of a `bytes` field, which may have a format of its own. If the text comes out
+        # unchanged, it had none.
+        passed = {part for whole in all_parts([result]) for part in parts_of(whole) if type(part) is bytes}
+        if any(_decode_base64(part.decode("latin-1")) is not None for part in passed):
+            with suppress(ValueError):
+                return self._read(value, _Adapter(self._index, is_json=True, passed=passed))
+        return result
+
+    def _read(self, value: Any, adapter: _Adapter) -> Any:
         errors = []
-        for attempt in self._attempts(value, is_json=is_json):
+        for attempt in self._attempts(value, adapter):
             try:
                 return attempt()
             except Exception as error:  # The application's validator may raise anything.
@@ -91,28 +115,31 @@ class ModelReader:
             raise errors[0]
         raise ValueError(f"its validator raised {errors[0]!r}") from errors[0]
 
-    def _attempts(self, value: Any, *, is_json: bool) -> list[Callable[[], Any]]:
-        """Return the ways to validate a value, the best first. A validator may accept only one kind of input."""
+    def _attempts(self, value: Any, adapter: _Adapter) -> Iterator[Callable[[], Any]]:
+        """Yield the ways to validate a value, the best first. A validator may accept only one kind of input."""
         validate_python = self._validator.validate_python
-        if self._is_simple and not (is_json and self._has_bytes):
-            return [partial(validate_python, value)]
-        adapted = _Adapter(self._index, {}, is_json=is_json).adapt(self._schema, value)
+        has_base64 = adapter.is_json and self._has_bytes
+        if self._is_simple and not has_base64:
+            yield partial(validate_python, value)
+            if not self._parses_input:
+                return
+        adapted = adapter.adapt(self._schema, value)
         as_json = partial(self._validate_json, adapted)
-        if adapted.is_json_exact:
-            return [as_json, partial(self._validate_objects, validate_python, adapted.value)]
-
-        value = (
-            self._with_finished_unions(value, is_json=is_json) if self._union_validators else adapted.value
-        )
         validators: list[Callable[..., Any]] = [validate_python, self._validator.validate_in_json_mode]
         if self._may_undo_serializers:
             validators.reverse()
-        attempts = [partial(self._validate_objects, validate, value) for validate in validators]
-        # As text, bytes or a time could pass for a field of another type.
-        return [*attempts] if adapted.misfits else [*attempts, as_json]
+        if adapted.is_json_exact:
+            attempts = [as_json, partial(self._validate_objects, validators[0], adapted.value)]
+            prefers_json = self._depends_on_mode or has_base64 or self._is_simple
+            yield from attempts if prefers_json else reversed(attempts)
+            return
 
-    def _with_finished_unions(self, value: Any, *, is_json: bool) -> Any:
-        return _Adapter(self._index, self._union_validators, is_json=is_json).adapt(self._schema, value).value
+        objects = adapted.value
+        if self._union_validators:
+            objects = adapter.finishing(self._union_validators).adapt(self._schema, value).value
+        yield from (partial(self._validate_objects, validate, objects) for validate in validators)
+        if not adapted.misfits:  # As text, bytes or a time could pass for a field of another type.
+            yield as_json
 
     def _validate_json(self, adapted: _Adapted) -> Any:
         bytes_mode = min(adapted.bytes_modes, default="utf8")
@@ -131,7 +158,8 @@ class ModelReader:
 def _depends_on_mode(schema: Schema) -> bool:
     """Return whether a schema may read the same data differently as JSON and as Python objects."""
     is_strict = schema.get("strict") or schema.get("config", {}).get("strict")
-    return bool(schema["type"] in _MODE_DEPENDENT or is_strict or _asks_for_mode(schema))
+    is_pydantic_asking = _asks_for_mode(schema) and not runs_application_code(schema)
+    return bool(schema["type"] in _MODE_DEPENDENT or is_strict or is_pydantic_asking)
 
 
 def _asks_for_mode(schema: Schema) -> bool:
@@ -171,6 +199,7 @@ class _Record:
         self._aliases = {name: alias for alias, name in self.names.items() if alias != name}
         self._ambiguous = self.fields.keys() & self._aliases.values()
         """The keys that are the name of one field and the alias of another."""
+        self.dumped_by_name = {name for name in self._aliases if "serialization_alias" not in fields[name]}
 
     def has_names(self, items: dict[Any, Any]) -> bool:
         """Return whether the keys that are the names of fields mean these fields, and not others with that alias."""
@@ -180,7 +209,8 @@ class _Record:
             return False
         has_plain_name = any(key in self.fields and key not in self.names for key in items)
         # If the aliases only swap the names, a model that covey has sent is recognized by their order.
-        return has_plain_name or list(items) == list(self.fields)
+        aliased = [key for key in items if key in self._aliases]
+        return has_plain_name or aliased == [name for name in self.fields if name in self._aliases]
 
     def new_keys(self, items: dict[Any, Any], config: dict[str, Any]) -> dict[str, str]:
         """Return the aliases that must replace names, without which the class would miss or confuse its fields."""
@@ -209,7 +239,9 @@ class _Adapted:
         self.defaults = 0
         """How many fields are absent. covey sends all fields of a model, so this ranks alternatives, too."""
         self.doubts = 0
-        """How many texts were taken for bytes, although they may well be text."""
+        """How many texts in `bytes` fields may well be text."""
+        self.conversions = 0
+        """How many integers are in `float` fields."""
         self.is_pure_json = True
         self.is_restorable = True
         """Whether the schemas restore the parts that become text in JSON: bytes, times and keys."""
@@ -233,6 +265,8 @@ class _Scope(NamedTuple):
     config: dict[str, Any]
     is_parsed: bool
     """Whether a validator of the part's field gets it before pydantic does."""
+    is_in_model: bool = False
+    """Whether a model encloses the part, and not only dataclasses."""
 
 
 class _Adapter:
@@ -240,17 +274,23 @@ class _Adapter:
 
     Args:
         index: the parts of the schema.
-        union_validators: by the IDs of their schemas, the unions to validate as JSON on the way, for a value that
-            cannot be validated as JSON as a whole.
         is_json: whether the message is JSON, in which covey writes bytes as base64.
+        passed: the texts of `bytes` fields that the application's validators leave unchanged.
     """
 
-    def __init__(self, index: _Index, union_validators: dict[int, Any], *, is_json: bool) -> None:
+    def __init__(self, index: _Index, *, is_json: bool, passed: Collection[bytes] = ()) -> None:
         self._index = index
-        self._union_validators = union_validators
-        self._is_json = is_json
+        self.is_json = is_json
+        self._passed = passed
+        self._union_validators: dict[int, Any] = {}
         self._choices: dict[tuple[int, int], tuple[Any, _Adapted]] = {}
         """The results for unions, with their values. A recursive union would otherwise take exponential time."""
+
+    def finishing(self, union_validators: dict[int, Any]) -> _Adapter:
+        """Return an adapter that validates these unions as JSON, for a value that has no JSON as a whole."""
+        adapter = _Adapter(self._index, is_json=self.is_json, passed=self._passed)
+        adapter._union_validators = union_validators
+        return adapter
 
     def adapt(self, schema: Schema, value: Any, outer: _Scope | None = None) -> _Adapted:
         found = _Adapted()
@@ -263,7 +303,8 @@ class _Adapter:
             if value is None and schema["type"] == "nullable":
                 return None
             if "config" in schema:
-                scope = _Scope(scope.found, schema["config"], scope.is_parsed)
+                is_in_model = scope.is_in_model or schema["type"] == "model"
+                scope = _Scope(scope.found, schema["config"], scope.is_parsed, is_in_model)
             if "function" in schema and (parses_input(schema) or decodes_text(schema)):
                 scope = scope._replace(is_parsed=True)
             if schema["type"] == "dataclass" and isinstance(value, dict):
@@ -301,10 +342,11 @@ class _Adapter:
     def _scalar(self, schema: Schema, value: Any, scope: _Scope) -> Any:
         kind = schema["type"]
         found = scope.found
-        if kind == "bytes" and type(value) is str and self._is_json:
-            value = _from_base64(value, scope)
-        elif kind == "bytes" and type(value) is str:
-            found.doubts += 1
+        if kind == "bytes" and type(value) is str:
+            if self.is_json and (not scope.is_parsed or value.encode() in self._passed):
+                value = _from_base64(value, scope)
+            found.doubts += type(value) is str
+        found.conversions += kind == "float" and type(value) is int
         if kind == "literal":
             expected = (getattr(choice, "value", choice) for choice in schema["expected"])
             found.misfits += type(value) not in SCALAR_TYPES or value not in expected
@@ -318,9 +360,8 @@ class _Adapter:
             is_writable = len(value) <= _MAX_BYTES_AS_TEXT and (mode != "utf8" or not is_binary(value))
             found.add_text(is_restorable=is_writable and not scope.is_parsed)
         elif type(value) not in SCALAR_TYPES:
-            found.add_text(
-                is_restorable=kind == "datetime" and type(value) is datetime and not scope.is_parsed
-            )
+            is_time = type(value) is datetime and (kind in _KEEP_TIMES)
+            found.add_text(is_restorable=is_time and not scope.is_parsed)
         return value
 
     def _list(self, schema: Schema, items: list[Any], scope: _Scope) -> list[Any]:
@@ -351,7 +392,9 @@ class _Adapter:
 
     def _record(self, schema: Schema, items: dict[Any, Any], scope: _Scope) -> dict[Any, Any]:
         record = self._index.records[id(schema)]
-        scope = _Scope(scope.found, scope.config, is_parsed=False)
+        # A validator may look for the keys of the model's JSON, and pydantic for the aliases.
+        needs_both_keys = scope.is_parsed and scope.config.get("extra_fields_behavior", "ignore") == "ignore"
+        scope = _Scope(scope.found, scope.config, is_parsed=False, is_in_model=scope.is_in_model)
         has_names = record.has_names(items)
         new_keys = record.new_keys(items, scope.config) if has_names else {}
         adapted = {}
@@ -361,6 +404,13 @@ class _Adapter:
             missing.discard(name)
             if name in record.fields:
                 adapted[new_keys.get(key, key)] = self._part(record.fields[name], item, scope)
+                if (
+                    needs_both_keys
+                    and key in new_keys
+                    and key in record.dumped_by_name
+                    and key not in record.names
+                ):
+                    adapted[key] = adapted[new_keys[key]]
                 continue
             scope.found.misfits += 1
             if type(key) is not str:
@@ -378,9 +428,14 @@ class _Adapter:
             labelled = choices.values() if isinstance(choices, dict) else choices
             alternatives = [choice[0] if isinstance(choice, tuple) else choice for choice in labelled]
             results = [self.adapt(part, value, scope) for part in alternatives if isinstance(part, dict)]
-            best = min(results, key=lambda result: (result.misfits, result.defaults, result.doubts))
-            if not self._is_json and any(result.doubts > best.doubts for result in results):
+            best = min(results, key=attrgetter("misfits", "defaults", "doubts", "conversions"))
+            if any(result.doubts > best.doubts for result in results):
                 best.add_text(is_restorable=False)  # In JSON, pydantic would take this text for bytes.
+            elif schema["type"] == "union" and not best.is_pure_json:
+                # As text, a part could match another alternative.
+                best.add_text(
+                    is_restorable=not best.bytes_modes and all(result.is_restorable for result in results)
+                )
             self._choices[key] = value, best
         best = self._choices[key][1]
 
@@ -388,10 +443,10 @@ class _Adapter:
         found.misfits += best.misfits
         found.defaults += best.defaults
         found.doubts += best.doubts
+        found.conversions += best.conversions
         found.bytes_modes |= best.bytes_modes
         if not best.is_pure_json:
-            # As text, the part could match another alternative.
-            found.add_text(is_restorable=best.is_restorable and schema["type"] == "tagged-union")
+            found.add_text(is_restorable=best.is_restorable)
         elif id(schema) in self._union_validators and not scope.is_parsed:
             with suppress(ValueError):
                 return self._union_validators[id(schema)].validate_json(json.dumps(best.value))
@@ -403,7 +458,7 @@ class _Adapter:
             value = json.loads(text)
         except ValueError:
             return text
-        adapted = _Adapter(self._index, {}, is_json=False).adapt(schema["schema"], value, scope).value
+        adapted = _Adapter(self._index, is_json=False).adapt(schema["schema"], value, scope).value
         return text if adapted == value else json.dumps(adapted)
 
 
@@ -421,11 +476,20 @@ def _from_base64(text: str, scope: _Scope) -> bytes | str:
     """Return the bytes that covey writes as this text. Other text, and a field's own format, is left to pydantic."""
     text_format = scope.config.get("val_json_bytes")
     is_hex = text_format == "hex" and set(text) <= set("0123456789abcdefABCDEF")
-    if scope.is_parsed or text_format == "utf8" or is_hex:
+    data = None if text_format == "utf8" or is_hex else _decode_base64(text)
+    if data is None:
         return text
+    if text_format is not None:
+        scope.found.doubts += bool(_WORD.fullmatch(text))
+        return data
+    # pydantic's own JSON has the bytes of a model as text, and cannot have binary data.
+    is_literal = scope.is_in_model and is_binary(data) and _WORD.fullmatch(text)
+    return text if is_literal else data
+
+
+def _decode_base64(text: str) -> bytes | None:
     with suppress(ValueError):
         data = b64decode(text, validate=True)
         if b64encode(data).decode() == text:
-            scope.found.doubts += not text.endswith("=")
             return data
-    return text
+    return None

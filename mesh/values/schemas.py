@@ -29,7 +29,7 @@ class Validator:
     def __init__(self, adapter: Any) -> None:
         # With `by_name`, a key that is the alias of one field and the name of another would fill both.
         schemas = list(schemas_in(adapter.core_schema))
-        accepts_names = not any(map(_has_ambiguous_keys, schemas))
+        accepts_names = not _has_ambiguous_keys(schemas)
         self.reads_all_names = accepts_names and not any(map(_needs_aliases, schemas))
         """Whether no name of a field has to be replaced with its alias first."""
         major, minor = sys.modules["pydantic"].VERSION.split(".")[:2]
@@ -60,6 +60,14 @@ class Validator:
         core = import_module("pydantic_core")
         run_before = core.core_schema.no_info_before_validator_function
         return core.SchemaValidator(run_before(lambda _: _python_input.get(), self._schema))
+
+
+def schema_of(kind: Any) -> Schema:
+    """Return the core schema of one of pydantic's classes."""
+    try:
+        return dict(kind.__pydantic_core_schema__)
+    except (AttributeError, TypeError, RuntimeError):
+        return {}  # The class is complete only as a part of another, whose schema then includes it.
 
 
 def schemas_in(part: Any, *, enters_records: bool = True) -> Iterator[Schema]:
@@ -97,12 +105,21 @@ def alias_of(field: Schema) -> str | None:
 def _needs_aliases(schema: Schema) -> bool:
     """Return whether a schema gives its input to code that expects aliases, or to a validation without `by_name`."""
     restarts = schema["type"] in ("function-before", "function-wrap", "function-plain", "generator")
-    return restarts or bool(schema.get("custom_init"))
+    return restarts or bool(schema.get("custom_init")) or callable(schema.get("discriminator"))
 
 
-def _has_ambiguous_keys(schema: Schema) -> bool:
-    fields = fields_in(schema) if schema["type"] in RECORDS else {}
-    return any(alias_of(field) in fields.keys() - {name} for name, field in fields.items())
+def _has_ambiguous_keys(schemas: list[Schema]) -> bool:
+    """Return whether the alias of a field is the name of another, in its own class or in an alternative to it."""
+    groups = [list(fields_in(schema).items()) for schema in schemas if schema["type"] in RECORDS]
+    fields = [item for group in groups for item in group]
+    has_path = any("validation_alias" in field and alias_of(field) is None for _, field in fields)
+    if any(schema["type"] == "union" for schema in schemas) and not has_path:  # Only `by_name` fills a path.
+        groups = [fields]
+    for group in groups:
+        aliases = {alias_of(field) for name, field in group if alias_of(field) != name}
+        if any(name in aliases for name, _ in group):
+            return True
+    return False
 
 
 def runs_application_code(schema: Schema) -> bool:

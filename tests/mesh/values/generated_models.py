@@ -138,12 +138,10 @@ class Generator:
         # Earlier versions ignore the serializers in a named tuple, also in JSON.
         if VERSION >= (2, 14) or not self.masks:
             choices.append(lambda: (row, row(1, value)))
-        # A validator gets the base64 of covey's JSON as text, because it may have a format of its own.
-        if "b'" not in repr(value):
-            choices += [
-                lambda: (Annotated[kind, WrapValidator(lambda value, handler: handler(value))], value),
-                lambda: (Annotated[kind, BeforeValidator(self.builder(kind))], value),
-            ]
+        choices += [
+            lambda: (Annotated[kind, WrapValidator(lambda value, handler: handler(value))], value),
+            lambda: (Annotated[kind, BeforeValidator(self.builder(kind))], value),
+        ]
         return rng.choice(choices)()
 
     @staticmethod

@@ -7,6 +7,7 @@ import decimal
 import functools
 import io
 import itertools
+import os
 from collections.abc import Iterable
 from typing import Annotated, Any
 
@@ -73,6 +74,8 @@ def test_a_field_that_json_only_writes_differently_keeps_its_type():
     )
     assert sent(value) == {"at": NOW, "raw": b"\xff", "price": "0.10"}
     assert round_trip(value, type(value)) == value
+    exact = in_json(datetime.datetime, lambda at: at.isoformat(timespec="milliseconds"))
+    assert sent(model(at=(exact, NOW), count=(in_json(int, str), 2**70))) == {"at": NOW, "count": str(2**70)}
     frame = model(pixels=(in_json(numpy.ndarray, numpy.ndarray.tolist), numpy.array([1, numpy.nan], "f4")))
     assert round_trip(frame, type(frame)).pixels.dtype == "f4"
 
@@ -150,8 +153,81 @@ def test_a_model_whose_json_cannot_be_written_is_refused_only_if_it_may_hide_som
     assert sent(model(file=(Annotated[Any, read], io.BytesIO(b"\xff")))) == {"file": b"\xff"}
     packed = Annotated[int, pydantic.PlainSerializer(lambda number, info: bytes([number]))], 255
     assert sent(model(packed=packed)) == {"packed": b"\xff"}
+    assert sent(model(packed=packed, password=masked())) == {"packed": b"\xff", "password": "***"}
     with pytest.raises(TypeError, match="may hide"):
-        encode_value(model(packed=packed, password=masked()))
+        encode_value(model(packed=(list[packed[0]], [255]), password=masked()))
+
+
+def test_a_serializer_that_reads_a_file_sends_its_content():
+    import pydantic
+
+    readable = Annotated[Any, pydantic.PlainSerializer(lambda file: file.read())]
+    upload = model(file=(readable, io.BytesIO(b"\xff")), options=(dict, {}))
+    assert sent(model(upload=(type(upload), upload))) == {"upload": {"file": b"\xff", "options": {}}}
+    value = model(files=(list[readable], [io.BytesIO(b"ab")]), password=masked())
+    assert sent(value) == {"files": [b"ab"], "password": "***"}
+
+    reader, writer = os.pipe()
+    os.close(writer)
+    with open(reader, "rb") as pipe, pytest.raises(TypeError, match="read twice"):
+        encode_value(model(files=(list[readable], [pipe]), password=masked()))
+
+
+def test_a_serializer_runs_once_if_its_result_can_hide_nothing():
+    import pydantic
+
+    numbers = itertools.count()
+    numbered = Annotated[Any, pydantic.PlainSerializer(lambda _: next(numbers))], None
+    assert sent(model(number=numbered, options=(dict, {})))["number"] == 0
+
+
+def test_a_model_that_a_serializer_returns_is_masked_beside_binary_data():
+    import pydantic
+
+    from .generated_models import Login
+
+    login = Annotated[str, pydantic.PlainSerializer(lambda text: Login(password=text))], "open sesame"
+    packed = Annotated[int, pydantic.PlainSerializer(lambda number: bytes([number]))], 255
+    assert sent(model(login=login, packed=packed)) == {"login": {"password": "***"}, "packed": b"\xff"}
+
+
+def test_a_model_that_a_serializer_returns_is_masked_even_if_its_dump_is_text():
+    import pydantic
+
+    kind = pydantic.RootModel[masked()[0]]
+
+    def build(text):
+        return kind(text)
+
+    def annotated(text) -> kind:
+        return build(text)
+
+    for serialize in (build, annotated):
+        field = Annotated[str, pydantic.PlainSerializer(serialize)]
+        assert sent(model(password=(field, "open sesame"))) == {"password": "***"}
+
+
+def test_a_field_that_is_shown_only_for_round_trips_is_hidden():
+    import pydantic
+
+    reveal = pydantic.PlainSerializer(lambda text, info: text if info.round_trip else "***")
+    assert sent(model(password=(Annotated[str, reveal], "open sesame"))) == {"password": "***"}
+
+
+def test_a_method_that_hides_a_field_leaves_the_names_and_types_of_the_others():
+    import pydantic
+
+    class Login(pydantic.BaseModel, alias_generator=str.upper, arbitrary_types_allowed=True):
+        at: datetime.datetime
+        face: numpy.ndarray
+        password: str
+
+        def model_dump_json(self):
+            return super().model_dump_json(by_alias=True, exclude={"password"})
+
+    value = sent(Login(AT=NOW, FACE=numpy.ones(2, "u1"), PASSWORD="open sesame"))
+    assert value.pop("face").dtype == "u1"
+    assert value == {"at": NOW}
 
 
 def test_a_serializer_may_ask_for_the_mode_in_any_way():

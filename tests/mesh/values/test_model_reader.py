@@ -1,9 +1,11 @@
 """Cases of reading models that `test_generated_models.py` does not generate."""
 
+import base64
 import datetime
 import decimal
+import pathlib
 import uuid
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import numpy
 import pytest
@@ -39,7 +41,7 @@ def test_models_that_differ_only_in_their_aliases_are_told_apart():
     import pydantic
 
     celsius = pydantic.create_model("Celsius", value=(float, pydantic.Field(alias="c")))
-    kelvin = pydantic.create_model("Kelvin", value=(float, pydantic.Field(alias="k")))
+    kelvin = pydantic.create_model("Kelvin", value=(float | None, pydantic.Field(alias="k")))
     value = model(temperature=(celsius | kelvin, kelvin(k=3)))
     assert round_trip(value, type(value)) == value
 
@@ -81,6 +83,121 @@ def test_bytes_survive_the_json_that_covey_writes():
     assert round_trip(encoded, type(encoded)) == through_json(encoded, type(encoded)) == encoded
     # Text that is not base64 is read as pydantic reads it.
     assert decode_value(Encoding.JSON, b'{"raw": "hello", "more": []}', type(value)).raw == b"hello"
+
+
+@pytest.mark.parametrize("text", ["test", "PING", "Open", "1234", "5d41402abc4b2a76b9719d911017c592", "a b"])
+def test_a_word_in_a_bytes_field_keeps_its_meaning(text):
+    value = model(raw=(bytes, text.encode()), either=(bytes | str, text))
+    assert decode_value(Encoding.JSON, value.model_dump_json().encode(), type(value)) == value
+    assert through_json(value, type(value)) == value
+
+
+def test_a_validator_gets_base64_as_text_only_if_it_reads_that():
+    import pydantic
+
+    strip = pydantic.BeforeValidator(lambda part: part.strip())
+    value = model(raw=(Annotated[bytes, strip], b"\xff"))
+    assert through_json(value, type(value)) == value
+    encoded = model(
+        raw=(Annotated[bytes, pydantic.BeforeValidator(lambda text: base64.b64decode(text))], "YWI=")
+    )
+    assert through_json(encoded, type(encoded)) == encoded
+
+
+def test_a_validator_gets_a_time_as_text_if_it_needs_that():
+    import pydantic
+
+    parse = pydantic.BeforeValidator(lambda text: datetime.datetime.fromisoformat(text))
+    value = model(at=(Annotated[datetime.datetime, parse], NOW.isoformat()))
+    assert round_trip(value, type(value)) == value
+
+
+def test_a_validator_is_not_told_of_json_without_a_reason():
+    import pydantic
+
+    hashed = pydantic.AfterValidator(lambda text, info: "hashed" if info.mode == "json" else text)
+    value = model(password=(Annotated[str, hashed], "stored"))
+    assert round_trip(value, type(value)) == value
+
+
+def test_a_time_in_one_union_does_not_change_another():
+    from .generated_models import survives_json
+
+    value = model(path=(pathlib.Path | str, pathlib.Path("a")), at=(datetime.datetime | datetime.date, NOW))
+    assert round_trip(value, type(value)) == value or not survives_json(value)
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_a_class_that_the_application_chooses_gets_its_aliases():
+    import pydantic
+
+    class Shape(pydantic.BaseModel, alias_generator=str.upper):
+        kind: str
+
+    class Circle(Shape):
+        width: int = 1
+
+    circle = Circle(KIND="circle", WIDTH=5)
+    build = pydantic.BeforeValidator(lambda part: Circle.model_validate(part))
+    tagged = Annotated[Shape, pydantic.Tag("shape")] | Annotated[Circle, pydantic.Tag("circle")]
+    choose = pydantic.Discriminator(
+        lambda part: part.get("KIND", "shape") if type(part) is dict else part.kind
+    )
+    for kind in (
+        Annotated[Any, build],
+        Annotated[pydantic.SerializeAsAny[Shape], build],
+        Annotated[Circle, pydantic.PlainValidator(lambda part: Circle.model_validate(part))],
+        Annotated[tagged, choose],
+    ):
+        value = model(shape=(kind, circle))
+        assert round_trip(value, type(value)) == value
+    # Names are enough where the annotation has the class, and where nothing builds it.
+    for kind in (Annotated[Circle, build], Any):
+        assert sent(model(shape=(kind, circle))) == {"shape": {"kind": "circle", "width": 5}}
+
+
+def test_an_alias_may_be_a_name_in_another_alternative():
+    import pydantic
+
+    stored = pydantic.create_model("Stored", id=(int, pydantic.Field(alias="_id")))
+    remote = pydantic.create_model("Remote", key=(int, pydantic.Field(alias="id")))
+    value = model(items=(list[stored | remote], [stored(_id=1), remote(id=2)]))
+    assert round_trip(value, type(value)) == value
+
+
+def test_swapped_aliases_are_restored_beside_an_excluded_field():
+    import pydantic
+
+    class Swapped(pydantic.BaseModel):
+        a: int = pydantic.Field(alias="b")
+        b: int = pydantic.Field(alias="a")
+        cache: int = pydantic.Field(0, exclude=True)
+
+    assert round_trip(Swapped(a=1, b=2), Swapped) == Swapped(a=1, b=2)
+
+
+def test_a_validator_may_look_for_the_name_of_a_field_that_is_dumped_by_name():
+    import pydantic
+
+    class Limits(pydantic.BaseModel):
+        speed: int = pydantic.Field(100, validation_alias="Speed")
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def rename(cls, fields):
+            return {"Speed": fields["speed"]}
+
+    assert round_trip(Limits(speed=5), Limits).speed == 5
+
+
+def test_an_extra_value_with_the_name_of_a_field_is_refused():
+    import pydantic
+
+    class Document(pydantic.BaseModel, extra="allow"):
+        id: int = pydantic.Field(alias="_id")
+
+    with pytest.raises(TypeError, match="extra value named id"):
+        encode_value(Document(_id=1, id=2))
 
 
 def test_a_time_or_an_array_does_not_pass_for_text():
