@@ -107,7 +107,7 @@ class MissingMembers:
         return sorted(named) + sorted(listed - named)
 
     def close_census(self) -> None:
-        """Release the census, and remember whom it has listed in vain."""
+        """Release the census, and remember the listed members that never answered."""
         self._unmet |= self._census.missing(self._connections.table.peers)
         self._census.close()
 

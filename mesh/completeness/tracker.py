@@ -69,7 +69,7 @@ class Unheard(Value):
     reasons: list[str]
     """Phrases such as "2 members have not answered"; empty if the node has heard everyone."""
     members: int
-    """How many members others have listed in vain."""
+    """How many members have not answered, although others list them."""
 
     @property
     def text(self) -> str:
