@@ -90,9 +90,8 @@ def _values_at(time: int, past: Past, topics: Sequence[Topic]) -> list[Row]:
     """Return the values that were kept at a time, including those that later ones have replaced."""
     changed = {topic.name: topic for topic in topics if topic.has_kept_after(time)}
     earlier: dict[str, dict[int, Row]] = {name: {} for name in changed}
-    for entry in past.entries if changed else ():
-        if not entry.flags & KEEP:
-            continue
+    with_kept = [entry for entry in past.entries if entry.flags & KEEP] if changed else []
+    for entry in with_kept:
         for row in entry.rows():
             if row.name in changed and row.flags & KEEP and changed[row.name].kept_since < row.time <= time:
                 earlier[row.name][row.time] = row

@@ -180,7 +180,8 @@ def read_columns(head: bytes, content: bytes) -> Columns:
     has_data = len(columns.data) == total or columns.reason is Reason.FRAMES
     has_topics = len(columns.index) == total or (not columns.index and len(columns.last) == 1)
     has_flags = len(columns.flags) in (1, total)
-    if not (has_data and has_topics and has_flags and len(columns.numbers) in (0, total)):
+    has_numbers = len(columns.numbers) in (0, total)
+    if not all((has_data, has_topics, has_flags, has_numbers)):
         raise ValueError("the columns of an entry differ in length")
     return columns
 
@@ -259,7 +260,8 @@ def paginate(rows: Iterable[Row]) -> list[list[Row]]:
     for row in rows:
         is_large = len(row.data) >= LARGE
         page = pages[-1]
-        if page and (is_large or room <= 0) and row.time > page[-1].time:
+        is_full = is_large or room <= 0
+        if page and is_full and row.time > page[-1].time:
             pages.append([])
             room = MAX_ENTRY_BYTES
         pages[-1].append(row)

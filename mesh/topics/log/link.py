@@ -62,6 +62,7 @@ class Link:
 
     Attributes:
         takes_turns: whether the window applies. A single plain subscription leaves the queueing to the kernel.
+        is_paced: whether the window is a strict limit until all is acknowledged, because the entries are not live.
         is_closing: whether to send without polls or a window, because a subscriber answers none after a goodbye.
         answered: the time of the last poll that was answered.
     """
@@ -69,6 +70,7 @@ class Link:
     def __init__(self, carrier: Carrier, now: Callable[[], int], round_trip: float = 0.0) -> None:
         self.window = Window(covers_bursts=True, round_trip=round_trip)
         self.takes_turns = False
+        self.is_paced = False
         self.is_closing = False
         self.answered = 0
         self._carrier = carrier
@@ -83,6 +85,15 @@ class Link:
         self._overtaken: set[Cursor] = set()
         """The ready cursors with `wants_behind`, before and after their subscriber has heard that they are."""
         self._is_sending = False
+        self._is_emptying = False
+        """Whether it waits for what was sent without a window. Round trips behind that would mislead the window."""
+
+    def start_turns(self) -> None:
+        """Apply the window from now on."""
+        if not self.takes_turns:
+            self.takes_turns = True
+            self._is_emptying = self.is_behind
+            self.poll()  # This measures the round trip before any data is queued on the path.
 
     @property
     def is_behind(self) -> bool:
@@ -136,6 +147,8 @@ class Link:
     def _has_room(self) -> bool:
         if not self.takes_turns or self.is_closing:
             return True
+        if self._is_emptying:
+            return False
         window = self.window
         in_flight = window.in_flight + self._unpolled_bytes
         if in_flight < window.size:
@@ -143,7 +156,7 @@ class Link:
         if not window.has_seen_queue:
             self._look_for_queue(in_flight)
         # Only the kernel goes on sending if the program blocks its event loop next, so a fast path gets more.
-        return not window.has_seen_queue and in_flight < window.max_unmeasured
+        return not (window.has_seen_queue or self.is_paced) and in_flight < window.max_unmeasured
 
     def _look_for_queue(self, in_flight: int) -> None:
         """Tell the window if the path is still carrying overdue bytes. That shows a queue long before an answer."""
@@ -259,7 +272,18 @@ class Link:
                 cursor.acknowledge(min(position, cursor.position))
         self.answered = max(self.answered, ack.poll)
         self.window.acknowledge(ack.poll, self._now() / 1e9)
+        if not self.window.in_flight:
+            self._handle_empty_path()
         if self._is_poll_due():  # The window may have shrunk.
             self._write_poll((), may_grow=bool(self._ready))
             self._carrier.flush()
         self.send()
+
+    def _handle_empty_path(self) -> None:
+        if self._is_emptying:
+            self._is_emptying = False
+            self.is_paced = True
+            self.window = Window(covers_bursts=True)
+            self.poll()
+        elif not self._ready:
+            self.is_paced = False

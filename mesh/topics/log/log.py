@@ -146,7 +146,9 @@ class Log(Generic[T]):
             self._set_evictable(topic, evictable=False)
             del self.topics[topic.name]
             self.index.remove(topic)
-            for cursor in topic.cursors if topic.number else ():
+            if not topic.number:
+                continue
+            for cursor in topic.cursors:
                 wanted.setdefault(cursor, set()).add(topic.name)
         self._distribute([(select(entry, names), [cursor]) for cursor, names in wanted.items()])
 

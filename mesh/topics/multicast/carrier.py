@@ -323,11 +323,10 @@ class Feed:
         """Give the sender what it can send next. With `latest`, an entry would only age there."""
         cursor = self.cursor
         queue = self.sender.queue
-        while (
-            cursor is not None
-            and cursor.unsent
-            and (not queue or (queue.size < _LOOKAHEAD and not cursor.latest))
-        ):
+        if cursor is None:
+            return
+        lookahead = 0 if cursor.latest else _LOOKAHEAD
+        while cursor.unsent and (not queue or queue.size < lookahead):
             cursor.refresh(0)
             entry = cursor.unsent[0]
             content = entry.content

@@ -282,7 +282,8 @@ class Choice:
             # A feed that floods its port delays its other subscriptions, so it gets only one such try.
             would_delay_others = len(session.patterns) > 1 and candidate.was_admitted
             is_link_full = 2 * slow_on_link[link] > on_link[link]
-            if session not in slow or is_admitted or (is_link_full and not would_delay_others):
+            may_be_slow = is_admitted or (is_link_full and not would_delay_others)
+            if session not in slow or may_be_slow:
                 eligible[session] = link
             elif not candidate.retry_delay:
                 self._explain(session, Failure.SLOW.value)

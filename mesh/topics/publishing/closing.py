@@ -96,9 +96,11 @@ def _progress_of(recipient: Recipient, started_at: float, now: float) -> tuple[i
     """
     acknowledged = sum(cursor.acknowledged for cursor in recipient.cursors.values())
     pipe = recipient.pipe
-    is_stable = pipe is not None and (pipe.created_at <= started_at or now >= pipe.created_at + _STABLE_AFTER)
-    is_busy = pipe is not None and (has_unsent(pipe) or _is_behind(recipient))
-    return acknowledged, delivered_by(pipe) if pipe is not None and is_stable and is_busy else -1
+    if pipe is None:
+        return acknowledged, -1
+    is_stable = pipe.created_at <= started_at or now >= pipe.created_at + _STABLE_AFTER
+    is_busy = has_unsent(pipe) or _is_behind(recipient)
+    return acknowledged, delivered_by(pipe) if is_stable and is_busy else -1
 
 
 def _has_advanced(earlier: tuple[int, int], later: tuple[int, int]) -> bool:

@@ -54,7 +54,7 @@ class OldSubscriber(Adapter):
         self.is_legacy = is_legacy
         self._options: dict[int, int] = {}
         self._is_waiting = False
-        """Whether it was told to stop reading instead of dropping messages."""
+        """Whether it was asked to stop reading instead of dropping messages."""
         self._followed: dict[int, TopicPattern] = {}
         self._stored_until = 0
 

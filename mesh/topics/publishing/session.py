@@ -76,10 +76,11 @@ class Session(Recipient):
         tombstones: the frames that it is invited to hold.
         may_resume: whether it keeps its cursors when its connection ends.
         has_ended: whether it has been sent `End`, and has opened nothing since.
-        is_dismissed: whether it was told that it needs no connection, so that its further requests are ignored.
+        is_dismissed: whether it was notified that it needs no connection, so that its further requests are ignored.
     """
 
     reads_deletions = True
+    _has_watched = False
 
     def __init__(
         self,
@@ -223,6 +224,9 @@ class Session(Recipient):
         pattern = TopicPattern(request.pattern, exact=request.exact)
         if request.wants & WANTS_COUNTERS:
             self._content.watch(self, request.id, pattern, request.wants)
+            self._has_watched = True
+            if self._shares_path():
+                link.start_turns()
         else:
             self._subscribe(link, request, pattern)
         if request.id in self.unopened:
@@ -242,9 +246,8 @@ class Session(Recipient):
             has_lost_place = request.position < cursor.acknowledged or (
                 cursor.acknowledged > 0 and not request.has_numbers
             )
-            if (
-                has_lost_place
-            ):  # It has discarded what it knew of this node, so the cursor lacks what it needs.
+            # It has discarded what it knew of this node, so the cursor lacks what it needs.
+            if has_lost_place:
                 self._close(request.id)
                 cursor = None
         content.admit(self, request.id, pattern)
@@ -304,12 +307,16 @@ class Session(Recipient):
             for entry in self._log.repeat_kept(self, pattern, request.position):
                 cursor.append(entry)
         cursor.acknowledge(request.position)
-        shares_path = not self.is_local and (len(self.patterns) > 1 or len(self.unopened) > 1)
-        needs_window = request.latest or request.max_age > 0 or shares_path
-        if needs_window and not link.takes_turns:
-            link.takes_turns = True
-            link.poll()  # This measures the round trip before any data is queued on the path.
+        if request.latest or request.max_age > 0 or self._shares_path():
+            link.start_turns()
         cursor.attach(link)
+        if sum(entry.size for entry in cursor.unsent) > link.window.size:
+            link.is_paced = True
+
+    def _shares_path(self) -> bool:
+        """Return whether several subscriptions or traffic watches compete for a path to another machine."""
+        has_several = len(self.patterns) + self._has_watched > 1 or len(self.unopened) > 1
+        return has_several and not self.is_local
 
     def _close(self, number: int) -> None:
         if self._content.reporter.unwatch(self, number):
@@ -408,6 +415,8 @@ class Session(Recipient):
         """Implement `Recipient.send_stored`."""
         if (cursor := self.cursors.get(number)) is not None:
             self.leave_feed(cursor)
+            if self.link is not None:
+                self.link.is_paced = True
             self._stored_until[number] = self._log.append_frames(cursor, frames)
 
     def is_sending_to(self, number: int) -> bool:
@@ -426,7 +435,9 @@ class Session(Recipient):
 
     def has_answered(self, time: int) -> bool:
         """Implement `Recipient.has_answered`."""
-        return not time or (self.link is not None and not self.unopened and self.link.answered >= time)
+        if not time:
+            return True
+        return self.link is not None and not self.unopened and self.link.answered >= time
 
     def begin_closing(self) -> None:
         """Implement `Recipient.begin_closing`."""

@@ -79,8 +79,8 @@ class Wills:
 
     def changes_for(self, pattern: TopicPattern, position: int) -> Iterator[Will]:
         """Yield the last words that match a pattern, after those that were withdrawn since a position."""
-        for name, time in self._withdrawn.items() if position else ():
-            if time > position and pattern.matches(name.encode()):
+        for name, time in self._withdrawn.items():
+            if 0 < position < time and pattern.matches(name.encode()):
                 yield Will(name)
         names = self._words.keys()
         # The index saves comparing all names, but it lacks evicted topics, whose last words still hold.

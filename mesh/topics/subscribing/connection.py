@@ -191,7 +191,8 @@ class Connection(Socket):
     @property
     def is_draining(self) -> bool:
         """Whether the peer has said goodbye, and its last messages are still being read."""
-        return self.said_goodbye and not (self._is_detached or self.has_seen_end) and self._link is not None
+        is_over = self._is_detached or self.has_seen_end or self._link is None
+        return self.said_goodbye and not is_over
 
     @property
     def has_partial_frame(self) -> bool:

@@ -261,7 +261,8 @@ class CursorProtocol(Protocol):
     def is_receiving(self) -> bool:
         """Implement `Protocol.is_receiving`."""
         has_pieces = any(stream.reader.is_receiving for stream in self._streams.values())
-        return super().is_receiving or has_pieces or (self._feed is not None and self._feed.is_receiving)
+        has_datagrams = self._feed is not None and self._feed.is_receiving
+        return super().is_receiving or has_pieces or has_datagrams
 
     def close(self) -> None:
         """Release the peer's shared memory now instead of waiting for the garbage collector."""
@@ -369,7 +370,8 @@ class CursorProtocol(Protocol):
     def receive(self, messages: list[Message]) -> None:
         """Implement `Protocol.receive`."""
         left = len(messages)
-        for message in messages if self._memory is None else self._memory.restore(messages):
+        restored = messages if self._memory is None else self._memory.restore(messages)
+        for message in restored:
             left -= 1
             if self.pipe is None:
                 return  # A frame has ended the connection, or has given the session to another.
@@ -494,7 +496,8 @@ class CursorProtocol(Protocol):
         if frame.overtaken:
             self._set_overtaken(frame.overtaken, overtaken=True)
         is_whole = len(piece) == frame.total or (piece is SKIPPED and not frame.offset)
-        at_once = at_once and len(frame.after) == 1 and not (frame.caught_up or self._catching_up)
+        if len(frame.after) > 1 or frame.caught_up or self._catching_up:
+            at_once = False  # The application must not run before this frame is done with.
         columns = None
         messages: Messages = []
         for number, after in frame.after.items():
@@ -566,11 +569,12 @@ class CursorProtocol(Protocol):
         at_once: bool,
     ) -> None:
         if columns.reason is Reason.FRAMES:
-            for frame in columns.data if steps else ():
+            frames = columns.data if steps else ()
+            for frame in frames:
                 self._handle_shared(frame)
             return
         flags = 0
-        for flag in columns.flags if len(columns.flags) == 1 else set(columns.flags):
+        for flag in set(columns.flags):
             flags |= flag
         if messages and stream.subscription.is_snapshot:
             self._note_answer(stream.subscription)

@@ -7,6 +7,7 @@ those that sit in the middle of a function replace a piece of its text.
 from __future__ import annotations
 import __future__
 
+import asyncio
 import inspect
 import pkgutil
 import textwrap
@@ -16,6 +17,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 import covey
+from covey.mesh import config
 
 
 class Bug(NamedTuple):
@@ -210,6 +212,72 @@ def last_value_to_arrive_is_current():
 @_bug("strangers", "--drills strangers")
 def unneeded_connections_stay_open():
     _disable("covey.mesh.topics.subscribing.reader:TopicReader._review")
+
+
+# The same bugs in the core with cursors
+
+
+def _with_cursors(inject):
+    """Replace the bug of the same name if that core is selected."""
+    name = inject.__name__.removeprefix("_").replace("_", "-")
+    if config.USES_CURSORS:
+        OLD_BUGS[name] = OLD_BUGS[name]._replace(inject=inject)
+    return inject
+
+
+@_with_cursors
+def _replay_starts_too_early():
+    """Either the cursor or the reader would prevent duplicates, so both fail."""
+
+    def forget_position(subscribe, protocol, subscription):
+        if reader := getattr(protocol._streams.get(subscription.number), "reader", None):
+            reader.position = min(reader.position, 1)
+        subscribe(protocol, subscription)
+
+    _wrap("covey.mesh.topics.subscribing.protocol:CursorProtocol.subscribe", forget_position)
+
+
+@_with_cursors
+def _message_overtakes_its_loss_report():
+    def count_later(count, *arguments):
+        asyncio.get_running_loop().call_later(1, count, *arguments)
+
+    _wrap("covey.mesh.topics.subscribing.delivery:Delivery.count", count_later)
+
+
+@_with_cursors
+def _losses_in_a_first_catch_up_are_not_counted():
+    _wrap("covey.mesh.topics.log.reader:Reader._skip_to", lambda skip, *arguments: skip(*arguments)[:0])
+
+
+@_with_cursors
+def _kept_values_do_not_undo_last_words():
+    _disable("covey.mesh.topics.log.log:Log.repeat_kept", [])
+
+
+@_with_cursors
+def _last_words_follow_a_goodbye():
+    path = "covey.mesh.topics.publishing.publication:Publication.publish_wills"
+    _wrap(path, lambda publish, publication, has_failed: publish(publication, has_failed=True))
+
+
+@_with_cursors
+def _flush_needs_no_acknowledgement():
+    async def only_write(publication):
+        publication.table.log.flush()
+
+    _replace("covey.mesh.topics.publishing.publication:Publication.flush", only_write)
+
+
+@_with_cursors
+def _subscriptions_take_no_turns():
+    _disable("covey.mesh.topics.log.link:Link._has_room", True)
+
+
+@_with_cursors
+def _max_age_is_ignored():
+    _disable("covey.mesh.topics.inbox:Inbox.has_expired", False)
+    _wrap("covey.mesh.topics.log.cursor:Cursor.refresh", lambda refresh, cursor, _: refresh(cursor, 0))
 
 
 # Services

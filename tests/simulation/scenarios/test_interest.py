@@ -21,7 +21,7 @@ from covey.security.trust.permissions import Permissions
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.mesh.timings import with_small_mesh
 from tests.simulation import TCP, UDP, simulated
-from tests.topic_cores import connected_subscribers
+from tests.topic_cores import connected_subscribers, count_listeners
 
 pytestmark = pytest.mark.integration
 MIB = bytes(1 << 20)
@@ -467,7 +467,7 @@ async def test_a_plain_socket_does_not_stand_for_an_invited_subscriber(world, wa
     await outsider.run(plain.connect(topics_endpoint(peer)))
     outsider.call(plain.subscribe, b"other")
     await asyncio.sleep(1)
-    assert len(connected_subscribers(a.node)) == 1
+    assert count_listeners(a.node) == 1
     world.delay(0.05, lambda *_: True)
     if way == "flush":
         await publish(a, "to/n1/x")

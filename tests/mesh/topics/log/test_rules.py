@@ -26,7 +26,7 @@ BUGS = {
     "a replay states no numbers": ("log:Log.catch_up", "summarize(self.now(), numbers", "summarize(self.now(), {}"),
     "released kept values are not replayed": ("catch_up:catch_up", "position < row.time <= past.floor", "False"),
     "a start counts earlier messages": ("catch_up:_numbers_at", "dict(past.numbers)", "{}"),
-    "an evicted topic keeps its number": ("log:Log._evict", "if topic.number else ()", "if False else ()"),
+    "an evicted topic keeps its number": ("log:Log._evict", "if not topic.number:", "if True:"),
 }  # fmt: skip
 
 
