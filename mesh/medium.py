@@ -46,6 +46,17 @@ class MediaCodecs(Protocol):
         """Return the names of the mesh's services in a TIPC cluster."""
 
 
+class GossipUser:
+    """What a gossip backend asks and tells the node. This default is for a backend that has none."""
+
+    def is_missing(self, uuid: UUID) -> bool:
+        """Return whether a node is no peer, so that its tuple should be reported again."""
+        return False
+
+    def start_member_queries(self) -> None:
+        """Start asking peers for the other members, unless a hub is connected."""
+
+
 class ClusterEndpoints(Value):
     """The `tipc://` endpoints at which peers connect to a node."""
 
@@ -91,6 +102,8 @@ class DiscoveryContext(Value):
     """Called with every datagram that reaches the beacon's port."""
     relays: Callable[[], RelayClient | None] = lambda: None
     """Returns the client that connects to peers through hubs; None if relaying is disabled."""
+    exchange: Callable[[], GossipUser] = GossipUser
+    """Returns the part that exchanges peers through gossip, which only nodes that use gossip create."""
     wants_hubs: bool = False
     """Whether to ask peers that are hubs for other nodes."""
     report: Callable[[ClusterEvent], None] = lambda _: None

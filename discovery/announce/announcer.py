@@ -70,7 +70,6 @@ class Announcer:
         on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
         on_off_ring: called with the time when a node is met that is not on the ring.
         topics: supplies and receives the frames about topics.
-        handlers: receive further kinds of notices from known nodes, with the time. They may raise ProtocolError.
     """
 
     def __init__(
@@ -88,7 +87,6 @@ class Announcer:
         self.retries = RetrySchedule()
         self.on_heal: Callable[[float], None] = lambda _now: None
         self.on_off_ring: Callable[[float], None] = lambda _now: None
-        self.handlers: dict[int, Callable[[Notice, float], None]] = {}
         self._returned = Quorum()
         self._dropped_by = Quorum()
         self.topics = TopicsListener()
@@ -800,7 +798,7 @@ class Announcer:
             self.listener.rerouted(known.uuid, place.relay)
 
     def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
-        """Pass a known node's notice to the listener, or to the handler of its kind."""
+        """Pass a known node's notice to the listener."""
         listener = self.listener
         uuid = notice.uuid
         if notice.kind == wire.KIND_ADVERTISEMENT:
@@ -824,8 +822,8 @@ class Announcer:
         elif notice.kind == wire.KIND_REPORT:
             listener.heard(uuid, None, partial=False)
             listener.reported(uuid, *wire.decode_report(notice.content))
-        elif notice.kind in self.handlers:
-            self.handlers[notice.kind](notice, now)
+        elif notice.kind in wire.OPAQUE_KINDS:
+            listener.handle_notice(notice, now)
         else:
             subject, milliseconds = wire.decode_reference(notice.content)
             listener.heard(uuid, None, partial=False)

@@ -6,7 +6,7 @@ from uuid import UUID
 
 from ..sighting import Place
 from .census import CensusListener
-from .wire import Advertisement, PathFlag, Suspicion
+from .wire import Advertisement, Notice, PathFlag, Suspicion
 
 
 class AnnouncementListener(CensusListener):
@@ -67,6 +67,9 @@ class AnnouncementListener(CensusListener):
 
     def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
         """Handle a known node's report that another one is suspect."""
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        """Handle a known node's notice of one of the `OPAQUE_KINDS`. Raises ProtocolError if it is malformed."""
 
     def dropped_by(self, uuid: UUID) -> None:
         """Handle a known node that has dropped this one, and is meeting it again."""

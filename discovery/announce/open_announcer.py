@@ -5,7 +5,7 @@ from __future__ import annotations
 from ..sighting import Place
 from .announcer import Announcer
 from .precautions import ProvenNode
-from .wire import KIND_ADVERTISEMENT, KIND_REPORT, Notice
+from .wire import KIND_ADVERTISEMENT, KIND_REPORT, OPAQUE_KINDS, Notice
 
 _REORDER_WINDOW = 256
 """The reordering window: how many of a node's datagrams may still be in flight when a newer one arrives."""
@@ -34,7 +34,7 @@ class OpenAnnouncer(Announcer):
             return False
 
         # Anybody may have sent this datagram.
-        if notice.kind == KIND_REPORT or notice.kind in self.handlers:
+        if notice.kind == KIND_REPORT or notice.kind in OPAQUE_KINDS:
             return True
         if notice.sequence > known.highest:
             self._handle_unverified(known, notice, place, now)

@@ -43,6 +43,14 @@ KIND_PREFIX_ANSWER = 12
 KIND_PROVIDER_QUERY = 13
 KIND_PROVIDER_ANSWER = 14
 KIND_PATH_PROBE = 15
+MEMBER_KINDS = frozenset((KIND_MEMBER_QUERY, KIND_MEMBER_HINT))
+OPAQUE_KINDS = MEMBER_KINDS | {
+    KIND_PREFIX_QUERY,
+    KIND_PREFIX_ANSWER,
+    KIND_PROVIDER_QUERY,
+    KIND_PROVIDER_ANSWER,
+}
+"""The kinds whose content the announcer leaves to its listener."""
 
 WANTS_REPLY = 1
 """Flag: the sender wants its token echoed."""

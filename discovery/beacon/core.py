@@ -67,10 +67,18 @@ class BeaconCore:
     Feed datagrams with `receive_datagram`, call `handle_timeout` at `next_timeout`, and after each call send what
     `datagrams_to_send` returns. Replays of sealed beacons are dropped here. If a sighting contradicts earlier ones, the
     owner decides which one wins.
+
+    Args:
+        on_replay: called with the source of a replayed beacon that is too old to be explained by reordering.
     """
 
     def __init__(
-        self, announcement: Announcement, codec: BeaconCodec, settings: BeaconSettings = DEFAULTS
+        self,
+        announcement: Announcement,
+        codec: BeaconCodec,
+        settings: BeaconSettings = DEFAULTS,
+        *,
+        on_replay: Callable[[str], None] | None = None,
     ) -> None:
         self._announcement = announcement
         self._announcer = announcement.announcer
@@ -92,8 +100,7 @@ class BeaconCore:
         """When and where the announcement is repeated before the next regular one."""
         self._unanswered: set[Mode] = set()
         self._outgoing: list[tuple[BeaconRoute, bytes]] = []
-        self.on_replay: Callable[[str], None] = lambda _source: None
-        """Called with the source of a replayed beacon that is too old to be explained by reordering."""
+        self._on_replay = on_replay or (lambda _source: None)
         self._counts: Counter[str] = Counter()
         """Counters, keyed by their names in the statistics."""
 
@@ -200,7 +207,7 @@ class BeaconCore:
         if beacon.sequence is not None and not self._replay.accept(beacon.uuid, beacon.sequence):
             self._counts["replayed"] += 1
             if self._replay.age(beacon.uuid, beacon.sequence) > _MAX_REORDERING:
-                self.on_replay(place.host)
+                self._on_replay(place.host)
             return None
         is_sealed = beacon.sequence is not None  # Only then is its key proven.
         if not is_sealed and self._is_rate_limited(beacon.uuid, place.host, now):

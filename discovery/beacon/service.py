@@ -90,7 +90,10 @@ class BeaconService:
         modes: broadcast, multicast or both; None for all suitable ones: IPv6 only where IPv4 is missing.
         is_unicast: whether to neither send nor receive beacons, and only carry the announcer's datagrams to single
             nodes. They still follow the interfaces.
+        is_only_backend: whether an interface that cannot carry beacons is an error.
         settings: intervals and rate limits.
+        replayed: called with the source of a replayed beacon.
+        overheard: called with every datagram that arrives, from any mesh.
 
     Raises:
         InterfaceError: on entry, if an interface is unknown, or cannot be used for beacons.
@@ -107,15 +110,14 @@ class BeaconService:
         port: int = PORT,
         modes: Collection[Mode] | None = None,
         is_unicast: bool = False,
+        is_only_backend: bool = True,
         settings: BeaconSettings = DEFAULTS,
+        replayed: Callable[[str], None] | None = None,
+        overheard: Callable[[Datagram, Place], None] | None = None,
     ) -> None:
-        self.replayed: Callable[[str], None] | None = None
-        """Called with the source of a replayed beacon."""
-        self.overheard: Callable[[Datagram, Place], None] | None = None
-        """Called with every datagram that arrives, from any mesh."""
-        self.is_only_backend = True
-        """Whether beacons are the only backend. If not, an interface that cannot carry them is not an error."""
-        self._core = BeaconCore(announcement, codec or OpenBeacons(), settings)
+        self._overheard = overheard
+        self._is_only_backend = is_only_backend
+        self._core = BeaconCore(announcement, codec or OpenBeacons(), settings, on_replay=replayed)
         self._sink = sink
         self._phase = phase_of(announcement.uuid)
         self._pins = tuple(interfaces)
@@ -155,7 +157,6 @@ class BeaconService:
     async def __aenter__(self) -> Self:
         for timer in self._timers:
             timer.reset()
-        self._core.on_replay = self.replayed or self._core.on_replay
         check_pins(self._pins)
         with closing_on_error(self._sockets):
             self._routes = self._plan_or_wait(may_raise=True)
@@ -241,7 +242,7 @@ class BeaconService:
         if not (found := current_interfaces(self._pins, ipv6=wants_ipv6)):
             return ()
         routes = plan_routes(found, list(Mode) if self._modes is None else self._modes)
-        if not routes and not self.is_only_backend:
+        if not routes and not self._is_only_backend:
             # Nodes that other backends report are still queried with datagrams.
             self._sockets.anywhere = True
         elif not routes:
@@ -326,8 +327,8 @@ class BeaconService:
         return routes
 
     def _receive(self, datagram: Datagram, place: Place) -> None:
-        if self.overheard is not None:
-            self.overheard(datagram, place)
+        if self._overheard is not None:
+            self._overheard(datagram, place)
         now = self._clock()
         announcer = self._announcer
         if datagram.data.startswith(PREFIX):

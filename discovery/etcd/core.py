@@ -19,17 +19,27 @@ from .wire import MAX_RECORDS, REPEAT_INTERVAL, KeyValue, RecordChange
 
 
 class EtcdCore:
-    """The records of one mesh in one store. Each call returns the sightings that result from it."""
+    """The records of one mesh in one store. Each call returns the sightings that result from it.
 
-    def __init__(self, announcement: Announcement, codec: RecordCodec, *, limit: int = MAX_RECORDS) -> None:
+    Args:
+        stale: called when a record was replaced by an older one.
+    """
+
+    def __init__(
+        self,
+        announcement: Announcement,
+        codec: RecordCodec,
+        *,
+        limit: int = MAX_RECORDS,
+        stale: Callable[[], None] | None = None,
+    ) -> None:
         self._announcement = announcement
         self._codec = codec
         self.limit = limit
         self.known: OrderedDict[bytes, tuple[Sighting, float]] = OrderedDict()
         """Maps each key to another node's record and the time to repeat its sighting, ordered by that time."""
         self._replay = ReplayGuard(limit)
-        self.stale: Callable[[], None] | None = None
-        """Called when a record was replaced by an older one."""
+        self._stale = stale
         self.counts: Counter[str] = Counter()
         """Counts of records: found, lost without a goodbye, foreign, malformed, replayed, or too many (`overflow`)."""
 
@@ -84,8 +94,8 @@ class EtcdCore:
         again = key in self.known
         if record.sequence is not None and not self._replay.accept(record.uuid, record.sequence, again=again):
             self.counts["replayed"] += 1
-            if self.stale is not None and self._replay.age(record.uuid, record.sequence):
-                self.stale()
+            if self._stale is not None and self._replay.age(record.uuid, record.sequence):
+                self._stale()
             return []
         return self._accept_record(key, record, now)
 

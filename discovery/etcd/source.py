@@ -65,9 +65,11 @@ class EtcdSource:
 
     Args:
         codec: the record format, by default open records of the mesh `covey`.
+        new_codec: returns the codec for the mesh's current secret.
         interfaces: names or addresses, of which the first is announced; empty for the one on the route to the store.
         host: name or address at which others reach this node; empty to detect it.
         farewell: timeout in seconds for the goodbye, since closing a node should take less than a second.
+        replayed: called with the store's URL when a record was replaced by an older one.
 
     Attributes:
         registered: set while this node is registered, as far as it can tell.
@@ -83,21 +85,20 @@ class EtcdSource:
         store: EtcdStore,
         *,
         codec: RecordCodec | None = None,
+        new_codec: Callable[[], RecordCodec] | None = None,
         interfaces: tuple[str, ...] = (),
         host: str = "",
         farewell: float = 0.4,
+        replayed: Callable[[str], None] | None = None,
     ) -> None:
         self._farewell = farewell
         self._announcement = announcement
         self._sink = sink
         self._store = store
         self._codec = codec or OpenRecords("covey")
-        self.core = EtcdCore(announcement, self._codec)
-        self.core.stale = self._report_replay
-        self.replayed: Callable[[str], None] | None = None
-        """Called with the store's URL when a record was replaced by an older one."""
-        self.new_codec: Callable[[], RecordCodec] | None = None
-        """Returns the codec for the mesh's current secret."""
+        self.core = EtcdCore(announcement, self._codec, stale=self._report_replay)
+        self._replayed = replayed
+        self._new_codec = new_codec
         self._rekeyed = asyncio.Event()
         self._interfaces = interfaces
         self._host = host
@@ -158,7 +159,7 @@ class EtcdSource:
 
     def rekey(self) -> None:
         """Register and watch under the prefix of the mesh's current secret. The old record expires with the lease."""
-        if self.new_codec is not None:
+        if self._new_codec is not None:
             self._rekeyed.set()
 
     @property
@@ -221,11 +222,10 @@ class EtcdSource:
         await self._rekeyed.wait()
 
     def _renew_codec(self) -> None:
-        if self._rekeyed.is_set() and self.new_codec is not None:
+        if self._rekeyed.is_set() and self._new_codec is not None:
             self._rekeyed.clear()
-            self._codec = self.new_codec()
-            self.core = EtcdCore(self._announcement, self._codec)
-            self.core.stale = self._report_replay
+            self._codec = self._new_codec()
+            self.core = EtcdCore(self._announcement, self._codec, stale=self._report_replay)
 
     def _log_failure(self, url: str, failure: BaseException, consequence: str = "") -> None:
         """Log each kind of failure once per server, until the store works again."""
@@ -340,8 +340,8 @@ class EtcdSource:
         raise CoveyError("the watch ended")
 
     def _report_replay(self) -> None:
-        if self.replayed is not None:
-            self.replayed(self._gateway.url if self._gateway is not None else "etcd")
+        if self._replayed is not None:
+            self._replayed(self._gateway.url if self._gateway is not None else "etcd")
 
     async def _repeat_sightings(self) -> None:
         """Repeat the sightings of all nodes periodically."""

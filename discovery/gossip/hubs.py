@@ -246,6 +246,7 @@ class HubConnections:
         flush: called when the core has something to send or to report.
         relays: makes this node reachable through these hubs; None to opt out of relaying.
         synced: called when a hub has sent all its tuples, or the first attempt at every name has failed.
+        on_disconnect: called when the connection to a hub has ended or failed.
     """
 
     def __init__(
@@ -256,10 +257,11 @@ class HubConnections:
         flush: Callable[[], None],
         relays: RelayClient | None,
         synced: Callable[[], None],
+        on_disconnect: Callable[[], None],
     ) -> None:
         self.has_answer = False
         """Whether a hub has ever sent its tuples, or a name has turned out to lead to this node itself."""
-        self.on_disconnect: Callable[[], None] = lambda: None
+        self._on_disconnect = on_disconnect
         self._is_own_hub = False
         self._synced = synced
         self._untried: set[HubChoice] = set()
@@ -411,7 +413,7 @@ class HubConnections:
             self._core.remote_removed(client.number)
             if not client.is_visit:
                 choice.connected.discard(client.address)
-                self.on_disconnect()
+                self._on_disconnect()
 
     async def _listen(self, client: _Client) -> None:
         async for frames in client.dealer:
@@ -453,7 +455,7 @@ class HubConnections:
                 self._core.remote_disconnected(client.number)
                 self._flush()
                 choice.connected.discard(client.address)
-                self.on_disconnect()
+                self._on_disconnect()
                 self._wake_waiters()
             elif isinstance(event, Retried):
                 self._attempt_failed(choice)

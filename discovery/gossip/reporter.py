@@ -23,15 +23,21 @@ class SightingReporter:
         via: the backend's name in sightings.
         limit: the maximum number of tuples that are remembered.
         watch_time: seconds for which a missing node's tuple is watched without a refresh.
-
-    Attributes:
-        is_missing: whether a node has not been reached, and so should be reported again.
+        is_missing: returns whether a node has not been reached, and so should be reported again.
     """
 
     def __init__(
-        self, own: UUID, codec: GossipCodec, sink: SightingSink, *, via: str, limit: int, watch_time: float
+        self,
+        own: UUID,
+        codec: GossipCodec,
+        sink: SightingSink,
+        *,
+        via: str,
+        limit: int,
+        watch_time: float,
+        is_missing: Callable[[UUID], bool],
     ) -> None:
-        self.is_missing: Callable[[UUID], bool] = lambda _uuid: False
+        self._is_missing = is_missing
         self._own = own
         self._codec = codec
         self._sink = sink
@@ -77,7 +83,7 @@ class SightingReporter:
         if key not in self._reports:
             return
         _, sighting = self._reports[key]
-        if self.is_missing(sighting.uuid):
+        if self._is_missing(sighting.uuid):
             self._left.pop(sighting.uuid, None)
             self.watch(sighting.uuid, now)
             with self._contained:
@@ -97,7 +103,7 @@ class SightingReporter:
     def watched_keys(self, now: float, also: Container[UUID] = ()) -> list[str]:
         """Return the keys whose refreshes are needed: those of missing nodes, and of the nodes in `also`."""
         for uuid, deadline in list(self._watched.items()):
-            if deadline <= now or not self.is_missing(uuid):
+            if deadline <= now or not self._is_missing(uuid):
                 del self._watched[uuid]
         if not self._watched and not also:
             return []

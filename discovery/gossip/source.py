@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import socket
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Self
@@ -76,6 +77,8 @@ class GossipSource:
         codec: format of the tuples; default: Zyre's.
         via: the backend's name in sightings.
         relays: lets members reach each other through hubs; None to opt out.
+        is_missing: returns whether a node has not been reached, and so should be reported again.
+        on_disconnect: called when the connection to a hub has ended or failed.
 
     Raises:
         EndpointError: on entering, if an endpoint is invalid.
@@ -91,13 +94,21 @@ class GossipSource:
         codec: GossipCodec | None = None,
         via: str = "gossip",
         relays: RelayClient | None = None,
+        is_missing: Callable[[UUID], bool] = lambda _uuid: False,
+        on_disconnect: Callable[[], None] = lambda: None,
     ) -> None:
         self._announcement = announcement
         self.network = network
         self._codec = codec or OpenTuples()
         self._core = GossipCore(tuples=_MAX_TUPLES)
         self.reporter = SightingReporter(
-            announcement.uuid, self._codec, sink, via=via, limit=_MAX_TUPLES, watch_time=_TTL
+            announcement.uuid,
+            self._codec,
+            sink,
+            via=via,
+            limit=_MAX_TUPLES,
+            watch_time=_TTL,
+            is_missing=is_missing,
         )
         self._now = asyncio.get_running_loop().time
         self.synced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -110,7 +121,7 @@ class GossipSource:
         self._relay: RelayHub | None = None
         """Relays between members, if this node is a hub."""
         self.hubs = HubConnections(
-            self._core, self._process, self._hub_connected, self._flush, relays, self._synced
+            self._core, self._process, self._hub_connected, self._flush, relays, self._synced, on_disconnect
         )
         self._client_addresses: dict[str, SocketAddress] = {}
         self._echoed: BoundedTable[bytes, None] = BoundedTable(_MAX_TUPLES)
@@ -434,8 +445,13 @@ def _attach_relay(router: Router, relays: RelayClient) -> RelayHub:
 
     silence = partial(unanswered_for, router)
     backlog = partial(queue_length, router)
-    relay = RelayHub(relays.own, lambda *frames: router.send_multipart_nowait(list(frames)), silence, backlog)
-    relay.extend_maxrt = partial(extend_maxrt, router)
+    relay = RelayHub(
+        relays.own,
+        lambda *frames: router.send_multipart_nowait(list(frames)),
+        silence,
+        backlog,
+        extend_maxrt=partial(extend_maxrt, router),
+    )
     node = relays.datagrams.listener
     forwarding = {hubs.FORWARDS: node.mesh_name} if node.accepts_datagrams else {}
     router.metadata = {**router.metadata, hubs.RELAY: relay.nonce, **forwarding}

@@ -69,12 +69,12 @@ class RelayHub(Reception):
         silence: returns for how long a gossip client's host has been silent, if data to it is unacknowledged.
         backlog: returns the number of unsent messages for a gossip client.
         answer_timeout: how long a call waits for its callee.
+        extend_maxrt: gives a gossip client more seconds to acknowledge data.
 
     Attributes:
         datagrams: forwards announcements between members.
         nonce: identifies this run of the hub in requests.
         share: limits and counts the work of forwarding.
-        extend_maxrt: gives a gossip client more seconds to acknowledge data.
     """
 
     def __init__(
@@ -84,6 +84,7 @@ class RelayHub(Reception):
         silence: Callable[[bytes], float] = lambda _client: 0.0,
         backlog: Callable[[bytes], int] = lambda _client: 0,
         answer_timeout: timeouts.Timeout = timeouts.RELAY_ANSWER,
+        extend_maxrt: Callable[[float, bytes], None] = lambda _seconds, _client: None,
     ) -> None:
         super().__init__(self._handle_connection)
         self.datagrams = DatagramSwitch(own.uuid, self._send_datagram, own.datagrams)
@@ -97,7 +98,7 @@ class RelayHub(Reception):
         self._started = self._loop.time()
         self.board = Switchboard(self.nonce)
         self.share = WorkShare()
-        self.extend_maxrt: Callable[[float, bytes], None] = lambda _seconds, _client: None
+        self._extend_maxrt = extend_maxrt
         self._pending: dict[bytes, tuple[CallMember, str, _Partner]] = {}
         """The calls that wait for their callee by ticket, with the caller's address."""
         self._invitations: Invitations[_Partner] = Invitations()
@@ -146,7 +147,7 @@ class RelayHub(Reception):
     def follow_path(self, member: UUID) -> None:
         """Adapt the timeout of a member's gossip connections to its round trip."""
         for client in self.board.clients_of(member):
-            self.extend_maxrt(timeouts.DEAD_PATH.at(self._own.round_trip(member)), client)
+            self._extend_maxrt(timeouts.DEAD_PATH.at(self._own.round_trip(member)), client)
 
     def handle_disconnect(self, place: str) -> None:
         """Handle the end of the gossip connection from `place`."""

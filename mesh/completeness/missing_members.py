@@ -11,6 +11,7 @@ from uuid import UUID
 
 from covey import timeouts
 from covey.discovery.announce.census import fingerprint
+from covey.discovery.announce.wire import KIND_PREFIX_ANSWER, KIND_PREFIX_QUERY, Notice
 from covey.timers import EarliestTimer
 
 from ..headers import HEADER_DETAILS, HEADER_HUB, HEADER_PREFIXES
@@ -75,6 +76,12 @@ class MissingMembers:
         self._silent: set[int] = set()
         """The fingerprints of those that others have found to be evasive, and of those among them that have never
         published."""
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        """Handle a query or an answer about prefixes or providers. Raises ProtocolError if it is malformed."""
+        is_about_prefixes = notice.kind in (KIND_PREFIX_QUERY, KIND_PREFIX_ANSWER)
+        queries = self._queries if is_about_prefixes else self._providers
+        queries.handle_notice(notice, now)
 
     def expect_only_subscribers(self, topics: Iterable[str]) -> None:
         """Rule out those that subscribe neither to these topics, nor to one that was published."""

@@ -145,8 +145,13 @@ class PrefixQueries:
         self._table = table
         self._announcer = announcer
         self._on_answer = on_answer
-        announcer.handlers[KIND_PREFIX_QUERY] = self._handle_query
-        announcer.handlers[KIND_PREFIX_ANSWER] = self._handle_answer
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        """Handle a query or an answer. Raises ProtocolError if it is malformed."""
+        if notice.kind == KIND_PREFIX_QUERY:
+            self._handle_query(notice, now)
+        else:
+            self._handle_answer(notice, now)
 
     def ask(self, member: UUID, fingerprints: Collection[int], now: float) -> None:
         """Ask a member about up to `MAX_QUERIED` nodes."""

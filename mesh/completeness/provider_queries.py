@@ -81,8 +81,13 @@ class ProviderQueries:
         self._trust = connections.config.trust
         self._numbers = count()
         self._inquiries: dict[int, _Inquiry] = {}
-        self._announcer.handlers[KIND_PROVIDER_QUERY] = self._handle_query
-        self._announcer.handlers[KIND_PROVIDER_ANSWER] = self._handle_answer
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        """Handle a query or an answer. Raises ProtocolError if it is malformed."""
+        if notice.kind == KIND_PROVIDER_QUERY:
+            self._handle_query(notice, now)
+        else:
+            self._handle_answer(notice, now)
 
     async def ask(
         self, informants: Collection[UUID], member: int, service: str, tags: Sequence[str]

@@ -32,6 +32,7 @@ from .publishers import Publishers
 
 if TYPE_CHECKING:
     from covey.discovery.announce.census import CensusRequest
+    from covey.discovery.announce.wire import Notice
     from covey.discovery.relay.answers import Answers
     from covey.discovery.relay.client import RelayClient
 
@@ -303,6 +304,9 @@ class PeerDriver(MembershipHost, ABC):
 
     def census_arrived(self) -> None:
         self.owner.census_arrived()
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        self.owner.handle_notice(notice, now)
 
     def details_changed(self, uuid: UUID) -> None:
         self.owner.details_changed(uuid)

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from covey.discovery.announce.announcer import Announcer
     from covey.discovery.announce.census import CensusRequest
     from covey.discovery.announce.listener import AnnouncementListener
-    from covey.discovery.announce.wire import Advertisement
+    from covey.discovery.announce.wire import Advertisement, Notice
     from covey.discovery.sighting import Sighting
     from covey.messaging.events import SocketEvent
 
@@ -51,6 +51,9 @@ class Owner(Protocol):
 
     def census_arrived(self) -> None:
         """Handle a member's list of the nodes that this one should find."""
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        """Handle a known node's notice of one of the `OPAQUE_KINDS`. Raises ProtocolError if it is malformed."""
 
     def handle_connection_event(self, event: SocketEvent) -> None:
         """Handle an event of an outgoing connection in a protected mesh."""

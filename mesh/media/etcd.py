@@ -38,9 +38,15 @@ def etcd(
 
     def make(announcement: Announcement, sink: SightingSink) -> DiscoverySource:
         codec = OpenRecords(mesh) if sealing is None else sealing.records()
-        source = EtcdSource(announcement, sink, store, codec=codec, interfaces=tuple(interfaces), host=host)
-        source.replayed = replayed
-        source.new_codec = None if sealing is None else sealing.records
-        return source
+        return EtcdSource(
+            announcement,
+            sink,
+            store,
+            codec=codec,
+            new_codec=None if sealing is None else sealing.records,
+            interfaces=tuple(interfaces),
+            host=host,
+            replayed=replayed,
+        )
 
     return make

@@ -12,6 +12,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.bounded import BoundedTable
+from covey.discovery.announce.wire import Notice
 from covey.discovery.gossip.source import GossipNetwork, GossipSource
 from covey.discovery.gossip.wire import OpenTuples, SealedTuples
 from covey.discovery.medium import Announcement, SightingSink
@@ -23,7 +24,7 @@ from covey.unexpected import contained
 
 from ..config import Discover
 from ..headers import HEADER_HUB
-from ..medium import DiscoveryContext, Medium
+from ..medium import DiscoveryContext, GossipUser, Medium
 from ..peer import Peer
 from ..peers.member_queries import MemberQueries
 from ..peers.table import PeerTable
@@ -63,10 +64,20 @@ def _source(
     network = replace(network, interfaces=tuple(context.interfaces))
     sealing = context.sealing
     codec = SealedTuples(sealing.beacons(), os.urandom(_TAG_SIZE).hex()) if sealing else OpenTuples()
-    return GossipSource(own, sink, network, codec=codec, via=via, relays=context.relays())
+    exchange = context.exchange()
+    return GossipSource(
+        own,
+        sink,
+        network,
+        codec=codec,
+        via=via,
+        relays=context.relays(),
+        is_missing=exchange.is_missing,
+        on_disconnect=exchange.start_member_queries,
+    )
 
 
-class PeerExchange:
+class PeerExchange(GossipUser):
     """Publishes the peers of this node through gossip, and asks peers that are hubs for other nodes.
 
     A single node with a seed thus joins two LANs. Peers that register with a hub themselves are not
@@ -117,12 +128,19 @@ class PeerExchange:
         """Publish peers through a source from now on, and let it report the other nodes again."""
         self._sources[source] = is_on_link
         self._unregistered = dict.fromkeys(self._peers, 0.0) | self._unregistered
-        source.reporter.is_missing = lambda uuid: uuid not in self._peers
         self._timer.set(asyncio.get_running_loop().time() + _REGISTRATION_GRACE)
         if (announcer := self._announcement.announcer) is not None:
             self._members = self._members or MemberQueries(self._table, announcer, self._sighted)
-            source.hubs.on_disconnect = self._start_member_queries
-            self._start_member_queries()
+            self.start_member_queries()
+
+    def is_missing(self, uuid: UUID) -> bool:
+        """Return whether a node is no peer, so that its tuple should be reported again."""
+        return uuid not in self._peers
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        """Handle a member query or a hint."""
+        if self._members is not None:
+            self._members.handle_notice(notice, now)
 
     @property
     def _publishing(self) -> list[GossipSource]:
@@ -197,8 +215,9 @@ class PeerExchange:
         clients = [source.hubs for source in self._publishing if source.network.connect]
         return bool(clients) and not any(hubs.is_connected for hubs in clients)
 
-    def _start_member_queries(self) -> None:
-        if self._lacks_hub():
+    def start_member_queries(self) -> None:
+        """Start asking peers for the other members, unless a hub is connected."""
+        if self._members is not None and self._lacks_hub():
             self._rounds_left = _QUERY_ROUNDS
             self._query_timer.set(self._queried_at + _QUERY_INTERVAL)
 

@@ -105,7 +105,7 @@ class Sources:
     async def ask(self, stack: AsyncExitStack, address: str) -> None:
         """Start querying a hub or seed, unless that has started. Raises EndpointError if its address is invalid."""
         if address not in self._added_seeds:
-            source = self._exchange_peers().source_for(address)
+            source = self.exchange_peers().source_for(address)
             self._use(await stack.enter_async_context(source))
             self._added_seeds.add(address)
 
@@ -113,9 +113,10 @@ class Sources:
         """Register a source, and publish the node's peers through it if it supports that."""
         self._running.append(source)
         if hasattr(source, "unshare"):
-            self._exchange_peers().use(source)
+            self.exchange_peers().use(source)
 
-    def _exchange_peers(self) -> PeerExchange:
+    def exchange_peers(self) -> PeerExchange:
+        """Return the part that exchanges peers through gossip, creating it on first use."""
         if self.exchange is None:
             from .gossip import PeerExchange
 
@@ -126,7 +127,7 @@ class Sources:
         """Publish a peer if a backend supports that, and use it as a hub if it is one and none is configured."""
         is_wanted_hub = HEADER_HUB in peer.headers and self._context.wants_hubs
         if self.exchange is not None or is_wanted_hub:
-            self._exchange_peers().entered(peer)
+            self.exchange_peers().entered(peer)
 
     def relayed_by(self, hub: UUID) -> None:
         """Handle a peer that relays a connection of this node."""
@@ -293,10 +294,14 @@ def _beacons(
     """
     codec = context.sealing.beacons() if context.sealing is not None else None
     is_unicast = "beacon" not in discover.media
-    service = BeaconService(
-        own, sink, codec=codec, interfaces=context.interfaces, port=context.port, is_unicast=is_unicast
+    return BeaconService(
+        own,
+        sink,
+        codec=codec,
+        interfaces=context.interfaces,
+        port=context.port,
+        is_unicast=is_unicast,
+        is_only_backend=not discover.uses_servers,
+        replayed=context.replayed,
+        overheard=context.overheard,
     )
-    service.replayed = context.replayed
-    service.overheard = context.overheard
-    service.is_only_backend = not discover.uses_servers
-    return service

@@ -7,7 +7,7 @@ from math import inf
 from uuid import UUID
 
 from covey.discovery.announce.census import CensusRequest
-from covey.discovery.announce.wire import Advertisement
+from covey.discovery.announce.wire import Advertisement, Notice
 from covey.discovery.link_kinds import LinkKind
 from covey.discovery.sighting import Place, Sighting
 
@@ -111,6 +111,9 @@ class MembershipHost:
 
     def census_arrived(self) -> None:
         """Handle a member's list of the nodes that this one should find."""
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        """Handle a known node's notice of one of the `OPAQUE_KINDS`. Raises ProtocolError if it is malformed."""
 
     def details_changed(self, uuid: UUID) -> None:
         """Handle a peer's new details, which cause no event."""

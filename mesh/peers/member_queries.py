@@ -47,8 +47,13 @@ class MemberQueries:
         self._query_numbers = count(table.own.int)
         self._send_limit = TokenBucket(*_HINT_LIMIT)
         self._receive_limit = TokenBucket(*_HINT_LIMIT)
-        announcer.handlers[KIND_MEMBER_QUERY] = self._handle_query
-        announcer.handlers[KIND_MEMBER_HINT] = self._handle_hint
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        """Handle a query or a hint. Raises ProtocolError if it is malformed."""
+        if notice.kind == KIND_MEMBER_QUERY:
+            self._handle_query(notice, now)
+        else:
+            self._handle_hint(notice, now)
 
     def ask(self, now: float) -> None:
         """Ask the next peer for the members that this node lacks."""

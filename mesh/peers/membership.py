@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.census import CensusRequest
 from covey.discovery.announce.listener import AnnouncementListener
-from covey.discovery.announce.wire import Advertisement, PathFlag, Suspicion
+from covey.discovery.announce.wire import Advertisement, Notice, PathFlag, Suspicion
 from covey.discovery.sighting import Place, Sighting
 from covey.rate_limits import TokenBucket
 from covey.timeouts import SLOW_RTT
@@ -92,6 +92,10 @@ class Membership(AnnouncementListener):
     def census_arrived(self) -> None:
         """Implement `AnnouncementListener.census_arrived`."""
         self._host.census_arrived()
+
+    def handle_notice(self, notice: Notice, now: float) -> None:
+        """Implement `AnnouncementListener.handle_notice`."""
+        self._host.handle_notice(notice, now)
 
     def replayed(self, place: Place) -> None:
         """Implement `AnnouncementListener.replayed`."""

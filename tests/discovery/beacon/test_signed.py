@@ -80,11 +80,11 @@ def test_an_unverifiable_beacon_triggers_a_connection_but_not_a_goodbye() -> Non
 
 
 def test_a_replayed_goodbye_is_stale() -> None:
-    core = BeaconCore(announcement(ALICE), listener_codec(), BeaconSettings(burst=()))
+    stale = []
+    core = BeaconCore(announcement(ALICE), listener_codec(), BeaconSettings(burst=()), on_replay=stale.append)
     core.start([ETH0], 0.0)
     bob = SignedBeacons(sealer(BOB), 100)
-    goodbye, stale = bob.encode(announcement(BOB), departing=True), []
-    core.on_replay = stale.append
+    goodbye = bob.encode(announcement(BOB), departing=True)
     for _ in range(20):
         heard = core.receive_datagram(
             bob.encode(announcement(BOB), departing=False), Place("10.0.0.2", 0, "eth0", 0), 0.5

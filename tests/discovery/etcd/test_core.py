@@ -90,9 +90,8 @@ def test_a_sealed_record_round_trips_and_is_bound_to_its_place_and_mesh() -> Non
 def test_a_restored_old_sealed_record_is_a_replay() -> None:
     codec, uuid = sealed(), uuid4()
     other = Announcement(uuid, 1, bytes(32))
-    etcd = EtcdCore(OWN, codec)
     told: list[bool] = []
-    etcd.stale = lambda: told.append(True)
+    etcd = EtcdCore(OWN, codec, stale=lambda: told.append(True))
     key = codec.key_of(other)
     old, new = codec.encode(other, "10.0.0.1"), codec.encode(other, "")
     assert len(etcd.apply(RecordChange(key, old), 0.0)) == len(etcd.apply(RecordChange(key, new), 0.0)) == 1

@@ -9,9 +9,14 @@ from covey.discovery.gossip.wire import OpenTuples
 def test_a_node_is_watched_while_it_is_missing_and_its_tuple_is_refreshed() -> None:
     node, peers, sightings = uuid4(), set(), []
     reporter = SightingReporter(
-        uuid4(), OpenTuples(), sightings.append, via="seed", limit=10, watch_time=60.0
+        uuid4(),
+        OpenTuples(),
+        sightings.append,
+        via="seed",
+        limit=10,
+        watch_time=60.0,
+        is_missing=lambda uuid: uuid not in peers,
     )
-    reporter.is_missing = lambda uuid: uuid not in peers
     reporter.handle_tuple(node.hex, "tcp://10.0.0.1:4000", 0.0)
     assert reporter.watched_keys(1.0) == [node.hex]
 
@@ -29,9 +34,14 @@ def test_a_node_is_watched_while_it_is_missing_and_its_tuple_is_refreshed() -> N
 def test_a_node_that_said_goodbye_is_reported_again_only_after_a_refresh() -> None:
     node, sightings = uuid4(), []
     reporter = SightingReporter(
-        uuid4(), OpenTuples(), sightings.append, via="seed", limit=10, watch_time=60.0
+        uuid4(),
+        OpenTuples(),
+        sightings.append,
+        via="seed",
+        limit=10,
+        watch_time=60.0,
+        is_missing=lambda _: True,
     )
-    reporter.is_missing = lambda _: True
     reporter.handle_tuple(node.hex, "tcp://10.0.0.1:4000", 0.0)
     reporter.handle_goodbye(node)
     reporter.report_missing({node.hex}, 1.0)

@@ -296,8 +296,9 @@ async def test_a_new_address_is_accepted_after_sharing_but_a_replay_is_not() -> 
 @pytest.mark.parametrize("is_missing", [True, False])
 async def test_a_missing_node_is_reported_again_when_its_tuple_is_renewed(is_missing: bool) -> None:
     seen: list[Sighting] = []
-    receiver = GossipSource(Announcement(uuid4(), 1), seen.append, GossipNetwork())
-    receiver.reporter.is_missing = lambda _: is_missing
+    receiver = GossipSource(
+        Announcement(uuid4(), 1), seen.append, GossipNetwork(), is_missing=lambda _: is_missing
+    )
     frame = encode(Publish(uuid4().hex, "tcp://10.0.0.1:4000", 60_000))
     for now in (0.0, 20.0):
         receiver._core.remote_message(1, frame, now)

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import covey
-from covey.discovery.announce.wire import KIND_PROVIDER_QUERY
+from covey.mesh.completeness.provider_queries import ProviderQueries
 from covey.tools.commands import call
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.simulation import simulated
@@ -92,10 +92,9 @@ async def test_with_pinned_keys_members_reveal_only_that_it_is_silent(world, tmp
 
 
 @simulated
-async def test_it_has_no_name_if_the_members_cannot_be_asked(world):
+async def test_it_has_no_name_if_the_members_cannot_be_asked(world, monkeypatch):
     mesh = await fleet(world)
-    for member in mesh.members:
-        del member.node._running.connections.announcer.handlers[KIND_PROVIDER_QUERY]
+    monkeypatch.setattr(ProviderQueries, "_handle_query", lambda *_: None)
     assert await outcomes(await mesh.add()) == {**ANSWERED, "": covey.NoRoute}
 
 
