@@ -530,6 +530,8 @@ class Finder:
         self._query_udp(record.uuid, 0, now)
         if was_indirect:
             self._host.reroute(record)
+            if path.reversed_targets:
+                self.retries.better_path.plan(record.uuid, now)
             # The network may have recovered for the other peers too.
             self._reset_limits()
             self.retries.check_port.retry_all(now)

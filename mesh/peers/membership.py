@@ -475,7 +475,7 @@ class Membership(AnnouncementListener):
     def preferred(self, uuid: UUID, advertisement: Advertisement, place: Place) -> None:
         """Move a peer's connections to a better address, whose port is open."""
         if (record := self._relocate(uuid, advertisement, place)) is not None:
-            record.path.change(Cause.PORT_OPEN)
+            record.path.switched()
             self._host.switch(record, place.endpoint(advertisement.port))
 
     def _relocate(self, uuid: UUID, advertisement: Advertisement, place: Place) -> PeerRecord | None:

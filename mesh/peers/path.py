@@ -94,6 +94,8 @@ class Path:
     """Whether its port is unreachable."""
     relays: Mapping[int, Relay] = MappingProxyType({})
     """The hub of each relayed connection, by target."""
+    reversed_targets: frozenset[int] = frozenset()
+    """The connections that it has dialed back. They may take any of its links, and stay there when its port opens."""
     failure: OSError | None = None
     """Why the last attempt to connect failed."""
     text = "none/unknown"
@@ -170,12 +172,21 @@ class Path:
         if relay is not None:
             relays[target] = relay
         self.relays = relays
+        is_dialed_back = relay is None and not is_direct
+        self.reversed_targets -= {target}
+        if is_dialed_back:
+            self.reversed_targets |= {target}
 
         if is_direct:
             self.change(Cause.PORT_OPEN)
         elif target == MAILBOX:
             self.change(Cause.DIALED_BACK if relay is None else Cause.RELAYED)
         self._describe()
+
+    def switched(self) -> None:
+        """Record that all its connections are being replaced by ones to an open port."""
+        self.reversed_targets = frozenset()
+        self.change(Cause.PORT_OPEN)
 
     def set_failure(self, failure: OSError | None) -> None:
         """Record the result of an attempt to connect. It changes no state, because the node may just be dead."""
@@ -199,6 +210,7 @@ class Path:
     def close(self) -> None:
         """Handle the removal of its record."""
         self.relays = {}
+        self.reversed_targets = frozenset()
         self.attempt(Attempt.END)
         self.heard_by(Datagrams.NONE)
         self.change(Cause.LOST)

@@ -14,6 +14,7 @@ the failure detector.
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from functools import partial
 from math import inf
 from typing import NamedTuple
@@ -38,6 +39,8 @@ _HOLD_TIMES = (8.0, 11.0, 11.0, 30.0, 60.0, 120.0)
 The first three let it move within 15 s."""
 _LASTING = 30.0
 """Seconds after which a move has not failed soon."""
+_FORGET_AFTER = 120.0
+"""Seconds without an answer after which failed moves no longer count. A link that is away so long does not flap."""
 _FIRST_CHOICE = 3.0
 """Seconds after meeting a peer in which traffic moves at once. Chance has chosen the first path."""
 _PROBE_INTERVAL = 0.5
@@ -99,6 +102,27 @@ class _Candidate:
         return self.probed_at + (_SLOW_POLL_INTERVAL if is_given_up else _POLL_INTERVAL)
 
 
+class _History:
+    """How the last moves to paths of one cost have fared."""
+
+    def __init__(self) -> None:
+        self.failed_moves = 0
+        self.worked_at = -inf
+
+    @property
+    def hold_time(self) -> float:
+        return _HOLD_TIMES[min(self.failed_moves, len(_HOLD_TIMES) - 1)]
+
+    def note_answer(self, now: float) -> None:
+        if now > self.worked_at + _FORGET_AFTER:
+            self.failed_moves = 0
+        self.worked_at = now
+
+    def note_failure(self, moved_at: float, now: float) -> None:
+        self.failed_moves = self.failed_moves + 1 if now < moved_at + _LASTING else 0
+        self.worked_at = now
+
+
 class _Choice:
     """The addresses of one peer, and how its last moves have fared."""
 
@@ -110,11 +134,8 @@ class _Choice:
         """The cost of the path in use."""
         self.reviewed_at = -inf
         self.moved_at = -inf
-        self.failed_moves = 0
-
-    @property
-    def hold_time(self) -> float:
-        return _HOLD_TIMES[min(self.failed_moves, len(_HOLD_TIMES) - 1)]
+        self.histories: defaultdict[_Cost, _History] = defaultdict(_History)
+        """Wi-Fi that flaps says nothing about a cable, so each cost has its own."""
 
     def add(self, place: Place, now: float) -> _Candidate:
         """Return the candidate for an address, creating it if necessary."""
@@ -126,7 +147,7 @@ class _Choice:
     def set_cost(self, cost: _Cost, now: float) -> None:
         has_move_failed = cost > self.cost and self.moved_at > -inf
         if has_move_failed:
-            self.failed_moves = self.failed_moves + 1 if now < self.moved_at + _LASTING else 0
+            self.histories[self.cost].note_failure(self.moved_at, now)
             self.moved_at = -inf
         self.cost = cost
 
@@ -157,6 +178,8 @@ class PathSelector:
             if record.is_off_link:
                 # No broadcast tells of a better route to it. All such peers share a wake-up.
                 due = (now // _ROUTE_INTERVAL + 1) * _ROUTE_INTERVAL
+        elif record.path.reversed_targets and not record.path.is_indirect:
+            due = now + _POLL_INTERVAL  # Its port is open, and its datagrams are about to leave the hub.
         for address, candidate in choice.candidates.items():
             is_better = self._cost(record, address) < choice.cost
             if is_better or candidate.is_wanted(now):
@@ -215,9 +238,12 @@ class PathSelector:
         if not candidate.is_port_open and now >= candidate.port_checked_at + _POLL_INTERVAL:
             self._check_port(record, candidate, now)
 
-        held_at = candidate.working_since + choice.hold_time
+        cost = self._cost(record, address)
+        history = choice.histories[cost]
+        history.note_answer(now)
+        held_at = candidate.working_since + history.hold_time
         is_due = now >= held_at or now < record.met_at + _FIRST_CHOICE
-        if not is_due or self._cost(record, address) >= choice.cost:
+        if not is_due or cost >= choice.cost:
             return
         if candidate.is_port_open and PathFlag.AGREED in flags:
             self._announcer.send_path_probe(uuid, place, PathFlag.MOVING, now)
@@ -250,7 +276,7 @@ class PathSelector:
 
     def _cost_in_use(self, record: PeerRecord, choice: _Choice) -> _Cost:
         """Return the cost of the worse of two paths: that of the datagrams and topics, and that to the mailbox."""
-        if not record.path.is_direct:
+        if not record.path.is_direct or record.path.reversed_targets:
             return _INDIRECT
         endpoints = [record.endpoint]
         if record.place is not None and record.place.endpoint not in (None, record.endpoint):

@@ -266,3 +266,74 @@ async def test_a_busy_topic_and_a_large_answer_lose_nothing(world, wait):
         assert await reading == list(range(200))
     assert peer_of(reader, writer).endpoint.startswith(f"tcp://{cable.subnet}")
     assert not mesh.exits + mesh.suspicions
+
+
+async def next_to_a_tunnel(world, *, wifi):
+    """Return two members that have met through a tunnel, and a link that has just joined them."""
+    mesh = Mesh(world, "routed")
+    await mesh.start_seed(mesh.seed_hosts[0])
+    for name in ("one", "other"):
+        host = world.host(name)
+        host.add_interface(mesh.new_link(), name="wg0")
+        await mesh.add(host)
+    traffic = await Traffic(world, mesh).start()
+    link = world.link()
+    for member in traffic.members:
+        member.host.add_interface(link, wifi=wifi)
+    return traffic, link
+
+
+@pytest.mark.parametrize("wifi", [False, True])
+@simulated
+async def test_traffic_that_was_dialed_back_through_a_tunnel_returns(world, wifi):
+    traffic, link = await next_to_a_tunnel(world, wifi=wifi)
+    await asyncio.sleep(45)
+    with cut(world, link):
+        await asyncio.sleep(8)
+        assert not await traffic.addresses() & set(link.interfaces)
+    await asyncio.sleep(14)
+    assert await traffic.addresses() == set(link.interfaces)
+    traffic.check(is_quiet=False)
+
+
+async def flap_until_avoided(world, link):
+    for _ in range(4):
+        await asyncio.sleep(20)
+        with cut(world, link):
+            await asyncio.sleep(5)
+
+
+@simulated
+async def test_a_cable_that_flapped_long_ago_is_taken_like_a_new_one(world):
+    traffic, _ = await on_wifi(world)
+    cable = lay_cable(world, traffic.members)
+    await flap_until_avoided(world, cable)
+    with cut(world, cable):
+        await asyncio.sleep(130)
+    await asyncio.sleep(14)
+    assert await traffic.addresses() == set(cable.interfaces)
+    traffic.check(is_quiet=False)
+
+
+@simulated
+async def test_wifi_that_flapped_does_not_delay_a_new_cable(world):
+    traffic, wifi = await next_to_a_tunnel(world, wifi=True)
+    await flap_until_avoided(world, wifi)
+    cable = lay_cable(world, traffic.members)
+    await asyncio.sleep(14)
+    assert await traffic.addresses() == set(cable.interfaces)
+    traffic.check(is_quiet=False)
+
+
+@simulated
+async def test_idle_members_also_move_to_a_new_cable(world):
+    mesh, wifi = Mesh(world, "link"), world.link(latency=0.003)
+    for number in range(12):
+        await mesh.add(world.host(f"host{number}", wifi, wifi=True))
+    await asyncio.sleep(20)
+    cable = lay_cable(world, mesh.members)
+    await asyncio.sleep(14)
+    endpoints = [peer.endpoint for member in mesh.members for peer in member.node.peers()]
+    assert len(endpoints) == 12 * 11
+    assert all(endpoint.startswith(f"tcp://{cable.subnet}") for endpoint in endpoints)
+    assert not mesh.exits + mesh.suspicions
