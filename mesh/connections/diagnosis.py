@@ -213,6 +213,12 @@ def why_unreached(endpoint: str, failure: OSError | None, *, has_hub: bool) -> s
         return f"cannot be contacted, because {shortage}"
     if failure.errno == errno.ECONNREFUSED:
         return REFUSED
+    if endpoint.startswith("tcp://169.254."):
+        # A system routes that network through only one of its interfaces. Either end may be the one with several.
+        return (
+            "does not answer at its automatic address; if either machine has several links with such addresses, "
+            "enable IPv6 on them or give each its own network; otherwise, check the firewalls"
+        )
     if failure.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL):
         if endpoint.startswith("tcp://["):
             return f"has only an IPv6 address, which this machine cannot reach{seed}"

@@ -103,6 +103,11 @@ def test_a_lack_of_descriptors_is_not_blamed_on_a_firewall():
     assert "firewall" not in reason
 
 
+@pytest.mark.parametrize("failure", [TimeoutError(), OSError(errno.EHOSTUNREACH, "no")])
+def test_several_links_with_automatic_addresses_are_named_as_a_cause(failure):
+    assert "enable IPv6" in diagnosis.why_unreached("tcp://169.254.2.3:5", failure, has_hub=False)
+
+
 async def test_a_neighbour_table_that_overflows_is_reported_once(monkeypatch, caplog):
     overflows = itertools.count(5)
     monkeypatch.setattr(
