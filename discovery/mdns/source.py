@@ -13,14 +13,13 @@ from typing import Self
 from uuid import UUID
 
 from covey.endpoint import TcpAddress
-from covey.errors import CoveyError
+from covey.errors import CoveyError, InterfaceError
 from covey.rate_limits import TokenBucket
 from covey.system.interface import Interface
 from covey.unexpected import contained, keep_running, stop_task
 
 from ..beacon.codec import Beacon, BeaconCodec
 from ..beacon.replay import ReplayGuard
-from ..interfaces import InterfaceUnavailable
 from ..medium import Announcement, SightingSink
 from ..record import Discard
 from ..sighting import Sighting
@@ -186,7 +185,9 @@ class MdnsSource:
             while True:
                 try:
                     await self._run_until_flooded()
-                except InterfaceUnavailable:  # The node itself reports this if it finds no peers.
+                except InterfaceError:
+                    # The node has checked the names at its start, so an unknown one belongs to an unplugged adapter.
+                    # It reports that itself if it finds no peers.
                     await asyncio.sleep(_INTERFACE_RETRY)
                     continue
                 _logger.warning("mDNS is flooded; covey ignores it for %.0f s", self._flood_pause)

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import socket
 import struct
 from uuid import UUID, uuid4
@@ -10,7 +11,7 @@ from zeroconf import IPVersion
 from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
 from covey.discovery.beacon import SealedBeacons
-from covey.discovery.mdns import MdnsSource, OpenText, SealedText, advertise, browse, service_types
+from covey.discovery.mdns import MdnsSource, OpenText, SealedText, advertise, browse, service_types, zone
 from covey.discovery.mdns.service import ServiceEventKind
 from covey.discovery.mdns.source import SERVICE_TYPE
 from covey.discovery.medium import Announcement
@@ -100,10 +101,26 @@ async def test_mdns_is_suspended_during_a_flood(loopback: str, caplog: pytest.Lo
     assert "mDNS is flooded" in caplog.text
 
 
-async def test_a_host_without_mdns_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    async with source(SightingLog(), "nosuch0", uuid4(), 4001) as useless:
+async def test_a_host_without_mdns_logs_a_warning(loopback, monkeypatch, caplog) -> None:
+    def refuse(_zone):
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    monkeypatch.setattr(zone.Zone, "_open_responder", refuse)
+    async with source(SightingLog(), loopback, uuid4(), 4001) as useless:
         assert not await useless.wait_started()
     assert "mDNS does not work here" in caplog.text
+
+
+@pytest.mark.integration
+async def test_mdns_starts_once_its_adapter_is_plugged_in_again(loopback, monkeypatch) -> None:
+    names = iter(["unplugged0"])
+    current = zone.current_interfaces
+    monkeypatch.setattr(
+        zone, "current_interfaces", lambda _, ipv6: current([next(names, loopback)], ipv6=ipv6)
+    )
+    monkeypatch.setattr("covey.discovery.mdns.source._INTERFACE_RETRY", 0.01)
+    async with source(SightingLog(), loopback, uuid4(), 4001) as waiting:
+        assert await waiting.wait_started()
 
 
 @pytest.mark.integration
