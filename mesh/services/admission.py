@@ -2,6 +2,7 @@
 
 Calls and reservations get a slot in the order in which they began to wait, at whichever node. A granted slot is held
 until its call arrives. If that takes more than a few round trips, the hold lapses, and the call has to try its luck.
+A caller that is late again and again would never get a contested slot, so its call may then wait here for the next.
 
 Holding a slot leaves it idle for a round trip, which is too costly if calls are shorter than that. Such a service lets
 as many calls queue as it can start within a few round trips, and returns those that wait longer after all.
@@ -24,6 +25,8 @@ from .sender import Sender
 
 _MAX_HOLD = 1.0
 """Seconds for which a slot is held at most for a caller that has been slow. Others may be waiting for it."""
+_MAX_MISSES = 2
+"""Lapsed holds in a row after which a late call may wait. The first may be an accident, and prolongs the second."""
 _READER_CHECK_INTERVAL = 1.0
 """Seconds between checks for streams with silent readers. The silence itself lasts a minute by default."""
 
@@ -45,14 +48,18 @@ class _Hold:
         is_exclusive: whether they stay idle until its calls arrive.
         is_awaited: whether the caller has yet to react, even if the hold has lapsed.
         delay: the seconds that the caller took to react to its last grant.
+        misses: how many of its holds in a row had lapsed by then.
+        reservation: the one that was granted last.
     """
 
+    reservation: _Reservation
     slots: int = 0
     is_exclusive: bool = False
     is_awaited: bool = False
     granted_at: float = -inf
     lapses_at: float = -inf
     delay: float = 0.0
+    misses: int = 0
 
 
 class Admission:
@@ -82,7 +89,14 @@ class Admission:
     def involves(self, uuid: UUID) -> bool:
         """Whether a peer has calls that wait for this service."""
         hold = self._holds.get(uuid.int)
-        return (hold is not None and hold.is_awaited) or any(key[0] == uuid.int for key in self._reservations)
+        if hold is not None and hold.is_awaited and self._is_current(hold.reservation):
+            return True
+        return any(key[0] == uuid.int and self._is_current(one) for key, one in self._reservations.items())
+
+    def _is_current(self, reservation: _Reservation) -> bool:
+        """Whether its calls may still be waiting. A suspended caller cannot report that they have timed out."""
+        silence = self._loop.time() - self._sender.heard_at(reservation.uuid)
+        return silence < reservation.message.timeout
 
     # -- messages of callers
 
@@ -112,10 +126,21 @@ class Admission:
         if hold.is_awaited:
             hold.is_awaited = False
             hold.delay = self._loop.time() - hold.granted_at
+            hold.misses = 0 if hold.slots else hold.misses + 1
         if not hold.slots:
             return False
         self._resize(hold, max(0, hold.slots - slots))
         return True
+
+    def grace(self, uuid: UUID) -> float:
+        """Return the seconds for which a call that arrives now may wait, because its caller keeps missing its slots.
+
+        That is as long as it has waited so far. The time thus doubles until it outlasts the calls that are running.
+        """
+        hold = self._holds.get(uuid.int)
+        if hold is None or hold.slots or not hold.is_awaited or hold.misses + 1 < _MAX_MISSES:
+            return 0.0
+        return self._loop.time() - hold.reservation.since
 
     def note_progress(self, uuid: UUID) -> None:
         """Keep a caller's slots while its large request arrives."""
@@ -145,10 +170,10 @@ class Admission:
             return 0
         return min(depth, slots + MAX_PREFETCH if allow_queue else slots, MAX_CAPACITY)
 
-    def watch(self, execution: Execution, uuid: UUID, timeout: float) -> None:
-        """Look at a waiting call again after a few round trips, and before its timeout unless that is 0."""
+    def watch(self, execution: Execution, uuid: UUID, timeout: float, grace: float) -> None:
+        """Look at a waiting call again after a few round trips and its `grace`, and before its timeout if not 0."""
         now = self._loop.time()
-        due = now + min(self._patience(uuid), timeout / 2 or inf)
+        due = now + min(self._patience(uuid) + grace, timeout / 2 or inf)
         self._timer.set(due)
         if self._runner.running and self._runner.may_block:
             execution.handle_delay()  # The timer cannot run while the handler computes.
@@ -178,15 +203,17 @@ class Admission:
             del self._reservations[key]
             message = reservation.message
             slots = min(message.slots, free)
-            self._hold(uuid, slots, is_exclusive=depth == self._runner.slots)
+            self._hold(reservation, slots, is_exclusive=depth == self._runner.slots)
             self._sender.send(uuid, Grant(message.number, message.service, slots))
         self._runner.on_vacancy = None
 
     def _calls_before(self, since: float) -> int:
         return sum(1 for _ in takewhile(lambda call: call.waiting_since <= since, self._runner.waiting))
 
-    def _hold(self, uuid: UUID, slots: int, *, is_exclusive: bool) -> None:
-        hold = self._holds.setdefault(uuid.int, _Hold())
+    def _hold(self, reservation: _Reservation, slots: int, *, is_exclusive: bool) -> None:
+        uuid = reservation.uuid
+        hold = self._holds.setdefault(uuid.int, _Hold(reservation))
+        hold.reservation = reservation
         total = hold.slots + slots
         self._resize(hold, 0)
         hold.is_exclusive = is_exclusive
@@ -241,7 +268,8 @@ class Admission:
     def _end_unread_streams(self) -> None:
         """Free the slots that calls wait for, if they are taken by streams whose readers have long been silent."""
         runner = self._runner
-        wanted = len(runner.waiting) + sum(one.message.slots for one in self._reservations.values())
+        reserved = sum(one.message.slots for one in self._reservations.values() if self._is_current(one))
+        wanted = len(runner.waiting) + reserved
         if not wanted:
             return
         unread = [one for one in runner.running if one.is_streaming and one.has_silent_reader()]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from bisect import insort
+from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable
 from operator import attrgetter
@@ -12,9 +12,11 @@ from covey.errors import CallRefused
 from covey.internals import ResumingFuture
 
 from ..peer import Peer
-from .messages import MAX_WAITING, Answer
+from .messages import MAX_TIMEOUT, MAX_WAITING, Answer
 from .open_call import Candidate, NotStarted, OpenCall
 from .scheduler import REVIEW_INTERVAL, Scheduler, SchedulerHost
+
+_MADE_AT = attrgetter("made_at")
 
 
 class AwaitedCall(OpenCall):
@@ -64,6 +66,7 @@ class CallQueue:
         on_close: Callable[[], object],
     ) -> None:
         self.scheduler = Scheduler(caller, service, self)
+        self.longest_timeout = 0.0
         self._send = send
         self._congested = caller.sender.congested
         self._on_close = on_close
@@ -84,9 +87,13 @@ class CallQueue:
             if self.scheduler.assign_at_once(call, now):
                 self._send(call, now)
                 return
+            self.longest_timeout = 0.0
+        # Whole seconds keep calls with equal timeouts from renewing the reservations for a rounding error.
+        timeout = round(min(call.deadline - now, MAX_TIMEOUT))
+        self.longest_timeout = max(self.longest_timeout, timeout)
         call.is_queued = True
         if self._calls and call.made_at < self._calls[-1].made_at:
-            insort(self._calls, call, key=attrgetter("made_at"))
+            insort(self._calls, call, key=_MADE_AT)
         else:
             self._calls.append(call)
         self.scheduler.wake()
@@ -100,7 +107,9 @@ class CallQueue:
             if self._calls:
                 self.scheduler.wake()
         elif call.is_queued:
-            self._calls.remove(call)
+            # A search from the start would make it quadratic to cancel all calls in random order.
+            first_of_its_age = bisect_left(self._calls, call.made_at, key=_MADE_AT)
+            del self._calls[self._calls.index(call, first_of_its_age)]
             self.scheduler.wake()
 
     def fail_all(self, make_error: Callable[[], Exception]) -> None:
@@ -127,9 +136,16 @@ class CallQueue:
             self.scheduler.close()
             self._on_close()
             return
+        self._drop_ended(now)
         self._are_all_silent = all(candidate.is_silent for candidate in candidates)
         if any(candidate.is_full for candidate in candidates):
             self._refuse_excess(MAX_WAITING * len(candidates), now)
+
+    def _drop_ended(self, now: float) -> None:
+        """Drop the next calls if they have timed out or been cancelled, so that no slot is spent on them."""
+        calls = self._calls
+        while calls and (now >= calls[0].deadline or calls[0].waiter.done()):
+            self._take().resolve(TimeoutError())
 
     def _refuse_excess(self, limit: int, now: float) -> None:
         """Refuse the calls for which the providers' own queues would have no room. A burst gets a moment to clear."""
@@ -149,11 +165,7 @@ class CallQueue:
 
     def send_next(self, candidate: Candidate, now: float) -> None:
         """Implement `Backlog`."""
-        while self._calls:
-            call = self._take()
-            if now >= call.deadline:
-                call.resolve(TimeoutError())
-            if not call.waiter.done():  # Otherwise it has ended, and its task has yet to notice.
-                self.scheduler.assign(call, candidate, now)
-                self._send(call, now)
-                return
+        call = self._take()
+        self.scheduler.assign(call, candidate, now)
+        self._send(call, now)
+        self._drop_ended(now)

@@ -406,6 +406,8 @@ class Caller:
         was_incomplete = self._discard_request(call)
         if not was_incomplete:  # A provider knows of a call only once it has the whole request.
             self.sender.send(call.peer.uuid, Forget(call.number))
+        elif call.is_movable:
+            self.sender.send(call.peer.uuid, Release(0, call.service, 1))
 
     def recall(self, call: OpenCall) -> None:
         """Ask for a call back if it has not started, unless it is still being sent."""

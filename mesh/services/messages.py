@@ -212,6 +212,8 @@ class Reserve(_Bundled, frozen=True, tag=_RESERVE):
     slots: Annotated[int, msgspec.Meta(ge=1, le=MAX_CAPACITY)]
     waited: _Seconds
     """How long the oldest of the calls has waited."""
+    timeout: _Seconds
+    """The longest timeout of the calls. If the caller is silent for that long, none of them waits any more."""
 
 
 class Grant(_Bundled, frozen=True, tag=_GRANT):

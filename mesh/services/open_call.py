@@ -88,6 +88,7 @@ class Candidate:
         asked: the slots that it is being asked for, even if this node is still connecting; 0 for none.
         reservation: the number of the open reservation; 0 for none.
         asked_at: when the open reservation was sent.
+        stated_timeout: the timeout that the open reservation states, in seconds.
         fastest_reply: the seconds of its fastest answer to a reservation.
         expected_until: until when the scheduler counts on the slots that it has asked for.
         is_full: whether it has answered the open reservation with no slots.
@@ -109,6 +110,7 @@ class Candidate:
         self.asked = 0
         self.reservation = 0
         self.asked_at = -inf
+        self.stated_timeout = inf
         self.fastest_reply = inf
         self.expected_until = -inf
         self.is_full = False

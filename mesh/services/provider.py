@@ -422,10 +422,17 @@ class Provider:
             self._refuse(None, uuid, Failure(number, UNKNOWN, "no such service"))
             return
         runner = serving._runner
-        has_slot = request.is_movable and self._admission(serving).claim(uuid)
+        has_slot = False
+        grace = 0.0
+        if request.is_movable:
+            admission = self._admission(serving)
+            grace = admission.grace(uuid)
+            has_slot = admission.claim(uuid)
         must_wait = bool(runner.waiting) or len(runner.running) + runner.held >= runner.slots
         if must_wait or request.is_tracked or self.sender.congested or number in client.calls:
-            refusal = self._refusal(serving, client, request, must_wait=must_wait and not has_slot)
+            refusal = self._refusal(
+                serving, client, request, must_wait=must_wait and not has_slot, grace=grace
+            )
             if refusal is not None:
                 self._refuse(serving, uuid, refusal)
                 runner.fill_slots()
@@ -446,9 +453,9 @@ class Provider:
         if request.is_stream:
             incoming.writer = StreamWriter(number, request.service, partial(self.sender.send, uuid))
         client.calls[number] = incoming
-        runner.submit(incoming, request.timeout, is_first=has_slot)
+        runner.submit(incoming, request.timeout, is_first=has_slot or grace > 0)
         if runner.waiting and incoming in runner.waiting:
-            self._admission(serving).watch(incoming, uuid, request.timeout)
+            self._admission(serving).watch(incoming, uuid, request.timeout, grace)
 
     def _add_client(self, uuid: UUID, *, accepts_pieces: bool) -> _Client:
         client = _Client(uuid)
@@ -466,7 +473,7 @@ class Provider:
         return serving
 
     def _refusal(
-        self, serving: Serving, client: _Client, request: Request, *, must_wait: bool
+        self, serving: Serving, client: _Client, request: Request, *, must_wait: bool, grace: float
     ) -> Failure | None:
         """Return why a permitted call can neither start nor wait; None if it can."""
         number = request.number
@@ -478,7 +485,7 @@ class Provider:
             admission = self._admission(serving)
             if len(admission) >= MAX_WAITING:
                 return Failure(number, BUSY, "too many calls are waiting for it")
-            if not admission.admits(client.uuid):
+            if not (grace or admission.admits(client.uuid)):
                 return Failure(number, NO_SLOT, _NO_SLOT)
         if must_wait:
             waiting_size = sum(other._runner.waiting_size for other in self._services.values())

@@ -74,9 +74,11 @@ class Backlog(Protocol[C]):
 
     Attributes:
         may_overfill: whether they may exceed a provider's capacity if there is no better place for them.
+        longest_timeout: the most seconds that any of them may wait.
     """
 
     may_overfill: bool
+    longest_timeout: float
 
     def __len__(self) -> int: ...
 
@@ -226,6 +228,8 @@ class Scheduler(Generic[C]):
         candidates = list(self.candidates.values())
         for candidate in candidates:
             self._use_grant(candidate, now)
+            if candidate.reservation and candidate.stated_timeout < self._backlog.longest_timeout:
+                self._release(candidate)  # The reservation that replaces it gets the same place.
         self._distribute(now)
         for candidate in candidates:
             # An unanswered reservation stays, or a provider that computes would be sent one for every call.
@@ -365,7 +369,9 @@ class Scheduler(Generic[C]):
         candidate.reservation = self._caller.open_reservation(self)
         self.candidates.move_to_end(uuid.int)
         waited = min(max(0.0, now - self._backlog.waiting_since()), MAX_TIMEOUT)
-        self._sender.send(uuid, Reserve(candidate.reservation, self.service, slots, waited))
+        candidate.stated_timeout = self._backlog.longest_timeout
+        timeout = min(candidate.stated_timeout, MAX_TIMEOUT)
+        self._sender.send(uuid, Reserve(candidate.reservation, self.service, slots, waited, timeout))
 
     def _release(self, candidate: C) -> None:
         """End the reservation at a provider, and return the slots that it holds."""

@@ -36,6 +36,7 @@ class WorkerPool:
     """
 
     may_overfill = False
+    longest_timeout = inf
 
     def __init__(
         self,

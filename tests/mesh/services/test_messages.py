@@ -74,7 +74,7 @@ def test_messages_round_trip(message: ServiceMessage) -> None:
 @pytest.mark.parametrize(
     ("message", "array"),
     [
-        (Reserve(1, "a", 2, 0.5), [13, 1, "a", 2, 0.5]),
+        (Reserve(1, "a", 2, 0.5, 30), [13, 1, "a", 2, 0.5, 30]),
         (Grant(1, "a", 0), [14, 1, "a", 0]),
         (Release(0, "a", 2), [15, 0, "a", 2]),
         (Waiting(1), [16, 1]),
@@ -90,7 +90,7 @@ def test_the_messages_for_scheduling_travel_in_bundles(message, array) -> None:
 )
 def test_a_reservation_out_of_range_is_malformed(slots, waited) -> None:
     with pytest.raises(ProtocolError):
-        decode_bundle(encode(Reserve(1, "a", slots, waited)))
+        decode_bundle(encode(Reserve(1, "a", slots, waited, 30)))
 
 
 @given(st.binary(max_size=64), st.binary(max_size=8))

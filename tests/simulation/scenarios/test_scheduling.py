@@ -325,6 +325,62 @@ async def test_a_slow_caller_gets_slots_for_which_others_compete(world, monkeypa
         assert counts[Request] == len(cluster.starts) - 6, "a request was sent twice"
 
 
+@pytest.mark.parametrize("seconds", [0.31, 4.1])
+@pytest.mark.parametrize("way", WAYS)
+@simulated
+async def test_a_caller_that_misses_every_held_slot_does_not_starve(world, way, seconds):
+    cluster, slow, other = await start(world, 2, 2)
+
+    async def compete():
+        while not calling.done():
+            await cluster.ask(other, "call", seconds)
+
+    async def compute():
+        while not calling.done():
+            slow.block(5)
+            await asyncio.sleep(5.001)
+
+    async def call_later():
+        await asyncio.sleep(1)
+        assert await asyncio.wait_for(cluster.ask(slow, way), 45) in ("worker0", "worker1")
+
+    calling = asyncio.ensure_future(call_later())
+    await asyncio.gather(calling, compute(), *[compete() for _ in range(4)])
+
+
+@pytest.mark.parametrize(("timeouts", "stays"), [([5], False), ([5, 300], True), ([None], True)])
+@simulated
+async def test_a_suspended_caller_exits_once_its_waiting_calls_have_timed_out(world, timeouts, stays):
+    cluster, other, caller = await start(world, 2, 2)
+    # One of the reservations is granted meanwhile, and the other still waits.
+    calls = [cluster.occupy(other, *pair) for pair in zip(cluster.workers, [10, 100], strict=True)]
+    for timeout in timeouts:
+        await asyncio.sleep(0.2)
+        calls.append(cluster.ask(caller, timeout=timeout))
+    await asyncio.sleep(0.2)
+    caller.stop()
+    await asyncio.sleep(80)
+    known = [caller.node.uuid in {peer.uuid for peer in worker.node.peers()} for worker in cluster.workers]
+    assert known == [stays, stays]
+    caller.resume()
+    await asyncio.gather(*calls, return_exceptions=True)
+
+
+@simulated
+async def test_a_request_that_is_cancelled_on_its_way_returns_its_slot(world):
+    cluster, other, caller = await start(world, 2, 2, bandwidth=2_500_000)
+    free, taken = cluster.workers
+    await free.enter(free.node.serve("store", lambda call: None))
+    occupying = cluster.occupy(other, taken, 20)
+    await asyncio.sleep(0.1)
+    # The pieces of this request would prolong the hold.
+    storing = caller.run(caller.node.call("store", bytes(10_000_000)))
+    with pytest.raises(covey.CallTimeout):
+        await cluster.ask(caller, padding=5_000_000, timeout=1)
+    assert await asyncio.wait_for(cluster.ask(other), 0.5) == "worker0"
+    await asyncio.gather(occupying, storing)
+
+
 @pytest.mark.parametrize("who", ["providers", "caller"])
 @simulated
 async def test_neither_side_of_a_reservation_is_taken_for_dead_while_it_computes(world, who):
