@@ -100,12 +100,13 @@ class Shutdown:
             return
         topics = connections.topics
         has_published = topics.counters().published > 0
-        is_reliable = topics.publication.table.has_reliable
+        has_forgotten = topics.has_just_forgotten()  # A keeper that misses it goes on serving the value.
+        is_reliable = topics.publication.table.has_reliable or has_forgotten
         lost_before = topics.publication.lost_receivers
 
         if not self._is_cancelled:
             started_at = self._loop.time()
-            if has_published:
+            if has_published or has_forgotten:
                 topics.publication.hold_recent()
                 await self.wait_for_subscribers(connections, discovery, is_reliable=is_reliable)
             await _wait_for_distant_peers(connections, started_at)

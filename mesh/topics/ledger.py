@@ -394,7 +394,7 @@ class Ledger:
                 self._overwritten.pop(message.topic, None)
             return not is_known
         is_admitted = not is_hidden(held, current)
-        overwrites_current = is_admitted and not self._skips_outdated
+        overwrites_current = is_admitted and not self._skips_outdated and not is_same(held, current)
         if overwrites_current or current is not previous:
             self._schedule_repeat(current)
         return is_admitted

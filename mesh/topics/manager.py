@@ -15,7 +15,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey import timers
+from covey import timeouts, timers
 from covey.errors import OptionError, ProtocolError
 from covey.security.mechanism import Security
 
@@ -112,6 +112,7 @@ class Topics:
         self._settle = settle
         self._interest = bytes((interest_kind(host),))
         self._is_publishing = False
+        self._forgotten_at: float | None = None
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
         new_publication = _publication_of(host)
@@ -217,7 +218,14 @@ class Topics:
     def forget(self, topic: str) -> None:
         """Delete the kept values and the last words of a topic."""
         self.start_publishing()
+        self._forgotten_at = time.monotonic()
         self.publication.forget(topic)
+
+    def has_just_forgotten(self) -> bool:
+        """Return whether `forget` was called so recently that keepers may not have connected since."""
+        if self._forgotten_at is None:
+            return False
+        return time.monotonic() < self._forgotten_at + timeouts.SUBSCRIBE.seconds
 
     async def set_will(self, topic: str, message: tuple[int, bytes] | None, *, always: bool = False) -> None:
         """Set the last words of a topic, given as encoding and content, or withdraw them."""

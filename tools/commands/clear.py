@@ -40,6 +40,10 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
             write_json({"topic": topic, "confirmed_by": names})
         elif names:
             write_line(f"cleared {printable(topic)} at {', '.join(map(printable, names))}")
+        if "*" in topic:
+            write_notice(
+                "* is no wildcard here, so the values of all other topics stay; clear them one by one"
+            )
         if not names:
             write_notice(why or f"no keeper or MQTT broker has confirmed that {printable(topic)} is cleared")
         return 0 if names else 1

@@ -369,3 +369,78 @@ async def test_the_overview_ends_each_topic_with_its_current_value(world, tmp_pa
     await restored.run(restored.node.keep(TOPIC, b"7"))
     assert await rows() == [(b"7", "kept")]
     assert 3 < top.call(time.time) - top.call(overview, watch)[0].published < 5
+
+
+@simulated
+async def test_the_overview_does_not_end_with_a_deleted_value(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    await house.device(await house.broker(), b"closed")
+    assert await house.command(clear) == 0
+    top = await house.node("top")
+    watch = await top.enter(top.call(top.node.traffic, "house/"))
+    await asyncio.sleep(4)
+    assert [row.last.data for row in top.call(overview, watch)] == [b"closed", b""]
+
+
+@pytest.mark.parametrize("value", ["new", ""])
+@simulated
+async def test_a_client_does_not_get_a_retained_message_that_a_stored_value_has_replaced(
+    world, tmp_path, value
+):
+    house = House(world, tmp_path)
+    await house.keeper()
+    broker = await house.broker()
+    await house.device(broker, b"old")
+    assert await house.command(pub, value, "--retain") == 0
+    assert await house.retained(broker) == ([value.encode()] if value else [])
+
+
+@simulated
+async def test_a_retained_message_has_the_same_date_at_a_distant_broker(world, tmp_path):
+    house = House(world, tmp_path)
+    house.lan = world.link(latency=0.15)
+    house.clients = house.host("devices").process()
+    first = await house.broker("first")
+    await house.device(first, b"closed")
+    second = await house.broker("second")
+    await asyncio.sleep(10)
+    (original,) = await first.run(first.node.get(TOPIC))
+    await first.exit()
+    await asyncio.sleep(10)
+    (adopted,) = await second.run(second.node.get(TOPIC))
+    assert abs(adopted.sent - original.sent) < 0.01
+
+
+@simulated
+async def test_clear_says_that_it_takes_no_pattern(world, tmp_path, capsys):
+    house = House(world, tmp_path)
+    await house.keeper()
+    await run_command(house.host("shell"), clear, "house/**", discover="beacon")
+    assert "no wildcard" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("age", [0, 5])
+@simulated
+async def test_a_program_that_only_forgets_reaches_the_keeper_before_it_exits(world, tmp_path, age):
+    house = House(world, tmp_path)
+    await house.keeper()
+    first = await house.node("panel")
+    await house.publish(first, b"on", keep=True)
+    await first.exit()
+    second = await house.node("panel")
+    await asyncio.sleep(age)
+    await second.run(second.node.forget(TOPIC))
+    await second.exit()
+    assert await house.get() == []
+
+
+@simulated
+async def test_a_restored_copy_of_the_current_value_causes_no_repetition(world, tmp_path):
+    house = House(world, tmp_path)
+    received = await house.follow()
+    broker = await house.broker()
+    await house.device(broker, b"closed")
+    await broker.exit()
+    await house.broker()
+    assert [(message.data, message.kept) for message in received] == [(b"closed", False), (b"closed", True)]

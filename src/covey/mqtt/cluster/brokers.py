@@ -34,6 +34,7 @@ class OtherBroker:
         wills: the wills to retain if it dies, keyed by topic.
         shift: seconds to add to its clock. The estimate errs on the early side, so that a client's connection there
             never seems newer than a later one here.
+        date_shift: the same without that bias, for the dates of retained messages.
         lock: held while its whole state is read, so that changes are applied afterwards.
         snapshot: this broker's state, while the other one reads it page by page.
         needs_catch_up: set when this broker must read its whole state.
@@ -49,6 +50,7 @@ class OtherBroker:
         self.connected: Groups | None = None
         self.wills: dict[str, Retained] = {}
         self.shift = 0.0
+        self.date_shift = 0.0
         self.lock = asyncio.Lock()
         self.snapshot: list[Statement] = []
         self.needs_catch_up = asyncio.Event()
@@ -83,6 +85,12 @@ class OtherBroker:
         if not self._backlog:
             self.has_news.clear()
         return page
+
+    def read_clock(self, its_time: float, asked: float, answered: float) -> None:
+        """Estimate the shifts from a time that it has read between two times of this machine."""
+        self.shift = asked - its_time
+        # Most clocks agree, and a slow answer must not move a value's date behind that of an older one.
+        self.date_shift = min(max(0.0, self.shift), answered - its_time)
 
     def set_will(self, topic: str, will: Retained | None) -> None:
         """Store or remove a will."""

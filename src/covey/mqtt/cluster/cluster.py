@@ -199,8 +199,7 @@ class Cluster:
                     answer = await self._node.call(
                         wire.UPDATE, encode(wire.Update(statements, has_gap)), peer=other.peer
                     )
-                    # The time before the call makes the estimate err on the early side; see `OtherBroker.shift`.
-                    other.shift = asked - wire.decode_time(answer)
+                    other.read_clock(wire.decode_time(answer), asked, time.time())
                 elif statements:
                     await self._node.publish(wire.TOPIC, encode(statements))
             except (CoveyError, msgspec.DecodeError, TypeError) as error:
@@ -272,6 +271,7 @@ class Cluster:
                 except (msgspec.DecodeError, UnicodeDecodeError):
                     continue
                 other.shift = message.shift / 1e9
+                other.date_shift = other.shift
                 await self._apply(other, statements, is_news=True)
 
     async def _catch_up(self, other: OtherBroker) -> None:
@@ -296,7 +296,7 @@ class Cluster:
                 # The state lists only current wills, so one whose withdrawal was missed would stay otherwise.
                 for topic in list(other.wills):
                     other.set_will(topic, None)
-            other.shift = asked - page.now
+            other.read_clock(page.now, asked, time.time())
             await self._apply(other, page.statements, is_news=False)
             if page.next <= position:  # The last page has 0, and a position that does not advance would loop.
                 break
@@ -336,7 +336,7 @@ class Cluster:
         is_just_published = is_news and not statement.is_repeated
         published = time.perf_counter() - age if is_just_published else -math.inf
         is_accepted = self._retention.merge(
-            statement, other.peer.uuid, published, statement.dating(other.shift)
+            statement, other.peer.uuid, published, statement.dating(other.date_shift)
         )
         if is_accepted:
             return

@@ -87,8 +87,9 @@ class Exchange:
             gets_kept_values = False
             if is_new_filter:
                 gets_kept_values = self.feed.add(topic_filter)
-            # A node subscription gets the kept values only once, so later subscribers need a lookup.
-            if wants_retained and not gets_kept_values:
+            # A node subscription gets the kept values only once, so later subscribers need a lookup. So does one whose
+            # retained messages may be outdated, because only a lookup tells when the keepers have answered.
+            if wants_retained and (not gets_kept_values or self.may_be_superseded(subscription)):
                 self.feed.look_up(topic_filter)
         return subscription if wants_retained else None
 
