@@ -57,6 +57,7 @@ QUEUES_ONLY = {
         f"{_DELIVERY}a_keepers_value_narrows_the_gap_of_an_interrupted_first_catch_up",
         f"{_MULTICAST}a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words",
         f"{_MULTICAST}a_departing_publisher_counts_what_a_cut_off_member_lacks[3]",
+        f"{_MULTICAST}a_loss_report_counts_if_tcp_delivers_it_seconds_after_the_goodbye",
     ],
     "with cursors, the picture before the last words takes longer on this slow link; the cause is unknown": [
         "simulation/scenarios/test_last_words.py::test_a_suspended_subscriber_gets_last_words_without_delaying_them",

@@ -33,7 +33,7 @@ from ..log.entry import Reason, Retention
 from ..log.frames import Data, Join, encode
 from ..log.log import Log
 from ..publishing.batching import CountedTopic
-from ..publishing.progress import delivered_by
+from ..publishing.progress import delivered_by, has_unsent
 from ..publishing.session import Session
 from ..wire import LARGE
 from . import tuning
@@ -87,7 +87,8 @@ class Seat:
     @property
     def is_drained(self) -> bool:
         """Whether its connection has nearly delivered what precedes its first frame of the feed."""
-        return delivered_by(self.pipe) + tuning.SMALL_BACKLOG >= self.backlog_end
+        # `backlog_end` is too high if a large message was partly sent, so an idle connection counts too.
+        return delivered_by(self.pipe) + tuning.SMALL_BACKLOG >= self.backlog_end or not has_unsent(self.pipe)
 
     def wake(self, cursor: Cursor) -> None:
         """Do nothing, because the feed's own cursor gets the same entries."""
