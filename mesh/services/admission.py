@@ -138,7 +138,10 @@ class Admission:
         That is as long as it has waited so far. The time thus doubles until it outlasts the calls that are running.
         """
         hold = self._holds.get(uuid.int)
-        if hold is None or hold.slots or not hold.is_awaited or hold.misses + 1 < _MAX_MISSES:
+        if hold is None:
+            return 0.0
+        is_late = hold.is_awaited and not hold.slots
+        if not is_late or hold.misses + 1 < _MAX_MISSES:
             return 0.0
         return self._loop.time() - hold.reservation.since
 
