@@ -51,6 +51,10 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Whisper: Action.WHISPER,
     services.Offers: Action.OFFER,
     services.Request: Action.CALL,
+    services.Reserve: Action.CALL,
+    services.Waiting: None,
+    services.Grant: None,
+    services.Release: None,
     services.Answer: None,
     services.Failure: None,
     services.Forget: None,
@@ -82,6 +86,9 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.EVICTED: Action.PUBLISH,
     Kind.EXPIRED: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
+    Kind.HELD_VALUES: Action.PUBLISH,
+    Kind.CONFIRM: None,  # It asks only about a message of its sender, which has passed the check.
+    Kind.CONFIRMED: None,
     Kind.TOMBSTONE: None,  # Every member may pass it on; the node that signed it must be permitted to publish.
     Kind.NODE: None,
     Kind.CURRENT: None,

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from covey.mesh import Node, Offence, Refused, Whisper
+from covey.mesh.topics.subscribing.traffic import overview
 from covey.security.group.messages import Want, encode
 from covey.security.trust.authority import Authority
 from covey.security.trust.patterns import NOTHING, Patterns
@@ -118,8 +119,8 @@ async def test_its_counters_are_shown_only_for_topics_that_it_may_publish(
     await meet(watching, unruly)
     async with watching.traffic(nodes=True) as traffic, asyncio.timeout(60):
         for topic in ("robot/pose", "x"):
-            await unruly.publish(topic, "lies")
+            await unruly.publish(topic, "lies", keep=True)
         while not traffic.topics():
             await traffic.wait_change()
         await traffic.wait_change()
-        assert {topic.topic for topic in traffic.topics()} == {"x"}
+        assert {topic.topic for topic in overview(traffic)} == {"x"}
