@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import importlib
 import time
 from uuid import UUID
 
 import pytest
 
+import covey.mesh
 import covey.mesh.topics.subscribing.reader as reader_module
 from covey.errors import OptionError, StateError
 from covey.mesh.peer import Peer
@@ -157,3 +159,8 @@ async def test_the_repr_of_a_message_is_short(enter):
         small, large = inbox_of(heard).take_all()
     assert repr(small) == "TopicMessage(topic='t', value=21.5, sender='a', kept=True)"
     assert len(repr(large)) < 150
+
+
+@pytest.mark.parametrize(("module", "name"), [("keeper", "Keeper"), ("traffic", "TrafficWatch")])
+def test_former_import_paths_still_work(module, name):
+    assert getattr(importlib.import_module(f"covey.mesh.topics.{module}"), name) is getattr(covey.mesh, name)
