@@ -70,6 +70,12 @@ async def test_each_method_of_a_node_refuses_nan(name, argument):
             await use(getattr(node, name))
 
 
+async def test_a_local_call_refuses_nan():
+    async with covey.Node(media=[], settle=0) as node, node.serve("x", print) as serving:
+        with pytest.raises(OptionError, match="caller_timeout"):
+            await serving.run(None, nan)
+
+
 def test_blocking_calls_refuse_nan():
     with covey.blocking.Node(media=[], settle=0) as node, covey.blocking.Pair() as sock:
         subscription = node.subscribe("x").open()

@@ -40,6 +40,28 @@ except zmq.ZMQError as error:
     assert "missing.secret: no such file" in _run(program)
 
 
+def test_the_same_durations_are_refused_as_by_pyzmq() -> None:
+    program = """
+uses = {
+    "poll": lambda sock, value: zmq.zmq_poll([(sock, zmq.POLLOUT)], value),
+    "rcvtimeo": lambda sock, value: sock.set(zmq.RCVTIMEO, value),
+    "sndtimeo": lambda sock, value: sock.set(zmq.SNDTIMEO, value),
+    "close": lambda sock, value: sock.close(value),
+}
+with zmq.Context() as context:
+    for name, use in uses.items():
+        for value in (float("nan"), float("inf"), "1", None, -2, -1, 0, 2**31 - 1, 2**31):
+            with context.socket(zmq.PUB) as sock:
+                try:
+                    use(sock, value)
+                except Exception as error:
+                    print(name, value, type(error).__name__, sock.closed)
+"""
+    expected = _run(program, "import zmq")
+    assert "close nan" in expected
+    assert _run(program) == expected
+
+
 def test_messages_arrive() -> None:
     program = """
 with zmq.Context() as context, context.socket(zmq.PUSH) as push, context.socket(zmq.PULL) as pull:

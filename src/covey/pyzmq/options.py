@@ -14,6 +14,7 @@ from covey.errors import OptionError
 from covey.options import Option, OptionHolder
 
 from .core import Core
+from .integers import as_c_int
 
 _IGNORED_OPTIONS: Final[dict[int, Any]] = {
     SocketOption.AFFINITY: 0,
@@ -51,9 +52,9 @@ def set_option(core: Core, number: int, value: Any) -> None:
     if number in (SocketOption.SUBSCRIBE, SocketOption.UNSUBSCRIBE):
         _subscribe(core, value, wanted=number == SocketOption.SUBSCRIBE)
     elif number == SocketOption.RCVTIMEO:
-        core.receive_timeout = value
+        core.receive_timeout = _checked_timeout(value)
     elif number == SocketOption.SNDTIMEO:
-        core.send_timeout = value
+        core.send_timeout = _checked_timeout(value)
     elif number == SocketOption.IPV4ONLY:
         set_option(core, SocketOption.IPV6, int(not value))
     elif number in core.credentials:
@@ -65,6 +66,12 @@ def set_option(core: Core, number: int, value: Any) -> None:
         core.ignored_options[number] = value
     else:
         _set_declared(core, number, value)
+
+
+def _checked_timeout(milliseconds: int) -> int:
+    if as_c_int(milliseconds) < -1:
+        raise ZMQError(errno.EINVAL)
+    return milliseconds
 
 
 def _check_type(number: int, value: Any) -> None:

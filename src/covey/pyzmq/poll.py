@@ -11,6 +11,7 @@ from zmq.error import ZMQError
 from covey.blocking.poll import Item, poll
 
 from .errors import translated
+from .integers import as_c_int
 from .socket import Socket
 
 
@@ -21,6 +22,7 @@ def zmq_poll(sockets: Sequence[tuple[Any, int]], timeout: int = -1) -> list[tupl
         sockets: sockets, descriptors, and objects with a descriptor, each with events.
         timeout: in milliseconds; negative for no limit.
     """
+    timeout = as_c_int(timeout)
     if len(sockets) == 1 and isinstance(sockets[0][0], Socket):  # This is a fast path for the usual case.
         only, events = sockets[0]
         with translated:

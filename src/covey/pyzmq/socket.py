@@ -12,6 +12,7 @@ from zmq.error import ZMQError
 from .core import Core
 from .errors import translated
 from .frame import Frame
+from .integers import as_c_int
 from .library import IPC_PATH_MAX_LEN
 from .monitor import Monitor
 from .options import get_option, set_option
@@ -73,6 +74,8 @@ class Socket:
 
     def close(self, linger: int | None = None) -> None:
         """Close the socket; queued messages are still sent for up to `linger` milliseconds."""
+        if linger is not None:
+            linger = as_c_int(linger)
         if not self._closed:
             self._closed = True
             Monitor.stop(self.core)
