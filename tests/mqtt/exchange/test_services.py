@@ -52,6 +52,42 @@ async def test_calls_that_no_client_has_seen_go_to_another_provider(
     assert results.count(b"spare") == 4
 
 
+@pytest.mark.parametrize("caller", ["a client", "a node"])
+async def test_calls_pass_over_a_client_that_is_busy(serve, connect, program, caller):
+    port, _ = await serve()
+    busy, idle, client = [await connect(port, name) for name in ("busy", "idle", "client")]
+    await busy.subscribe("$serve/valve/+")
+    await client.subscribe("$answer/+")
+    client.publish("$call/valve/long", b"")
+    await busy.message()
+    await idle.subscribe("$serve/valve/+")
+    await program.wait_for_service("valve", timeout=TIMEOUT)
+
+    async def call():
+        if caller == "a node":
+            return await program.call("valve", timeout=TIMEOUT)
+        client.publish("$call/valve/short", b"")
+        return (await client.message())[1]
+
+    for _ in range(20):
+        calling = asyncio.create_task(call())
+        answer(idle, (await idle.message())[0])
+        assert await calling == b"device"
+
+
+async def test_each_of_many_clients_gets_a_call_at_once(serve, connect, program):
+    port, _ = await serve()
+    devices = [await connect(port, f"valve{number}") for number in range(RUNNING + 4)]
+    for device in devices:
+        await device.subscribe("$serve/valve/+")
+    await program.wait_for_service("valve", timeout=TIMEOUT)
+    calls = [asyncio.create_task(program.call("valve", timeout=TIMEOUT)) for _ in devices]
+    topics = [(await device.message())[0] for device in devices]
+    for device, topic in zip(devices, topics, strict=True):
+        answer(device, topic)
+    assert await asyncio.gather(*calls) == [b"device"] * len(devices)
+
+
 async def test_a_stopping_broker_takes_new_calls_only_from_providers_that_are_busy(serve, connect, program):
     port, node = await serve(limits=ClientLimits(drain=TIMEOUT))
     device, other = await connect(port, "valve"), await connect(port, "other")

@@ -283,8 +283,13 @@ class Services:
                     await next_change()
                     continue
                 handler = partial(self._handle_call, service)
-                async with self._node.serve(service, handler, drain=self._drain_time):
-                    while self._providers(service) and not self._is_draining:
+                async with self._node.serve(service, handler, drain=self._drain_time) as serving:
+                    default_limit = serving.limit
+                    while (providers := self._providers(service)) and not self._is_draining:
+                        # With fewer slots than providers, calls would wait although some of those are idle.
+                        limit = max(default_limit, len(providers))
+                        if limit != serving.limit:
+                            serving.limit = limit
                         await next_change()
         except CoveyError as error:
             _log.warning("the service %r of an MQTT client cannot be offered: %s", service[:80], error)
@@ -310,9 +315,15 @@ class Services:
             if subscriber.session.outlet is not None
         ]
 
+    def _least_busy(self, providers: list[Subscription]) -> list[Subscription]:
+        """Return the providers with the fewest open calls, of any service. A client cannot state a limit."""
+        loads = [len(self._asked.get(provider.session, ())) for provider in providers]
+        lowest = min(loads, default=0)
+        return [provider for provider, load in zip(providers, loads, strict=True) if load == lowest]
+
     async def _ask(self, service: str, data: bytes, properties: Mapping[str, str], timeout: float) -> Any:
         """Let one of the providers answer a call. Without a content type, its answer is bytes, like a program's."""
-        providers = self._providers(service)
+        providers = self._least_busy(self._providers(service))
         label = os.urandom(8).hex()
         if not providers:
             raise ServiceError("the MQTT client that offers this service is offline")
