@@ -222,6 +222,14 @@ def is_last_words(message: _Message) -> bool:
     return LAST_WORDS in all_properties(message)
 
 
+def is_empty_will(message: _Message) -> bool:
+    """Return whether a message is an MQTT client's empty retained will, which was published because its broker died.
+
+    Readers get it only to end a value that they have got. It is no deletion, because the broker may still return.
+    """
+    return not message.data and is_last_words(message) and MQTT_RETAIN in all_properties(message)
+
+
 def is_restored(message: _Message) -> bool:
     """Return whether a value was kept without being published."""
     return RESTORED in all_properties(message)

@@ -30,6 +30,7 @@ from .current import (
     has_successor,
     is_deleted,
     is_deletion,
+    is_empty_will,
     is_hidden,
     is_last_words,
     is_newer,
@@ -205,7 +206,9 @@ class Ledger:
         if is_deletion(message):
             is_admitted = self._delete(state, message) or not self.holds_values
         else:
-            is_admitted = not self._is_succeeded(state, message) and self._add(state, message)
+            ends_nothing = self.holds_values and state.current is None and is_empty_will(message)
+            is_added = not self._is_succeeded(state, message) and self._add(state, message)
+            is_admitted = is_added and not ends_nothing
         if is_admitted and not is_last_words(message):
             self._out_of_order[key] = message.published
             state.substitute = message.publisher.uuid, message.published

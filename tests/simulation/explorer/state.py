@@ -74,7 +74,9 @@ class StateScenario:
         self._clients = world.host("clients", lan).process()
         self._has_offsets = self._random.random() < 0.3
         for role in self._roles if self._has_offsets else ():
-            role.host.clock_offset = self._random.choice((0, -3600, 3600)) * (role.kind != "broker")
+            role.host.clock_offset = self._random.choice((0, -3600, 3600))
+        # A separate generator leaves the steps of a seed the same wherever its last words go.
+        self._will_topics = random.Random(f"last words {world.seed}")
         self.size = len(self._roles) + 2
         self._description = ", ".join(f"{count} {kind}s" for kind, count in counts.items())
         self._numbers = itertools.count()
@@ -121,6 +123,12 @@ class StateScenario:
     def _new_value(self, word="value"):
         return f"{word}-{next(self._numbers)}".encode()
 
+    def _will_topic(self, name):
+        """Return the topic for last words: their author's own, or one on which others publish too."""
+        topic = self._will_topics.choice((f"house/{name}", _SHARED[0]))
+        self._timeline.note(f"{name} has last words on {topic}")
+        return topic
+
     def _note_published(self, who, topic, value):
         self._times[value] = self._world.now
         self._timeline.note(f"{who} publishes {value} on {topic}")
@@ -142,7 +150,7 @@ class StateScenario:
                 self._timeline.note(f"{role.host.name} restores {value}")
                 await process.run(node.keep(topic, value, sent=sent))
             role.will = self._new_value("gone")
-            await process.run(node.last_words(f"house/{role.host.name}", role.will, always=True))
+            await process.run(node.last_words(self._will_topic(role.host.name), role.will, always=True))
 
     async def _publish(self):
         if programs := self._running("program"):
@@ -166,12 +174,10 @@ class StateScenario:
         name, run = f"{role.host.name}-device", self._clients.run
         status = f"house/{name}"
         if name not in role.devices:
-            will = self._new_value("gone")
-            role.devices[name] = (
-                await run(Device.connect(role.process, name, will=(status, will, 1, True))),
-                will,
-            )
-        device, will = role.devices[name]
+            will_topic, will = self._will_topic(name), self._new_value("gone")
+            device = await run(Device.connect(role.process, name, will=(will_topic, will, 1, True)))
+            role.devices[name] = device, will_topic, will
+        device, will_topic, will = role.devices[name]
         topic = self._random.choice((*_SHARED, status, status))
         value = b"" if self._random.random() < 0.2 else self._new_value()
         self._note_published(name, topic, value)
@@ -180,7 +186,7 @@ class StateScenario:
         await run(device.publish(topic, value, retain=True))
         if self._random.random() < 0.2:
             await asyncio.sleep(0.3)
-            self._note_published(name, status, will)
+            self._note_published(name, will_topic, will)
             await run(role.devices.pop(name)[0].abort())
 
     async def _run_command(self):
@@ -206,7 +212,7 @@ class StateScenario:
             return
         how = self._random.choice(("exits", "is killed", "loses power"))
         self._timeline.note(f"FAULT {role.host.name} {how}")
-        for will in [role.will, *(will for _, will in role.devices.values())]:
+        for will in [role.will, *(will for _, _, will in role.devices.values())]:
             self._times[will] = self._world.now
         process, role.process = role.process, None
         if how == "exits":
@@ -215,7 +221,7 @@ class StateScenario:
             process.kill()
         else:
             role.host.crash()
-        for device, _ in role.devices.values():
+        for device, _, _ in role.devices.values():
             await self._clients.run(device.abort())
         role.devices = {}
 

@@ -4,6 +4,7 @@ import asyncio
 import json
 import shutil
 import time
+from contextlib import nullcontext
 
 import pytest
 
@@ -444,3 +445,77 @@ async def test_a_restored_copy_of_the_current_value_causes_no_repetition(world, 
     await broker.exit()
     await house.broker()
     assert [(message.data, message.kept) for message in received] == [(b"closed", False), (b"closed", True)]
+
+
+@pytest.mark.parametrize("afterwards", ["nothing", "a restart", "another broker"])
+@simulated
+async def test_an_empty_retained_will_leaves_no_value_when_its_broker_dies(world, tmp_path, afterwards):
+    house = House(world, tmp_path)
+    await house.keeper()
+    broker = await house.broker()
+    received = await house.follow()
+    await house.device(broker, b"online", will=(TOPIC, b"", 1, True))
+    broker.kill()
+    await asyncio.sleep(10)
+    if afterwards != "nothing":
+        broker = await (house.broker_after_crash() if afterwards == "a restart" else house.broker("other"))
+        assert await house.retained(broker) == []
+    assert await house.get() == data(await house.follow()) == []
+    assert data(received) == [b"online", b""]
+
+
+@simulated
+async def test_an_empty_retained_will_that_proves_false_deletes_nothing(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    brokers = await house.broker(), await house.broker("second")
+    received = await house.follow()
+    await house.device(brokers[0], b"online", will=(TOPIC, b"", 1, True))
+    others = [host for host in world.hosts.values() if host not in (brokers[0].host, house.clients.host)]
+    with world.cut(brokers[0].host, others):
+        await asyncio.sleep(15)
+    await asyncio.sleep(20)
+    assert [await house.retained(broker) for broker in brokers] == [[b"online"]] * 2
+    assert await house.get() == [b"online"]
+    assert data(received)[-2:] == [b"", b"online"]
+
+
+@pytest.mark.parametrize("value", [b"new", b""])
+@pytest.mark.parametrize("apart", ["cut off", "stopped", "stopped while its clock is corrected"])
+@simulated
+async def test_a_broker_whose_clock_is_ahead_does_not_bring_back_an_older_message(
+    world, tmp_path, apart, value
+):
+    house = House(world, tmp_path)
+    house.host("ahead").clock_offset = 3600
+    ahead = await house.broker("ahead")
+    await house.device(ahead, b"old")
+    if apart == "cut off":
+        cut = world.cut(ahead.host, [house.host("second"), house.host("third")])
+    else:
+        cut = nullcontext()
+        await ahead.exit()
+    with cut:
+        brokers = [await house.broker("second"), await house.broker("third")]
+        await house.device(brokers[0], value)
+    if apart == "stopped while its clock is corrected":
+        ahead.host.clock_offset = 0
+    brokers.append(ahead if apart == "cut off" else await house.broker("ahead"))
+    await asyncio.sleep(30)
+    expected = [value] if value else []
+    assert [await house.retained(broker) for broker in brokers] == [expected] * 3
+    assert await house.get() == expected
+
+
+@simulated
+async def test_a_change_at_a_broker_whose_clock_was_behind_replaces_what_it_knew(world, tmp_path):
+    house = House(world, tmp_path)
+    house.host("behind").clock_offset = -3600
+    behind, second = await house.broker("behind"), await house.broker("second")
+    await house.device(second, b"old")
+    await second.exit()
+    await house.device(behind, b"new")
+    behind.host.clock_offset = 0
+    second = await house.broker("second")
+    await asyncio.sleep(30)
+    assert await house.retained(behind) == await house.retained(second) == await house.get() == [b"new"]

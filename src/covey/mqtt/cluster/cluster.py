@@ -332,12 +332,13 @@ class Cluster:
         if newer is not None:
             self._exchange.publish(newer)
             return
+        dating = statement.dating(other.date_shift)
+        if self._retention.outrank_older(statement, dating):
+            return
         age = time.time() - statement.at - other.shift
         is_just_published = is_news and not statement.is_repeated
         published = time.perf_counter() - age if is_just_published else -math.inf
-        is_accepted = self._retention.merge(
-            statement, other.peer.uuid, published, statement.dating(other.date_shift)
-        )
+        is_accepted = self._retention.merge(statement, other.peer.uuid, published, dating)
         if is_accepted:
             return
         # A broker that adopts a message may have missed a later change, or that this one has adopted it too.

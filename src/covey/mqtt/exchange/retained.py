@@ -32,7 +32,8 @@ TOMBSTONE_LIFETIME = 86400.0
 class Dating(NamedTuple):
     """What ranks a retained message among the values of the mesh (`current.py`). Times are by this machine's clock.
 
-    Among brokers, `RetainedMessage.at` decides instead, because they must agree to the last bit without a common clock.
+    Brokers must agree to the last bit without a common clock, so they compare `RetainedMessage.at`, and correct that
+    where it contradicts these dates (`Retention.outrank_older`).
     """
 
     sent: float

@@ -48,6 +48,9 @@ _LAST_WORDS_DELAY = 0.2
 """Seconds within which subscribers get the last words of a broker that was lost."""
 _CORRECTION_DELAY = 1.0
 """Seconds within which another broker's statement about a retained message follows the message."""
+_MAX_DATE_ERROR = 10**9
+"""Nanoseconds by which a broker may misjudge another's clock. If dates that close counted, two brokers could each take
+their own change for the newer one."""
 _ANY_BROKER = Peer(UUID(int=0), "", "")
 _NO_ROOM = "there is no room for the retained messages of another broker"
 
@@ -277,6 +280,33 @@ class Retention:
         # With the will's time on record, the repeated message gets a later one even if this clock is behind.
         self.messages.put(known.batch, change.at, self._uuid, dating=known.dating, is_own=True)
         return known.batch.copy()
+
+    def outrank_older(self, change: Retained, dating: Dating) -> bool:
+        """If a repeated change is older than the known one but has the later `at`, restate the known one after it.
+
+        That happens if their brokers were apart, and one's clock is ahead. Returns whether the change has lost.
+        """
+        topic = change.topic
+        if not change.is_repeated or change.at <= self.messages.known_at(topic):
+            return False
+        known = self.messages.get(topic)
+        if change.presumed_dead is not None or (known is not None and known.presumed_dead is not None):
+            return False  # A presumed will must yield to its broker, whatever its date.
+        sent = self.messages.deleted.get(topic, 0.0) if known is None else known.dating.sent
+        if not sent or not dating.sent:  # A tombstone that binds only brokers has no date.
+            return False
+        is_older = current.rank(int(dating.sent * 1e9)) + _MAX_DATE_ERROR < current.rank(int(sent * 1e9))
+        # Otherwise the sender's clock was behind, and `at` shows that the change was made to replace the known one.
+        seems_newer = (change.dating(shift=0.0).sent - sent) * 1e9 > _MAX_DATE_ERROR
+        if not (is_older and seems_newer):
+            return False
+        at = change.at + 2 * HALF_TICK
+        if known is None:
+            self._clear(topic, at, sent)
+            self._brokers.broadcast(Retained.tombstone(topic, at, sent))
+        else:
+            self._adopt(known._replace(at=at))
+        return True
 
     def merge(self, change: Retained, broker: UUID, published: float, dating: Dating) -> bool:
         """Apply another broker's change to a retained message; return False if something that outranks it is known.
