@@ -493,8 +493,8 @@ class HubConnections:
         nonce = metadata[RELAY] if len(metadata[RELAY]) == NONCE_SIZE else UNKNOWN_NONCE
         # The hub of another open mesh relays connections, but it cannot monitor nodes that are not its peers.
         forwards = metadata.get(FORWARDS) == relays.datagrams.listener.mesh_name
-        hub = relays.add_hub(client.address, nonce, client.try_send if forwards else None)
-        hub.extend_maxrt = partial(extend_maxrt, client.dealer)
+        send = client.try_send if forwards else None
+        hub = relays.add_hub(client.address, nonce, send, partial(extend_maxrt, client.dealer))
         client.relay = hub, client.subtasks.create_task(repeat())
         register()
 

@@ -97,10 +97,15 @@ class RelayClient:
         return sum(relay.share.forwarded for relay in self._own_hubs)
 
     def add_hub(
-        self, address: SocketAddress, nonce: bytes, send: Callable[[bytes], None] | None = None
+        self,
+        address: SocketAddress,
+        nonce: bytes,
+        send: Callable[[bytes], None] | None = None,
+        extend_maxrt: Callable[[float], None] | None = None,
     ) -> Hub:
         """Add and return the entry for a new gossip connection."""
-        hub = Hub(address, nonce, send=send, added_at=asyncio.get_running_loop().time())
+        now = asyncio.get_running_loop().time()
+        hub = Hub(address, nonce, send=send, added_at=now, extend_maxrt=extend_maxrt)
         self.hubs.append(hub)
         return hub
 

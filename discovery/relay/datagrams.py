@@ -31,8 +31,24 @@ _GOODBYE = 128
 """Added to the attempt of a goodbye, which a hub could not tell from other sealed datagrams."""
 
 
+class SwitchListener:
+    """Receives the events of a hub that this node runs."""
+
+    def forwarded_for(self, member: UUID) -> None:
+        """Handle a datagram that the hub has forwarded from or to a member."""
+
+    def released(self, member: UUID) -> None:
+        """Handle a member that reaches all of its peers directly again."""
+
+    def hung_up(self, member: UUID) -> None:
+        """Handle the end of a member's last connection to the hub."""
+
+
 class DatagramListener:
     """The node's side of forwarding. This base class opts out."""
+
+    monitor = SwitchListener()
+    """Receives the events of the hubs that the node runs."""
 
     @property
     def accepts_datagrams(self) -> bool:
@@ -64,19 +80,6 @@ class DatagramListener:
         """Handle a hub that has handled all messages that were sent before `DatagramClient.opt_in`."""
 
 
-class SwitchListener:
-    """Receives the events of a hub that this node runs."""
-
-    def forwarded_for(self, member: UUID) -> None:
-        """Handle a datagram that the hub has forwarded from or to a member."""
-
-    def released(self, member: UUID) -> None:
-        """Handle a member that reaches all of its peers directly again."""
-
-    def hung_up(self, member: UUID) -> None:
-        """Handle the end of a member's last connection to the hub."""
-
-
 class _Connection(Struct, eq=False):
     routing_id: bytes
     member: UUID
@@ -98,7 +101,7 @@ class DatagramSwitch:
         self._own_digest = member_digest(own)
         self._send = send
         self._listener = node.listener
-        self._monitor = node.monitor
+        self._monitor = node.listener.monitor
         self._connections: dict[str, _Connection] = {}
         self._recipients: dict[bytes, list[_Connection]] = {}
         """The connections that have opted in, by the digest of their member; the newest is last."""
@@ -172,14 +175,12 @@ class DatagramClient:
     """The member's side. It tries its hubs in the same order as all other members, so that one hub monitors them.
 
     Attributes:
-        monitor: receives the events of the hubs that this node runs.
         hubs: a function that sends a frame, for each gossip connection to a hub that forwards.
         switches: the hubs that this node runs.
     """
 
     def __init__(self, listener: DatagramListener | None = None) -> None:
         self.listener = listener or DatagramListener()
-        self.monitor = SwitchListener()
         self.hubs: dict[Callable[[bytes], None], UUID] = {}
         self.switches: list[DatagramSwitch] = []
         self._recipients: BoundedTable[bytes, tuple[UUID, UUID | None]] = BoundedTable(_MAX_MEMBERS)

@@ -78,8 +78,7 @@ class Forwarding(DatagramListener):
         self, table: PeerTable, announcer: Announcer, finder: Meetings, host: MembershipHost
     ) -> None:
         self.datagrams = DatagramClient(self)
-        self.monitor = HubMonitor(table, announcer, self.datagrams, host)
-        self.datagrams.monitor = self.monitor
+        self.monitor: HubMonitor = HubMonitor(table, announcer, self.datagrams, host)
         self.wake_at = inf
         self._table = table
         self._detector = table.detector

@@ -19,7 +19,7 @@ class Member(DatagramListener, SwitchListener):
     def __init__(self, number):
         self.uuid, self.events, self.unresponsive, self.frames = UUID(int=number), [], set(), []
         self.client = DatagramClient(self)
-        self.client.monitor = self
+        self.monitor = self
         self.clients = {}
         self.switch = DatagramSwitch(self.uuid, self._send, self.client)
         self.client.switches.append(self.switch)
