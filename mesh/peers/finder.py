@@ -34,6 +34,7 @@ from .host import MembershipHost, PortReport
 from .lost_nodes import URGENT_RETRY, LostNodes
 from .meeting import Attempt
 from .path import Cause, Datagrams, Path
+from .path_selector import PathSelector
 from .record import PeerRecord
 from .table import PeerTable
 
@@ -56,12 +57,15 @@ _PEER_LOOKUPS = (0.2, 8.0) # rate, burst of the lookups that also go to peers th
 class Finder:
     """Makes all attempts to reach other nodes. `forwarding` is None until a hub is used."""
 
-    def __init__(self, table: PeerTable, announcer: Announcer, host: MembershipHost) -> None:
+    def __init__(
+        self, table: PeerTable, announcer: Announcer, selector: PathSelector, host: MembershipHost
+    ) -> None:
         self.forwarding: Forwarding | None = None
         self.retries = announcer.retries
         self.lost = LostNodes(table, announcer, self)
         self._table = table
         self._announcer = announcer
+        self._selector = selector
         self._host = host
         self._clock = host.clock
         self._referrals: Referrals | None = None
@@ -502,6 +506,7 @@ class Finder:
             place = udp_place(f"{record.endpoint.rpartition(':')[0]}:{topics_port}")
             self._check_port(path, place, partial(self._topics_port_checked, record), asks_owner=False)
         else:
+            self._selector.probe_failed_path(record, place, self._clock())
             self._check_port(path, place, partial(self._rechecked, record))
 
     def _topics_port_checked(self, record: PeerRecord, failure: OSError | None) -> None:
@@ -526,6 +531,8 @@ class Finder:
                 self._host.reroute(record)
             return
 
+        if self._selector.is_on_hold(record, now):
+            return
         path.change(Cause.PORT_OPEN)
         self._query_udp(record.uuid, 0, now)
         if was_indirect:

@@ -73,9 +73,9 @@ class Membership(AnnouncementListener):
         self._intervals = intervals
         self.table = PeerTable(mesh, timings, intervals, host, rtt, own=own, retries=retries)
         self.own_groups = OwnGroups()
-        self.finder = Finder(self.table, announcer, host)
-        self.dialing = Dialing(self.table, announcer, host)
         self._selector = PathSelector(self.table, announcer, host)
+        self.finder = Finder(self.table, announcer, self._selector, host)
+        self.dialing = Dialing(self.table, announcer, host)
         self._path_reviews = retries.better_path
         self.forwarding: Forwarding | None = None
         self._timings = timings

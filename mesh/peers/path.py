@@ -92,6 +92,8 @@ class Path:
     connections = Route.UNKNOWN
     is_indirect = False
     """Whether its port is unreachable."""
+    was_open = False
+    """Whether its port has been open since it was met."""
     relays: Mapping[int, Relay] = MappingProxyType({})
     """The hub of each relayed connection, by target."""
     reversed_targets: frozenset[int] = frozenset()
@@ -126,6 +128,11 @@ class Path:
         """Whether neither its datagrams nor its connections need help."""
         return self.hub is None and not self.is_indirect
 
+    @property
+    def has_fallen_back(self) -> bool:
+        """Whether a hub relays its connections because their direct path has failed."""
+        return self.was_open and self.is_indirect and bool(self.relays)
+
     def heard_by(self, datagrams: Datagrams, hub: UUID | None = None) -> None:
         """Record how its datagrams arrive now."""
         if (datagrams, hub) == (self.datagrams, self.hub):
@@ -143,6 +150,7 @@ class Path:
         state = _TRANSITIONS[cause][_COLUMNS[self.connections]]
         if cause is Cause.PORT_OPEN:
             self.failure = None
+            self.was_open = True
         elif cause is Cause.PORT_BLOCKED:
             self.udp_returns = _UDP_RETURNS
         if state is not self.connections:
@@ -209,6 +217,7 @@ class Path:
 
     def close(self) -> None:
         """Handle the removal of its record."""
+        self.was_open = False
         self.relays = {}
         self.reversed_targets = frozenset()
         self.attempt(Attempt.END)

@@ -245,11 +245,31 @@ class PathSelector:
         is_due = now >= held_at or now < record.met_at + _FIRST_CHOICE
         if not is_due or cost >= choice.cost:
             return
+        # A peer that wants this path may only have a longer hold time.
+        may_agree_later = candidate.is_port_open and candidate.is_wanted(now)
         if candidate.is_port_open and PathFlag.AGREED in flags:
             self._announcer.send_path_probe(uuid, place, PathFlag.MOVING, now)
             self._move(record, choice, candidate, now)
-        elif now >= held_at + _PATIENCE and not candidate.is_wanted(now):
+        elif now >= held_at + _PATIENCE and not may_agree_later:
             candidate.rests_until = now + _SLOW_POLL_INTERVAL
+
+    def probe_failed_path(self, record: PeerRecord, place: Place, now: float) -> None:
+        """Probe a direct path that has failed. If it works again, the answer arrives before that of a port check."""
+        choice = self._choices.get(record.uuid)
+        if choice is not None and record.path.has_fallen_back:
+            choice.add(place, now).probed_at = -inf
+            self.review(record.uuid, now)
+
+    def is_on_hold(self, record: PeerRecord, now: float) -> bool:
+        """Whether a direct path that has failed answers probes again, but has not done so for long enough."""
+        choice = self._choices.get(record.uuid)
+        if choice is None or not record.path.has_fallen_back:
+            return False
+        address = _address_in(record.endpoint)
+        candidate = choice.candidates.get(address)
+        if candidate is None or not candidate.is_working(now):
+            return False
+        return now < candidate.working_since + choice.histories[self._cost(record, address)].hold_time
 
     def forget(self, uuid: UUID) -> None:
         """Release what is known of a node that is gone."""
@@ -270,7 +290,8 @@ class PathSelector:
             return (
                 _INDIRECT  # There is no route, or the peer's network uses the same private addresses as ours.
             )
-        if not record.path.is_direct and address == _address_in(record.endpoint):
+        is_untried = not (record.path.is_direct or record.path.has_fallen_back)
+        if is_untried and address == _address_in(record.endpoint):
             return _INDIRECT  # `Finder` checks whether its port opens.
         return _cost_between(local_kind, record, address)
 

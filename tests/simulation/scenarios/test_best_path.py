@@ -337,3 +337,68 @@ async def test_idle_members_also_move_to_a_new_cable(world):
     assert len(endpoints) == 12 * 11
     assert all(endpoint.startswith(f"tcp://{cable.subnet}") for endpoint in endpoints)
     assert not mesh.exits + mesh.suspicions
+
+
+async def next_to_a_relay(world, layout):
+    """Return two members whose direct path has no alternative but the seed, and the addresses at its ends."""
+    mesh = Mesh(world, layout)
+    await mesh.start_seed(mesh.seed_hosts[0])
+    for name in ("one", "other"):
+        await mesh.add(world.host(name, mesh.new_link()))
+    traffic = await Traffic(world, mesh).start()
+    if layout == "routed":
+        return traffic, {member.host.address for member in traffic.members}
+    cable = lay_cable(world, traffic.members)
+    await asyncio.sleep(45)
+    return traffic, set(cable.interfaces)
+
+
+def is_between(ends, packet):
+    return {packet.source[0], packet.destination[0]} <= ends
+
+
+@pytest.mark.parametrize("layout", ["nat", "routed"])
+@simulated
+async def test_a_link_that_flaps_does_not_take_traffic_from_a_relay(world, layout):
+    traffic, ends = await next_to_a_relay(world, layout)
+    one, other = traffic.members
+    for _ in range(4):
+        with world.drop(lambda packet, _: is_between(ends, packet)):
+            await asyncio.sleep(7)
+        await asyncio.sleep(6)
+        assert peer_of(one, other).relay
+        assert peer_of(other, one).relay
+    await asyncio.sleep(8)
+    assert await traffic.addresses() == ends
+    traffic.check(is_quiet=False)
+
+
+@pytest.mark.parametrize("protocol", ["tcp", "udp"])
+@simulated
+async def test_traffic_leaves_a_relay_after_a_firewall_has_blocked_one_protocol(world, protocol):
+    traffic, ends = await next_to_a_relay(world, "routed")
+    with world.drop(
+        lambda packet, _: is_between(ends, packet) and (packet.protocol is TCP) == (protocol == "tcp")
+    ):
+        with world.drop(lambda packet, _: is_between(ends, packet)):
+            await asyncio.sleep(10)
+        await asyncio.sleep(14)
+        if protocol == "udp":
+            assert await traffic.addresses() == ends
+    await asyncio.sleep(14)
+    assert await traffic.addresses() == ends
+    traffic.check(is_quiet=False)
+
+
+@pytest.mark.parametrize("is_one_way", [True, False])
+@simulated
+async def test_a_cable_that_passes_only_datagrams_is_not_probed_all_the_time(world, is_one_way):
+    traffic, _ = await on_wifi(world)
+    cable = lay_cable(world, traffic.members)
+    blocked = list(cable.interfaces)[is_one_way:]
+    with world.drop(lambda packet, _: packet.protocol is TCP and packet.destination[0] in blocked):
+        await asyncio.sleep(35)
+        packets = world.capture()
+        await asyncio.sleep(30)
+    openings = [packet for _, packet in packets if packet.protocol is TCP and packet.header.kind is SYN]
+    assert not [packet for packet in openings if packet.destination[0] in cable.interfaces]
