@@ -30,7 +30,8 @@ else:
 def c_handler(number: int) -> int | None:
     """Return the address of the C function that handles a signal; None if the signal has its default action."""
     if sys.platform == "win32":
-        return _signal(number, _SIG_GET)
+        address: int | None = _signal(number, _SIG_GET)
+        return address
     else:  # noqa: RET505 - for type checkers
         action = _Action()
         _sigaction(number, None, action)
