@@ -498,7 +498,7 @@ async def test_leaving_does_not_wait_for_departed_peers(enter: Factory, count: i
     events = b.events()
     await a.__aexit__(None, None, None)
     await event_of(events, Exited)
-    assert not (b._runtime.connections.is_open and b._runtime.topics.lacks_subscribers())
+    assert not (b._runtime.connections.is_open and b._runtime.topics.publication.lacks_subscribers())
     b._runtime.shutdown._last_peer_at -= 1
     await b.publish("t", "to nobody")
     turns = 0
