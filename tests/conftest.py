@@ -368,7 +368,7 @@ def _blockbuster() -> BlockBuster:
         # The constructor of `Node` reads this machine's membership, and warnings list the others.
         function.can_block_in("environment.py", "resolve_trust")
         function.can_block_in("member_files.py", ("memberships", "stores"))
-        function.can_block_in("messaging/waiting.py", "resume")  # The test's own task continues in it.
+        function.can_block_in("covey/internals.py", "resume")  # The test's own task continues in it.
         function.can_block_in("system/readers.py", "interrupt")  # It waits only for a thread switch.
         function.can_block_in("blocking/coroutines.py", "work")  # The application's own code runs in it.
         function.can_block_in("blocking/program.py", "run_in_executor")  # At exit, no thread can start.
