@@ -96,6 +96,8 @@ class _Topology:
         self._has_card = any(
             device.kind == "" and device.hardware == Hardware.ETHERNET for device in self._devices.values()
         )
+        has_loopback = any(device.has(Flag.LOOPBACK) for device in self._devices.values())
+        self._has_one_link = has_loopback and len(self._devices) == 2
         self._roles: dict[str, Role] = {}
 
     def roles(self) -> dict[str, Role]:
@@ -110,7 +112,7 @@ class _Topology:
     def _decide(self, device: Interface) -> Role:
         if device.has(Flag.LOOPBACK):
             return Role.LOOPBACK
-        if _is_tunnel(device):
+        if _is_tunnel(device, is_only_link=self._has_one_link):
             return Role.TUNNEL
         if device.kind in _DUMMY_KINDS:
             return Role.DUMMY
@@ -154,9 +156,12 @@ class _Topology:
         return self._role(port) in (Role.LAN, Role.TUNNEL)
 
 
-def _is_tunnel(device: Interface) -> bool:
-    if device.kind is not None:
-        return device.kind in _TUNNEL_KINDS or device.hardware in _TUNNEL_HARDWARE
+def _is_tunnel(device: Interface, *, is_only_link: bool) -> bool:
+    has_tunnel_kind = device.kind in _TUNNEL_KINDS
+    # A VPN needs another link to carry it. Without one, a tap or VXLAN device is how a sandbox gets its LAN.
+    may_replace_card = has_tunnel_kind and is_only_link
+    if device.kind is not None and not may_replace_card:
+        return has_tunnel_kind or device.hardware in _TUNNEL_HARDWARE
     # A VPN that carries Ethernet frames looks like a card.
     has_tunnel_name = device.name.startswith(_TUNNEL_NAMES) or _stem(device.name) in _TUNNEL_STEMS
     return has_tunnel_name or device.hardware in _TUNNEL_HARDWARE

@@ -103,6 +103,15 @@ def test_a_link_of_any_name_is_classified_by_its_kind_and_routes(
     assert verdict(row("office", "10.8.0.1", **details)).reason == reason
 
 
+@pytest.mark.parametrize("kind", ["tun", "vxlan"])
+def test_an_ethernet_tunnel_is_the_lan_of_a_machine_without_another_link(kind):
+    link = row("eth0", "10.9.0.1", kind=kind)
+    card = row("eth1", "192.168.1.2", kind="", index=8)
+    assert choose([LOOPBACK, link])[1].is_used
+    assert choose([LOOPBACK, link, card])[1].reason == "is a tunnel"
+    assert choose([LOOPBACK, row("tap0", "10.9.0.1", kind=kind)])[1].reason == "is a tunnel"
+
+
 def test_a_bridge_with_a_real_port_is_used_whatever_its_name() -> None:
     bridge = row("docker0", "10.0.0.1", kind="bridge", ports=("eth0",))
     assert choose([bridge, row("eth0", kind="", part_of="bridge")])[0].is_used
