@@ -228,6 +228,17 @@ class Host:
         link.close()
         self._lan.switch.run(f"ip link del {link.port}")
 
+    def replug(self) -> None:
+        """Remove the main interface and add it again, like a USB adapter: only its index changes.
+
+        It has its MAC address from the start. Neighbours would cache a temporary one, and keep it for half a minute.
+        """
+        mac = self.shell(f"cat /sys/class/net/{self.interface}/address").strip()
+        bridge = self.links[self.interface].bridge
+        self.remove_interface(self.interface)
+        self._lan.plug(self, self.interface, bridge, mac)
+        self.configure(self.interface, self.network_address)
+
     def replace_interface(self, old: str, new: str, address: str) -> None:
         """Replace an interface with another on the same bridge. It is created first, to keep the outage short."""
         self._lan.plug(self, new, self.links[old].bridge)

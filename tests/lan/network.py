@@ -80,7 +80,7 @@ class Lan:
         """Return a context manager that captures every frame on a bridge."""
         return Capture(self.switch.pid, network)
 
-    def plug(self, host: Host, interface: str, network: str) -> None:
+    def plug(self, host: Host, interface: str, network: str, mac: str | None = None) -> None:
         """Connect a new interface of a host to a bridge, which is created if necessary."""
         commands = []
         if network not in self._bridges:
@@ -89,7 +89,7 @@ class Lan:
             commands.append(f"link set {network} promisc on up")
         self._ports += 1
         port = f"p{self._ports}-{interface}"[:13]
-        mac = f"02:00:00:00:{self._ports >> 8:02x}:{self._ports & 255:02x}"
+        mac = mac or f"02:00:00:00:{self._ports >> 8:02x}:{self._ports & 255:02x}"
         commands.append(
             f"link add {port} type veth peer name {interface} address {mac} netns {host.holder.pid}"
         )

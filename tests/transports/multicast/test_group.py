@@ -108,10 +108,7 @@ class Streams:
 
 
 def replug(host):
-    mac = host.shell("cat /sys/class/net/eth0/address").strip()
-    host.remove_interface("eth0")
-    host.add_interface("eth0", str(host.network_address))
-    host.shell(f"ip link set eth0 address {mac}")
+    host.replug()
 
 
 def renumber(host):
