@@ -11,8 +11,6 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Literal, TypeAlias, TypedDict, get_args
 from uuid import UUID
 
-from msgspec import field
-
 from covey.discovery.sighting import new_uuid
 from covey.durations import check_duration
 from covey.errors import MessageTooLarge, OptionError
@@ -65,8 +63,6 @@ _MAX_SEALED_GROUP_BYTES = MAX_STRING - len(SEALED_GROUP_PREFIX)
 SMALL_MESH = 16
 """Up to this many publishers, subscribers connect to all of them, so that no first message waits for a connection."""
 DEFAULT_MESH = "covey"
-USES_CURSORS = os.environ.get("COVEY_TEST_TOPIC_CORE") == "cursors"
-"""The private switch for the delivery core in `topics/log`."""
 TEST_PORT = "COVEY_TEST_PORT"
 """The environment variable with the beacon port that `covey.testing` uses to isolate nodes."""
 
@@ -170,8 +166,6 @@ class NodeConfig(Value):
     """The UDP port of beacons in a network of `covey.testing`; 0 elsewhere."""
     small_mesh: int = SMALL_MESH
     """With up to this many publishers, this node subscribes at all of them without asking. Only tests set it."""
-    has_cursors: bool = field(default_factory=lambda: USES_CURSORS)
-    """Whether topics use the delivery core in `topics/log`. Only tests set it."""
 
     @property
     def has_long_term_keys(self) -> bool:

@@ -312,22 +312,6 @@ class Pipe:
         self.outbox.appendleft(message)
         self._dequeued -= 1
 
-    def write_ahead(self, message: Message, *, behind: int) -> int:
-        """Insert a priority message directly after position `behind`, and return its own position.
-
-        Args:
-            message: a small message; its size is not counted.
-            behind: the position of an earlier message, that is, the value of `sent` once it has left the outbox.
-        """
-        index = max(0, behind - self.sent)
-        position = self.sent + min(index, len(self.outbox)) + 1
-        if index >= len(self.outbox):
-            self.write(message)
-        else:
-            self.outbox.insert(index, message)
-            self._dequeued -= 1
-        return position
-
     def write_many(self, messages: list[Message], *, has_large: bool = False) -> None:
         """Queue messages and flush, unless a flush is scheduled. There must be room for them.
 

@@ -33,7 +33,6 @@ from tests.lan import Lan, LanUnavailable, is_isolated, isolate
 from tests.lan.isolation import is_in_user_namespace
 from tests.network_guard import NO_SUBPROCESSES, NetworkGuard
 from tests.ports import free_port
-from tests.topic_cores import skip_queues_only
 from tests.waiting import blocking_until
 
 __all__: list[str] = []
@@ -54,9 +53,7 @@ _INTEGRATION_FOLDERS = tuple(
 _INTEGRATION_MARKERS = frozenset({"integration", "interop", "lan", "needs", "repetition", "slow"})
 _INTEGRATION_FIXTURES = frozenset({"lan", "mount_read_only", "remote", "root", "small_disk"})
 
-_OWN_VARIABLES = frozenset(
-    {"COVEY_REQUIRE_PEERS", "COVEY_TEST_KERNEL", "COVEY_TEST_NETWORK", "COVEY_TEST_TOPIC_CORE"}
-)
+_OWN_VARIABLES = frozenset({"COVEY_REQUIRE_PEERS", "COVEY_TEST_KERNEL", "COVEY_TEST_NETWORK"})
 _FOREIGN_VARIABLES = frozenset(
     {
         "COLUMNS",
@@ -213,7 +210,6 @@ def _why_not_importable(path: Path) -> str:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
     """Assign tiers before `-m` selects tests."""
-    skip_queues_only(items)
     selected, deselected = [], []
     unit_only = _runs_unit_tier(config)
     for item in items:

@@ -707,10 +707,7 @@ class Announcer:
                 self._off_link[uuid] = None
         known.is_off_link = uuid in self._off_link or place.relay is not None
         known.acked_version = self._tokens.version_of(notice.echo)
-        has_cursors = self.advertisement is not None and self.advertisement.has_cursors
-        known.answers_interests = (
-            advertisement.has_cursors if has_cursors else advertisement.answers_interests
-        )
+        known.answers_interests = advertisement.answers_interests
         if notice.flags & wire.HAS_TOPICS:
             self._large_mesh_until = now + _LARGE_MESH_TIME
         if challenge is not None:

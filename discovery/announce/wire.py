@@ -107,9 +107,8 @@ _MAX_INTERVAL = 3600.0
 _SILENT = 1
 _NO_SUBSCRIPTIONS = 2
 _ON_RING = 4
-_ANSWERS_INTERESTS = 8
-_HAS_CURSORS = 16
-"""The flags of an advertisement; the probe interval follows if `_ON_RING` is set."""
+_ANSWERS_INTERESTS = 16
+"""The flags of an advertisement; the probe interval follows if `_ON_RING` is set. Earlier releases use 8."""
 _CHECKSUM = 4
 
 
@@ -138,7 +137,6 @@ class Advertisement(Value):
     probe_interval: float = 0.0
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
     answers_interests: bool = False
-    has_cursors: bool = False
     """Whether a subscriber may tell it its patterns, and wait for an invitation."""
 
 
@@ -297,8 +295,6 @@ def _encode_flags(advertisement: Advertisement) -> bytes:
         flags |= _NO_SUBSCRIPTIONS
     if advertisement.answers_interests:
         flags |= _ANSWERS_INTERESTS
-    if advertisement.has_cursors:
-        flags |= _HAS_CURSORS
     if not advertisement.probe_interval:
         return bytes((flags,)) if flags else b""
     milliseconds = max(1, round(1000 * min(advertisement.probe_interval, _MAX_INTERVAL)))
@@ -349,7 +345,6 @@ def decode_advertisement(content: bytes) -> Advertisement:
         bool(flags & _NO_SUBSCRIPTIONS),
         min(probe_interval / 1000, _MAX_INTERVAL),
         bool(flags & _ANSWERS_INTERESTS),
-        bool(flags & _HAS_CURSORS),
     )
 
 

@@ -275,7 +275,7 @@ class MissingMembers:
         """Return whether a member with these prefixes may want one of this node's topics."""
         topics = set(self._planned_topics)
         if self._connections.is_open:
-            published = self._connections.topics.publication.table
+            published = self._connections.topics.publication.batcher
             if published.has_evicted:
                 return True  # Not all of their names are known any more.
             topics.update(published.topics)

@@ -99,8 +99,7 @@ class Connections(PeerDriver):
             public_key=config.trust.keys.public_bytes if config.trust is not None else None,
             is_silent=True,
             has_no_subscriptions=True,
-            answers_interests=not config.has_cursors,
-            has_cursors=config.has_cursors,
+            answers_interests=True,
             probe_interval=OwnIntervals().probe,
         )
         self.announcer.update(advertisement)

@@ -101,7 +101,7 @@ class Shutdown:
         topics = connections.topics
         has_published = topics.counters().published > 0
         has_forgotten = topics.has_just_forgotten()  # A keeper that misses it goes on serving the value.
-        is_reliable = topics.publication.table.has_reliable or has_forgotten
+        is_reliable = topics.publication.batcher.has_reliable or has_forgotten
         lost_before = topics.publication.lost_receivers
 
         if not self._is_cancelled:

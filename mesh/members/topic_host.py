@@ -64,7 +64,6 @@ class NodeTopicHost(TopicHost):
         self._service_counters = service_counters
         self._on_tampering = on_tampering
         """Called with the source and a description of forged traffic."""
-        self.has_cursors = connections.config.has_cursors
         self.multicast = connections.config.multicast
         self.is_protected = connections.config.trust is not None
         if connections.config.trust is not None:

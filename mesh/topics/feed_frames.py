@@ -9,7 +9,7 @@ from covey.errors import ProtocolError
 from covey.transports.zmtp.frames import FrameDecoder, Message, encode_individually
 
 from ..headers import MAX_FRAME_SIZE
-from .wire import WITH_LONG_NUMBER, Kind, published_in
+from .wire import WITH_LONG_NUMBER, Kind
 
 _MAX_OVERHEAD = 1 << 17
 """Room for what a message has besides its data, such as a topic of 64 KiB and its properties."""
@@ -44,31 +44,6 @@ def decode_rest(rest: Message) -> tuple[int, list[Message]]:
         raise ProtocolError("a REST frame is truncated")
     _, first = WITH_LONG_NUMBER.unpack(rest[0])
     return first, frames
-
-
-def as_missed(frame: Message, *, has_numbers: bool = False) -> Message:
-    """Return the MISSED frame that replaces a frame's messages, so that the numbers of later frames stay valid."""
-    topic, count = published_in(frame)
-    if not count:
-        return frame
-    # A bundle has no single topic, so all subscriptions would count it, and again with the final numbers.
-    reported = 0 if has_numbers and not topic else count
-    return WITH_LONG_NUMBER.pack(Kind.MISSED, reported) + topic
-
-
-def rest_as_missed(rest: Message, *, has_numbers: bool = False) -> tuple[Message, int]:
-    """Replace the messages in a REST frame with loss reports. Return the new frame and their number."""
-    first, frames = decode_rest(rest)
-    replaced = [as_missed(frame, has_numbers=has_numbers) for frame in frames]
-    return encode_rest(first, replaced), sum(map(messages_in, frames))
-
-
-def messages_in(frame: Message) -> int:
-    """Return the number of published messages in a frame of a connection, which may be a REST frame."""
-    if isinstance(frame, list) and kind_of(frame) == Kind.REST:
-        _, frames = decode_rest(frame)
-        return sum(count for _, count in map(published_in, frames))
-    return published_in(frame)[1]
 
 
 def kind_of(frame: Message) -> int:

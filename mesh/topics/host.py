@@ -61,13 +61,11 @@ class TopicHost:
     Attributes:
         multicast: the node's `multicast` option.
         is_protected: whether its traffic must be encrypted.
-        has_cursors: whether it uses the delivery core in `log/`.
         list_gate: subscribers' requests wait until it opens, because a new node may not know of a revocation yet.
     """
 
     multicast: bool | None = False
     is_protected = False
-    has_cursors = False
 
     def __init__(self, uuid: UUID | None = None) -> None:
         self.uuid = uuid or UUID(int=0)

@@ -289,11 +289,6 @@ class Inbox(Generic[T]):
         if replay.fresh:
             self.put_many(replay.fresh, waits=waits)
 
-    def narrow_gap(self, count: int, topic: str, publisher: UUID) -> None:
-        """Let the next message report only the `count` lost messages that follow the one from a keeper."""
-        self.ledger.note_gap_known(topic, publisher)
-        self._lost_before_new.limit(count, topic, publisher)
-
     def put_stored(self, message: TopicMessage[Any], position: float = -1) -> None:
         """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
         if not (self.wants_stored or is_deletion(message)):

@@ -54,14 +54,9 @@ class Interest(msgspec.Struct, array_like=True, frozen=True):
     version: Count
     patterns: list[tuple[str, Count]]
 
-    def encode(self, kind: Kind = Kind.INTEREST) -> bytes:
+    def encode(self) -> bytes:
         """Return the frame."""
-        return bytes((kind,)) + msgspec.msgpack.encode(self)
-
-
-def interest_kind(host: TopicHost) -> Kind:
-    """Return the first byte of a node's interests. Publishers that speak another protocol must ignore them."""
-    return Kind.CURSOR_INTEREST if host.has_cursors else Kind.INTEREST
+        return bytes((Kind.INTEREST,)) + msgspec.msgpack.encode(self)
 
 
 def digest_of(pattern: str, *, is_exact: bool) -> int:

@@ -24,10 +24,12 @@ from .confirmations import Confirmations
 from .current import SAME_TIME, rank, restored_mark, with_marks
 from .host import AccessPolicy, NodeCounters, TopicHost
 from .inbox import Inbox
-from .interest import interest_kind, read_answer, read_interest
+from .interest import read_answer, read_interest
 from .message import TopicMessage
+from .multicast.threshold import Threshold
 from .properties import WAITED
 from .publishing.history import serve_locally
+from .publishing.publication import Publication
 from .subscribing.local import LocalDelivery
 from .subscribing.reader import TopicReader
 from .subscribing.traffic import TrafficWatch, wants
@@ -37,13 +39,11 @@ from .wire import Kind
 
 if TYPE_CHECKING:
     from .publishing.batching import Batcher
-    from .publishing.publication import Publication
-    from .publishing.queues import QueuePublication
-    from .publishing.table import TopicTable
     from .storage.keeper import Keeper
 
 _log = logging.getLogger(__name__)
 _ANSWER = bytes((Kind.ANSWER,))
+_INTEREST = bytes((Kind.INTEREST,))
 _LOOKBACK = 2.0
 """A subscription made within this many seconds of entering also gets messages published up to this long before the node
 entered. Programs that start together thus get each other's first messages, even on a busy machine."""
@@ -62,19 +62,6 @@ class TopicCounters(NamedTuple):
     received: int
     received_dropped: int
     multicast_subscribers: int
-
-
-def _publication_of(host: TopicHost) -> Callable[..., Publication | QueuePublication]:
-    """Import the delivery core that a node uses."""
-    if host.has_cursors:
-        from .multicast.threshold import Threshold
-        from .publishing.publication import Publication
-
-        return partial(Publication, start_multicast=Threshold(host).start)
-    from .multicast.start import FeedStarter
-    from .publishing.queues import QueuePublication
-
-    return partial(QueuePublication, start_multicast=FeedStarter(host).start)
 
 
 class Topics:
@@ -110,18 +97,17 @@ class Topics:
         self._tasks = tasks
         self._host = host
         self._settle = settle
-        self._interest = bytes((interest_kind(host),))
         self._is_publishing = False
         self._forgotten_at: float | None = None
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
         tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
-        new_publication = _publication_of(host)
-        self.publication = new_publication(
+        self.publication = Publication(
             tasks,
             host,
             access,
             tombstones,
             self._node_counters,
+            start_multicast=Threshold(host).start,
             security=security,
             maxmsgsize=_MAX_REQUEST_BYTES,
             linger=0,
@@ -133,18 +119,18 @@ class Topics:
         self._reader = TopicReader(tasks, host, access, tombstones)
         self._closing: dict[asyncio.Future[None], Inbox[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
-        self._local = LocalDelivery(self.publication.table, self._reader.wills, host)
+        self._local = LocalDelivery(self.publication.batcher, self._reader.wills, host)
 
     # -- publishing
 
-    def start_publishing(self) -> TopicTable | Batcher:
+    def start_publishing(self) -> Batcher:
         """Return the table on which messages are published. The first call makes subscribers connect."""
         if not self._is_publishing:
             self._is_publishing = True
             self._host.announce_publishing()
             if self._settle:
                 self.publication.restart_settling(max(self._settle, _FIRST_MESSAGE_GRACE))
-        return self.publication.table
+        return self.publication.batcher
 
     async def publish_many(self, topic: str, runs: Sequence[tuple[int, list[bytes]]], *, wait: bool) -> int:
         """Implement `Node.publish_many`; each run is an encoding and the consecutive messages that use it."""
@@ -189,7 +175,7 @@ class Topics:
 
     async def flush(self, timeout: float | None) -> None:
         """Implement `Node.flush`."""
-        if not self.publication.table.published:
+        if not self.publication.batcher.published:
             return
         try:
             async with timers.timeout(timeout):
@@ -425,7 +411,7 @@ class Topics:
         self._reader.schedule_review()  # A peer that has entered by a connection can be asked only from now on.
         answer = b""
         for frame in frames:
-            if self._is_publishing or not frame.startswith(self._interest):
+            if self._is_publishing or not frame.startswith(_INTEREST):
                 answer = self._handle_frame(uuid, frame) or answer
         return answer
 
@@ -446,7 +432,7 @@ class Topics:
         try:
             if frame.startswith(_ANSWER):
                 self._reader.handle_answer(sender, read_answer(frame))
-            elif frame.startswith(self._interest) and not self.publisher.closed:
+            elif frame.startswith(_INTEREST) and not self.publisher.closed:
                 answer = self.publication.answer(sender, read_interest(frame[1:]))
         except ProtocolError as error:
             _log.debug("ignoring a frame of %s: %s", sender, error)

@@ -1,68 +1,23 @@
-"""The frames that covey nodes exchange for topics. `docs/wire/topics.md` specifies them.
+"""Limits, and the frames that begin with a byte for their kind. `docs/wire/topics.md` specifies them.
 
-Both ends announce these frames in their handshake (`PROPERTY`). Other subscribers, such as libzmq, subscribe to
-prefixes and get each message as two frames, topic and data. Frames marked * require `ACKS_PROPERTY` at both ends.
-Frames marked + require `NUMBERS_PROPERTY`. Kinds 48 to 63 belong to multicast (`multicast/wire.py`).
+The frames that deliver messages are in `log/frames.py`, and those of multicast in `multicast/wire.py`.
 
 ::
 
     from the publisher; integers are in network byte order
-    MESSAGE    2  length(2) topic time(8) encoding(1) data      data of 16 KiB or more is a second frame
-    BLOCK     12  length(2) topic encoding(1) begin(8) size(4)  consecutive messages of one size; times are
-                  times(8 each) data                            nanoseconds since `begin`
-    BUNDLE    40  count(4) MessagePack                          small messages of any topics (`bundle.py`)
-    KEPT       3  subscription(4) MESSAGE                       a kept value
-    RECENT    10  subscription(4) MESSAGE or BLOCK              from the replay buffer
-    NUMBERED+ 43  number(8) KEPT or RECENT                      with the number of its last message (`numbers.py`)
-    NUMBERS+  44  subscription(4) reason(1) last(1) MessagePack by topic, the number up to which nothing will follow
-    EVICTED+  45  number(8) topic                               the topic's last number; it starts again from 1
-    WILL       7  MESSAGE                                       to be delivered if the publisher is lost
-    LEAVING   42  time(8)                                       the messages after this time are last words
-    CURRENT    4  subscription(4) more(1) time(8)               ends the catch-up; `more` if COMPLETE will follow
     STORED     9  subscription(4) uuid(16) length(1) name       a value from a keeper
                   sent(8) MESSAGE
     HISTORY   23  subscription(4) MessagePack                   many messages from a keeper
     COMPLETE  11  subscription(4) [failed(1)]                   ends the stored messages
-    MISSED     5  count(8) topic                                lost messages; an empty topic means unknown
-    CLOCK      6  sent_at(8) time(8)                            answers HELLO and ASK_CLOCK
     COUNTERS  13  subscription(4) time(8) MessagePack           counters of topics, once a second
     NODE      14  subscription(4) time(8) MessagePack           counters of the node, once a second
-    FORGET     8  topic                                         its kept values and last words are deleted
-    FORGOTTEN 26  until(8) topic                                the same, up to a timestamp
     TOMBSTONE 27  until(8) uuid(16) [length(2) proof] topic     a tombstone of any node (`tombstones.py`)
-    MEMORY    20  descriptor(4)                                 offers shared memory for large frames
-    WAITING   15                                                the subscriber should stop reading rather than drop
-    RELIABLE* 32  enabled(1) topic                              the topic's next messages have `wait=True`, or not
-    SYNC*     28  token(8)                                      requests an ACK
-    HELD*     34  topic                                         a newer message of the topic is being held back
-    SKIPPED*  35  subscription(4) count(8) topic                messages skipped for `latest`; 0 means all that match
-    FOR+      65  waits(1) all(1) count(2) subscriptions frame  a frame for these subscriptions only (`pieces.py`)
-    PIECE+    66  serial(8), data as a second frame             the next part of a frame
-    RECALL+   67  serial(8) stays(1) [head]                     stands for the frame that those pieces form
-    RELEASE+  68  serial(8)                                     those pieces are no longer needed
-    PROBE+    69  time(8)                                       requests a RECEIPT
-    EXPIRED+  71  subscription(4) count(8) topic                messages left out for `max_age`; 0 as for SKIPPED
-    DETACHED+ 72  subscription(4) detached(1)                   whether it ignores frames that do not name it
-    BEHIND+   79  subscription(4) behind(1)                     whether later frames overtake those in its lane
-    BYPASS+   73  frame                                         does not wait for a multicast feed
-    PART+     60  ZMTP bytes, as a second frame                 the next part of a frame that does wait for one
     ANSWER    81  version(8) time(8) invites(1)                 answers INTEREST (`interest.py`)
-    END*      36                                                everything was sent or reported
 
     from the subscriber
-    HELLO       16  session(16) count(8) clock(8) newest(8)     `count` subscriptions follow
-    OPEN+       64  MessagePack                                 subscribes (`request.py`)
-    UNSUBSCRIBE 18  subscription(4)
-    ASK_CLOCK   19  clock(8)
-    HAS_MEMORY  21  1                                           accepts the shared memory
-    ACK*        29  token(8)                                    everything before that SYNC has been delivered
-    RECEIPT+    70  time(8)                                     everything before that PROBE has arrived
-    LATE+       74  subscription(4) delay(8)                    its messages take this many nanoseconds to arrive
-    PAUSE*      30  subscription(4)                             publishers with `wait=True` block on its topics
-    RESUME*     31  subscription(4)
-    INTEREST    80  MessagePack                                 asks whether it needs this connection
+    INTEREST  85  MessagePack                                   asks whether it needs a connection
 
-The other kinds are for nodes of earlier releases (`publishing/legacy.py`, `subscribing/legacy.py`).
+The other kinds below 48 are for nodes of earlier releases (`publishing/old_nodes.py`, `subscribing/old_nodes.py`).
 """
 
 from __future__ import annotations
@@ -88,12 +43,6 @@ NODE_PROPERTY: Final = "X-Covey-Node"
 """Handshake property with a subscriber's UUID, 16 bytes."""
 FLAGS_PROPERTY: Final = "X-Covey-Topic-Flags"
 """Handshake property of subscribers that understand the flags in the encoding byte (`properties.py`)."""
-ACKS_PROPERTY: Final = "X-Covey-Topic-Acks"
-"""Handshake property of nodes that support acknowledgements, per-subscription backpressure and conflation."""
-BUNDLES_PROPERTY: Final = "X-Covey-Topic-Bundles"
-"""Handshake property of subscribers that read BUNDLE frames."""
-NUMBERS_PROPERTY: Final = "X-Covey-Topic-Numbers"
-"""Handshake property of nodes that number messages, subscribe with OPEN, and let subscriptions take turns."""
 MULTICAST_PROPERTY: Final = "X-Covey-Multicast"
 """Handshake property of subscribers that accept the offer of a multicast feed. "2" adds MOVE. Any higher
 value would make some earlier publishers send keys that this node cannot use."""
@@ -114,7 +63,7 @@ PREVIEW_BYTES: Final = 64
 
 
 class Kind(enum.IntEnum):
-    """The first byte of a frame. 0 and 1 are ZeroMQ's subscriptions, and earlier releases use 37, 38 and 41."""
+    """The first byte of a frame. 0 and 1 are ZeroMQ's subscriptions, and earlier releases use the gaps."""
 
     MESSAGE = 2
     KEPT = 3
@@ -134,29 +83,11 @@ class Kind(enum.IntEnum):
     SUBSCRIBE = 17
     UNSUBSCRIBE = 18
     ASK_CLOCK = 19
-    MEMORY = 20
-    HAS_MEMORY = 21
     ENTERING = 22
     HISTORY = 23
-    MARK = 24
-    SINCE = 25
     FORGOTTEN = 26
     TOMBSTONE = 27
-    SYNC = 28
-    ACK = 29
-    PAUSE = 30
-    RESUME = 31
-    RELIABLE = 32
-    LATEST = 33
-    HELD = 34
-    SKIPPED = 35
-    END = 36
-    ASK_TOTALS = 39
-    BUNDLE = 40
     LEAVING = 42
-    NUMBERED = 43
-    NUMBERS = 44
-    EVICTED = 45
     EXACT = 46
     SYNCHRONIZED = 47
     OFFER = 48
@@ -172,25 +103,15 @@ class Kind(enum.IntEnum):
     MUTE = 58
     MOVE = 59
     PART = 60
-    OPEN = 64
-    FOR = 65
-    PIECE = 66
-    RECALL = 67
-    RELEASE = 68
-    PROBE = 69
-    RECEIPT = 70
-    EXPIRED = 71
-    DETACHED = 72
     BYPASS = 73
-    BEHIND = 79
-    LATE = 74
-    INTEREST = 80
     ANSWER = 81
     CONFIRM = 82
     CONFIRMED = 83
     HELD_VALUES = 84
-    CURSOR_INTEREST = 85
+    INTEREST = 85
 
+
+MULTICAST_KINDS: Final = range(48, 64)
 
 HEAD = Struct("!BH")
 """Kind and length of the topic."""
@@ -200,10 +121,6 @@ BLOCK = Struct("!BQI")
 """Encoding, begin and size of a block."""
 REPORT = Struct("!BIQ")
 """Kind, subscription and time."""
-SKIPPED_HEAD = Struct("!BIQ")
-"""Kind, subscription and count."""
-DETACHED = Struct("!BI?")
-BEHIND = Struct("!BI?")
 WITH_NUMBER = Struct("!BI")
 WITH_LONG_NUMBER = Struct("!BQ")
 """A kind followed by a 4-byte or an 8-byte number."""
@@ -222,21 +139,6 @@ _UINT64: Final = "L" if array("L").itemsize == _TIME_SIZE else "Q"
 def nearby_name(uuid: UUID) -> str:
     """Return the endpoint at which programs on the same machine read a node's topics. Only Linux has such names."""
     return f"ipc://@covey-topics-{uuid.hex}"
-
-
-def wrap(kind: Kind, prefix: bytes, message: Message) -> Message:
-    """Wrap a message in a frame of another kind. `prefix` is the packed number of its subscription, or empty."""
-    if isinstance(message, bytes):
-        return bytes((kind,)) + prefix + message
-    return [bytes((kind,)) + prefix + message[0], message[1]]
-
-
-def encode_times(times: list[int]) -> bytes:
-    """Encode the timestamps of a block."""
-    column = array(_UINT64, times)
-    if sys.byteorder == "little":
-        column.byteswap()
-    return column.tobytes()
 
 
 class Block(msgspec.Struct, frozen=True, gc=False):
@@ -285,16 +187,6 @@ class Block(msgspec.Struct, frozen=True, gc=False):
         return contents
 
 
-def size_in_block(frame: bytes | memoryview) -> int:
-    """Return the size of each message in a BLOCK frame; 0 for another frame."""
-    kind, length = HEAD.unpack_from(frame)
-    if kind != Kind.BLOCK:
-        return 0
-    fields: tuple[int, int, int] = BLOCK.unpack_from(frame, HEAD.size + length)
-    _, _, size = fields
-    return size
-
-
 def read_block(frame: bytes | memoryview, end: int) -> Block:
     """Return the block in a frame whose topic ends at `end`.
 
@@ -310,13 +202,11 @@ def read_block(frame: bytes | memoryview, end: int) -> Block:
 
 
 def published_in(frame: Message) -> tuple[bytes, int]:
-    """Return the topic of a MESSAGE or BLOCK frame and its number of messages. A BUNDLE has only the number."""
+    """Return the topic of a MESSAGE or BLOCK frame and its number of messages."""
     is_in_pieces = isinstance(frame, list) and not frame[0]  # See `Batch.block`.
     head_index = 1 if is_in_pieces else 0
     head = frame if isinstance(frame, bytes) else frame[head_index]
     kind = head[0]
-    if kind == Kind.BUNDLE:
-        return b"", WITH_NUMBER.unpack_from(head)[1]
     if kind not in (Kind.MESSAGE, Kind.BLOCK):
         return b"", 0
     end = HEAD.size + HEAD.unpack_from(head)[1]

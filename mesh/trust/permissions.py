@@ -70,7 +70,6 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     # Topics, from publishers: `topics/wire.py` defines the topic's position in each frame.
     Kind.MESSAGE: Action.PUBLISH,
     Kind.BLOCK: Action.PUBLISH,
-    Kind.BUNDLE: Action.PUBLISH,
     Kind.KEPT: Action.PUBLISH,
     Kind.RECENT: Action.PUBLISH,
     Kind.WILL: Action.PUBLISH,
@@ -79,12 +78,6 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.FORGET: Action.PUBLISH,
     Kind.FORGOTTEN: Action.PUBLISH,
     Kind.MISSED: Action.PUBLISH,
-    Kind.SINCE: Action.PUBLISH,
-    Kind.SKIPPED: Action.PUBLISH,
-    Kind.NUMBERED: Action.PUBLISH,
-    Kind.NUMBERS: Action.PUBLISH,
-    Kind.EVICTED: Action.PUBLISH,
-    Kind.EXPIRED: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
     Kind.HELD_VALUES: Action.PUBLISH,
     Kind.CONFIRM: None,  # It asks only about a message of its sender, which has passed the check.
@@ -93,44 +86,23 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.NODE: None,
     Kind.CURRENT: None,
     Kind.COMPLETE: None,
-    Kind.MARK: None,
     Kind.CLOCK: None,
     Kind.LEAVING: None,  # It only makes subscribers discard messages of its own sender.
     Kind.WAITING: None,
-    Kind.MEMORY: None,
-    Kind.RELIABLE: None,
-    Kind.SYNC: None,
-    Kind.HELD: None,
-    Kind.END: None,
     Kind.ANSWER: None,
-    # Turns: the frames that these wrap or stand for are checked like all others.
-    **dict.fromkeys(
-        (Kind.FOR, Kind.PIECE, Kind.RECALL, Kind.RELEASE, Kind.PROBE, Kind.DETACHED, Kind.BYPASS)
-    ),
-    Kind.BEHIND: None,
     # Multicast: the frames that a feed carries are checked like those of the connection.
     **dict.fromkeys((Kind.OFFER, Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE, Kind.REST, Kind.STOP)),
-    **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE, Kind.MOVE, Kind.PART)),
+    **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE, Kind.MOVE, Kind.PART, Kind.BYPASS)),
     # Topics, from subscribers
     Kind.REPORT: None,
-    Kind.OPEN: Action.SUBSCRIBE,
     Kind.SUBSCRIBE: Action.SUBSCRIBE,
     Kind.HELLO: None,
     Kind.INTEREST: None,  # Only permitted topics count for the answer.
-    Kind.CURSOR_INTEREST: None,
     Kind.ENTERING: None,
     Kind.UNSUBSCRIBE: None,
     Kind.ASK_CLOCK: None,
-    Kind.HAS_MEMORY: None,
-    Kind.LATEST: None,
     Kind.SYNCHRONIZED: None,
     Kind.EXACT: None,
-    Kind.ASK_TOTALS: None,
-    Kind.ACK: None,
-    Kind.RECEIPT: None,
-    Kind.LATE: None,
-    Kind.PAUSE: None,
-    Kind.RESUME: None,
 }
 """What a peer's certificate must permit for each request; None if every member may send it."""
 _MAX_REPORTED_LENGTH = 100

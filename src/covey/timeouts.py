@@ -99,8 +99,6 @@ SEED_CENSUS = Timeout(3.0, 16)
 """The same with a seed, or a neighbour's seed, to which the node first has to connect and become a peer."""
 SERVICES = Timeout(0.3, 1)
 """The services of a peer that entered by a connection, which follow its HELLO."""
-FIRST_MESSAGE = Timeout(10.0, 24)
-"""The age of the oldest message that a subscriber wants from a new publisher, which had to find it and be connected."""
 GET = Timeout(5.0, 24)
 """The kept values of all peers, which a new node has to find and connect to."""
 ETCD_REQUEST = Timeout(5.0, 4)

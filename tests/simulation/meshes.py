@@ -5,17 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections import namedtuple
 
-from covey.mesh.config import MEDIA, USES_CURSORS
+from covey.mesh.config import MEDIA
 from covey.mesh.events import Evasive, Exited
-from covey.mesh.topics.wire import Kind
 from tests.simulation import TCP, Packet
 from tests.simulation.world.tcp import RESET, SYN, Segment
 
 LAYOUTS = ("link", "routed", "nat", "mixed", "sites")
 SEED = "tcp://*:5670"
-HELLO = b"\x93\x01" if USES_CURSORS else bytes((0, 41, Kind.HELLO))
+HELLO = b"\x93\x01"
 """How the first frame of a topic connection begins."""
-HELLO_SIZE = 5 if USES_CURSORS else 43
+HELLO_SIZE = 5
 Report = namedtuple("Report", "at observer peer reason")
 
 

@@ -11,10 +11,10 @@ addition, the messages of each topic have *numbers*, from 1 on, which show how m
 
 | module | holds |
 | --- | --- |
-| `entry.py` | messages that are encoded once for all subscriptions |
-| `log.py` | the topics (`topic.py`) and the recent entries; it appends each new one to the cursors that match |
-| `catch_up.py` | the entries with which a new cursor begins |
-| `cursor.py` | the entries that one subscription lacks: the only queue of a publisher |
+| `batch.py` | messages that are encoded once for all subscriptions |
+| `log.py` | the topics (`topic.py`) and the recent batches; it appends each new one to the cursors that match |
+| `catch_up.py` | the batches with which a new cursor begins |
+| `cursor.py` | the batches that one subscription lacks: the only queue of a publisher |
 | `link.py` | the cursors of one connection, which take turns within its window |
 | `frames.py` | what both ends send |
 | `reader.py` | what one subscription has received from one publisher |

@@ -1,4 +1,4 @@
-"""Selects the entries with which a new cursor begins: kept values, first messages, or the replay after an exit."""
+"""Selects the batches with which a new cursor begins: kept values, first messages, or the replay after an exit."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from ..properties import KEEP
-from .entry import EARLIER, Entry, Reason, Retention, Row, entry_of_rows, paginate, select, summarize, time_of
+from .batch import EARLIER, Batch, Reason, Retention, Row, batch_of_rows, paginate, select, summarize, time_of
 from .topic import Topic
 
 
@@ -31,16 +31,16 @@ class Past(NamedTuple):
     """What a publisher still has of some topics.
 
     Attributes:
-        entries: they account for every message after the position `floor`.
+        batches: they account for every message after the position `floor`.
         numbers: those of the topics at that position.
     """
 
-    entries: Sequence[Entry]
+    batches: Sequence[Batch]
     floor: int
     numbers: Mapping[str, int]
 
 
-def catch_up(start: Start, past: Past, topics: Sequence[Topic], deletions: Sequence[Row]) -> Iterator[Entry]:
+def catch_up(start: Start, past: Past, topics: Sequence[Topic], deletions: Sequence[Row]) -> Iterator[Batch]:
     """Yield what a subscription lacks of these topics, as far as it still exists. Its gaps show the rest."""
     state = sorted([*deletions, *(row for topic in topics for row in topic.kept)], key=time_of)
     position = start.position
@@ -59,21 +59,21 @@ def catch_up(start: Start, past: Past, topics: Sequence[Topic], deletions: Seque
         numbers = _numbers_at(position, start.began, past, topics)
         *pages, final = paginate(sorted(rows, key=time_of))
         for page in pages:
-            yield entry_of_rows(page[-1].time, {}, page, Reason.EARLIER, Retention.FIXED)
-        yield entry_of_rows(position, numbers, final, Reason.START, Retention.FIXED)
+            yield batch_of_rows(page[-1].time, {}, page, Reason.EARLIER, Retention.FIXED)
+        yield batch_of_rows(position, numbers, final, Reason.START, Retention.FIXED)
     if position < past.floor:
         # A value that was only kept has no place among the messages; see `Log.repeat_kept`.
         rows = [row for row in state if position < row.time <= past.floor and not _is_only_kept(row)]
         yield from summarize(past.floor, {}, rows, Reason.MISSED)
         position = past.floor
-    entries = [entry for entry in past.entries if entry.until > position]
-    if entries:
-        entries[0] = select(entries[0], entries[0].last, after=position)
+    batches = [batch for batch in past.batches if batch.until > position]
+    if batches:
+        batches[0] = select(batches[0], batches[0].last, after=position)
     current = {(row.name, row.time) for row in values}
-    for entry in entries:
-        may_have_replaced_values = not start.has_numbers and position < start.began and entry.flags & KEEP
-        yield _without_replaced(entry, start.began, current) if may_have_replaced_values else entry
-        position = entry.until
+    for batch in batches:
+        may_have_replaced_values = not start.has_numbers and position < start.began and batch.flags & KEEP
+        yield _without_replaced(batch, start.began, current) if may_have_replaced_values else batch
+        position = batch.until
 
 
 def _is_only_kept(row: Row) -> bool:
@@ -81,18 +81,18 @@ def _is_only_kept(row: Row) -> bool:
 
 
 def _rows_around(position: int, past: Past) -> list[Row]:
-    """Return the rows of the entry that covers a position."""
-    entry = next((entry for entry in past.entries if entry.until >= position), None)
-    return [] if entry is None else entry.rows()
+    """Return the rows of the batch that covers a position."""
+    batch = next((batch for batch in past.batches if batch.until >= position), None)
+    return [] if batch is None else batch.rows()
 
 
 def _values_at(time: int, past: Past, topics: Sequence[Topic]) -> list[Row]:
     """Return the values that were kept at a time, including those that later ones have replaced."""
     changed = {topic.name: topic for topic in topics if topic.has_kept_after(time)}
     earlier: dict[str, dict[int, Row]] = {name: {} for name in changed}
-    with_kept = [entry for entry in past.entries if entry.flags & KEEP] if changed else []
-    for entry in with_kept:
-        for row in entry.rows():
+    with_kept = [batch for batch in past.batches if batch.flags & KEEP] if changed else []
+    for batch in with_kept:
+        for row in batch.rows():
             if row.name in changed and row.flags & KEEP and changed[row.name].kept_since < row.time <= time:
                 earlier[row.name][row.time] = row
     values = []
@@ -107,14 +107,14 @@ def _values_at(time: int, past: Past, topics: Sequence[Topic]) -> list[Row]:
 def _numbers_at(position: int, began: int, past: Past, topics: Sequence[Topic]) -> dict[str, int]:
     """Return the numbers at which a new subscription starts. Later gaps count as losses."""
     numbers = dict(past.numbers)
-    for entry in past.entries:
-        if entry.until > position:
-            numbers |= {row.name: row.number for row in entry.rows() if row.number and row.time <= position}
+    for batch in past.batches:
+        if batch.until > position:
+            numbers |= {row.name: row.number for row in batch.rows() if row.number and row.time <= position}
             break
-        if entry.reason is Reason.EVICTED:
-            numbers |= dict.fromkeys(entry.last, 0)
+        if batch.reason is Reason.EVICTED:
+            numbers |= dict.fromkeys(batch.last, 0)
         else:
-            numbers |= {name: number for name, number in entry.last.items() if number}
+            numbers |= {name: number for name, number in batch.last.items() if number}
     if position < past.floor:
         for topic in topics:
             if topic.born <= past.floor:
@@ -135,14 +135,14 @@ def _number_before_floor(topic: Topic, at_floor: int, began: int, floor: int) ->
     return at_floor - 1 if has_lost_last else at_floor
 
 
-def _without_replaced(entry: Entry, began: int, current: set[tuple[str, int]]) -> Entry:
+def _without_replaced(batch: Batch, began: int, current: set[tuple[str, int]]) -> Batch:
     """Leave out the kept values that had been replaced when a subscription began, and mark the others."""
     rows = []
-    for row in entry.rows():
+    for row in batch.rows():
         if row.time > began or not row.flags & KEEP:
             rows.append(row)
         elif (row.name, row.time) in current:
             rows.append(row._replace(flags=row.flags | EARLIER))
-    if entry.retention is Retention.SUMMARY:  # Its gaps are losses.
-        return entry_of_rows(entry.until, entry.last, rows, entry.reason, entry.retention)
-    return entry_of_rows(entry.until, entry.last, rows, Reason.EARLIER)
+    if batch.retention is Retention.SUMMARY:  # Its gaps are losses.
+        return batch_of_rows(batch.until, batch.last, rows, batch.reason, batch.retention)
+    return batch_of_rows(batch.until, batch.last, rows, Reason.EARLIER)

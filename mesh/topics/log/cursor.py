@@ -1,4 +1,4 @@
-"""The entries that one subscription lacks. This is a publisher's only queue, and `compact` its only way to drop."""
+"""The batches that one subscription lacks. This is a publisher's only queue, and `compact` its only way to drop."""
 
 from __future__ import annotations
 
@@ -9,28 +9,28 @@ from typing import Final, Protocol
 
 from ..pattern import TopicPattern
 from ..properties import KEEP
-from .entry import EARLIER, FORGET, WILL, Entry, Reason, Retention, Row, entry_of_rows, select, summarize
+from .batch import EARLIER, FORGET, WILL, Batch, Reason, Retention, Row, batch_of_rows, select, summarize
 
 MAX_QUEUED_BYTES = 256 << 20
-"""The limit for the loose entries of all cursors of one subscribing node."""
-MAX_QUEUED_ENTRIES = 10_000
+"""The limit for the loose batches of all cursors of one subscribing node."""
+MAX_QUEUED_BATCHES = 10_000
 """The limit for those of one cursor."""
 _MAX_LATEST_BYTES: Final = 1 << 20
 """A cursor with `latest` is compacted at this size, which makes the cost per message small."""
 _MIN_WAITED_SIZE: Final = 4096
-"""An entry with `wait=True` counts as at least this large, so that a queue of tiny ones stays short in time too."""
+"""A batch with `wait=True` counts as at least this large, so that a queue of tiny ones stays short in time too."""
 _MAY_SURVIVE: Final = KEEP | EARLIER | WILL | FORGET
 
 
 class Outlet(Protocol):
-    """Takes the entries of cursors: a `Link`, or an adapter for another protocol."""
+    """Takes the batches of cursors: a `Link`, or an adapter for another protocol."""
 
     def wake(self, cursor: Cursor) -> None:
         """Note that a cursor has something to send."""
         ...
 
     def release(self, cursor: Cursor) -> None:
-        """Stop sending a cursor's entries."""
+        """Stop sending a cursor's batches."""
         ...
 
     def send(self) -> None:
@@ -58,23 +58,38 @@ class Owner:
 
 
 class Cursor:
-    """The entries that one subscription has not acknowledged: first those that were `sent`, then the `unsent` ones.
+    """The batches that one subscription has not acknowledged: first those that were `sent`, then the `unsent` ones.
 
     Args:
         is_kept: returns whether a message is still a kept value.
         latest, max_age: the options of the subscription; `max_age` is in nanoseconds, and 0 for no limit.
 
     Attributes:
-        patterns: select the new entries that it gets. `Log.follow` sets them.
-        offset: the bytes of the first unsent entry that have left in pieces.
-        waited_bytes: the size of the unsent entries that have messages with `wait=True`.
-        waited_until: the position of the last such entry; 0 if it has never had one.
-        messages_until: the same for entries with anything about a topic.
+        patterns: select the new batches that it gets. `Log.follow` sets them.
+        offset: the bytes of the first unsent batch that have left in pieces.
+        waited_bytes: the size of the unsent batches that have messages with `wait=True`.
+        waited_until: the position of the last such batch; 0 if it has never had one.
+        messages_until: the same for batches with anything about a topic.
     """
 
     __slots__ = (
-        "_is_kept", "_loose_bytes", "_loose_entries", "acknowledged", "id", "latest", "max_age", "messages_until",
-        "offset", "outlet", "owner", "patterns", "sent", "unsent", "waited_bytes", "waited_until", "wants_behind",
+        "_is_kept",
+        "_loose_batches",
+        "_loose_bytes",
+        "acknowledged",
+        "id",
+        "latest",
+        "max_age",
+        "messages_until",
+        "offset",
+        "outlet",
+        "owner",
+        "patterns",
+        "sent",
+        "unsent",
+        "waited_bytes",
+        "waited_until",
+        "wants_behind",
     )  # fmt: skip
 
     def __init__(
@@ -95,14 +110,14 @@ class Cursor:
         self.patterns: tuple[TopicPattern, ...] = ()
         self.outlet: Outlet | None = None
         self.acknowledged = position
-        self.sent: deque[Entry] = deque()
-        self.unsent: deque[Entry] = deque()
+        self.sent: deque[Batch] = deque()
+        self.unsent: deque[Batch] = deque()
         self.offset = 0
         self.waited_bytes = 0
         self.waited_until = 0
         self.messages_until = 0
         self._loose_bytes = 0
-        self._loose_entries = 0
+        self._loose_batches = 0
         self._is_kept = is_kept
 
     @property
@@ -112,69 +127,69 @@ class Cursor:
 
     @property
     def end(self) -> int:
-        """The position of a subscription that has all these entries."""
+        """The position of a subscription that has all these batches."""
         return self.unsent[-1].until if self.unsent else self.position
 
     # -- the queue
 
-    def append(self, entry: Entry) -> None:
-        """Add an entry. If that overfills the queue, its older half is dropped, except for kept values."""
+    def append(self, batch: Batch) -> None:
+        """Add a batch. If that overfills the queue, its older half is dropped, except for kept values."""
         is_alone = not self.unsent
-        self.unsent.append(entry)
-        self._account(entry, 1)
-        if entry.last:
-            self.messages_until = entry.until
-        if entry.retention is Retention.WAITED:
-            self.waited_until = entry.until
+        self.unsent.append(batch)
+        self._account(batch, 1)
+        if batch.last:
+            self.messages_until = batch.until
+        if batch.retention is Retention.WAITED:
+            self.waited_until = batch.until
         if is_alone:
             if self.outlet is not None:
                 self.outlet.wake(self)
         elif self.latest:
             if self._loose_bytes + self.waited_bytes > _MAX_LATEST_BYTES:
-                self.compact(Reason.SKIPPED, entry.until)
+                self.compact(Reason.SKIPPED, batch.until)
         elif self._is_overfull():
             self.compact(Reason.MISSED, self._middle())
 
     def _is_overfull(self) -> bool:
-        if self._loose_entries > MAX_QUEUED_ENTRIES:
+        if self._loose_batches > MAX_QUEUED_BATCHES:
             return True
         # A flood must not make a quiet subscription of the same node lose anything.
         exceeds_share = self._loose_bytes * len(self.owner.cursors) > MAX_QUEUED_BYTES
         return exceeds_share and self.owner.loose_bytes > MAX_QUEUED_BYTES
 
     def _middle(self) -> int:
-        """Return the position that ends the older half of the loose entries."""
-        loose = [entry for entry in self.unsent if entry.retention is Retention.LOOSE]
+        """Return the position that ends the older half of the loose batches."""
+        loose = [batch for batch in self.unsent if batch.retention is Retention.LOOSE]
         return loose[(len(loose) - 1) // 2].until
 
-    def _account(self, entry: Entry, sign: int) -> None:
-        if entry.retention is Retention.LOOSE:
-            size = sign * entry.size
-            self._loose_entries += sign
+    def _account(self, batch: Batch, sign: int) -> None:
+        if batch.retention is Retention.LOOSE:
+            size = sign * batch.size
+            self._loose_batches += sign
             self._loose_bytes += size
             self.owner.loose_bytes += size
-        elif entry.retention is Retention.WAITED:
-            self.waited_bytes += sign * max(entry.size, _MIN_WAITED_SIZE)
+        elif batch.retention is Retention.WAITED:
+            self.waited_bytes += sign * max(batch.size, _MIN_WAITED_SIZE)
 
     # -- leaving messages out
 
     def refresh(self, arrival: int) -> None:
-        """Leave out what `max_age` and `latest` do not want, if the next entry arrives at this time."""
+        """Leave out what `max_age` and `latest` do not want, if the next batch arrives at this time."""
         if self.max_age and self.unsent[0].until < arrival - self.max_age:
             self.compact(Reason.EXPIRED, arrival - self.max_age)
-        has_new_messages = self._loose_entries > 0 or self.waited_bytes > 0
+        has_new_messages = self._loose_batches > 0 or self.waited_bytes > 0
         if self.latest and has_new_messages and len(self.unsent) > 1:
             self.compact(Reason.SKIPPED, self.end)
 
     def compact(self, reason: Reason, until: int, *, is_final: bool = False) -> None:
-        """Replace the unsent entries up to a position with their numbers, and with the messages that must survive.
+        """Replace the unsent batches up to a position with their numbers, and with the messages that must survive.
 
         | reason | what survives, besides last words and deletions |
         | --- | --- |
-        | MISSED | entries with `wait=True`, and values that are still kept |
+        | MISSED | batches with `wait=True`, and values that are still kept |
         | SKIPPED | the newest message of each topic |
         | EXPIRED | nothing |
-        | MISSED with `is_final`, because the publisher is closing | nothing, not even an entry that is partly sent |
+        | MISSED with `is_final`, because the publisher is closing | nothing, not even a batch that is partly sent |
         """
         if is_final:
             self.offset = 0
@@ -183,9 +198,9 @@ class Cursor:
             taken.append(self.unsent.popleft())
         spares_waited = reason is Reason.MISSED and not is_final
 
-        def stays(entry: Entry) -> bool:
-            is_waited = entry.retention is Retention.WAITED
-            return entry.retention is Retention.FIXED or (is_waited and spares_waited)
+        def stays(batch: Batch) -> bool:
+            is_waited = batch.retention is Retention.WAITED
+            return batch.retention is Retention.FIXED or (is_waited and spares_waited)
 
         result = taken[:1] if self.offset else []
         for is_staying, run in groupby(taken[len(result) :], stays):
@@ -197,23 +212,23 @@ class Cursor:
                 result += run
         self.unsent.extendleft(reversed(result))
 
-    def _merge(self, entries: list[Entry], reason: Reason, *, is_final: bool) -> Iterator[Entry]:
+    def _merge(self, batches: list[Batch], reason: Reason, *, is_final: bool) -> Iterator[Batch]:
         last: dict[str, int] = {}
-        for entry in entries:
-            last |= {name: number for name, number in entry.last.items() if number}
-            self._account(entry, -1)
-        survivors = self._survivors(entries, reason, is_final=is_final)
+        for batch in batches:
+            last |= {name: number for name, number in batch.last.items() if number}
+            self._account(batch, -1)
+        survivors = self._survivors(batches, reason, is_final=is_final)
         if reason is Reason.MISSED:
             dropped = Counter[str]()
-            for entry in entries:
-                dropped.update(entry.count_by_topic())
+            for batch in batches:
+                dropped.update(batch.count_by_topic())
             self.owner.on_drop(dropped - Counter(row.name for row in survivors if row.number))
-        return summarize(entries[-1].until, last, survivors, reason)
+        return summarize(batches[-1].until, last, survivors, reason)
 
-    def _survivors(self, entries: list[Entry], reason: Reason, *, is_final: bool) -> list[Row]:
+    def _survivors(self, batches: list[Batch], reason: Reason, *, is_final: bool) -> list[Row]:
         if reason is not Reason.SKIPPED:
-            entries = [entry for entry in entries if entry.flags & _MAY_SURVIVE]
-        rows = [row for entry in entries for row in entry.rows()]
+            batches = [batch for batch in batches if batch.flags & _MAY_SURVIVE]
+        rows = [row for batch in batches for row in batch.rows()]
         newest = {(row.name, row.flags & FORGET): row for row in rows}
 
         def survives(row: Row) -> bool:
@@ -229,9 +244,9 @@ class Cursor:
         """Remove the topics that the subscription may no longer receive. It has no right to their numbers either."""
         outlet = self.outlet
         self.attach(None)
-        entries = self._take_all()
-        for entry in entries:
-            part = select(entry, {*filter(permitted, entry.last)})
+        batches = self._take_all()
+        for batch in batches:
+            part = select(batch, {*filter(permitted, batch.last)})
             self.unsent.append(part)
             self._account(part, 1)
         self.attach(outlet)
@@ -239,13 +254,13 @@ class Cursor:
     # -- sending
 
     def advance(self, size: int) -> None:
-        """Record that this many bytes of the first unsent entry were sent."""
+        """Record that this many bytes of the first unsent batch were sent."""
         self.offset += size
-        entry = self.unsent[0]
-        if self.offset == len(entry.content):
+        batch = self.unsent[0]
+        if self.offset == len(batch.content):
             self.offset = 0
             self.sent.append(self.unsent.popleft())
-            self._account(entry, -1)
+            self._account(batch, -1)
 
     def skip_sent(self, position: int) -> None:
         """Record that another cursor has sent the messages up to a position for this one too."""
@@ -253,14 +268,14 @@ class Cursor:
             self.advance(len(self.unsent[0].content))
 
     def hand_over(self, outlet: Outlet) -> None:
-        """Continue with the first unsent entry on another carrier, which delivers it after those that were sent."""
+        """Continue with the first unsent batch on another carrier, which delivers it after those that were sent."""
         if self.outlet is not None:
             self.outlet.release(self)
         self.outlet = outlet
         self.offset = 0
 
     def acknowledge(self, position: int) -> None:
-        """Release the sent entries up to a position."""
+        """Release the sent batches up to a position."""
         self.acknowledged = max(self.acknowledged, position)
         while self.sent and self.sent[0].until <= position:
             self.sent.popleft()
@@ -280,19 +295,19 @@ class Cursor:
             outlet.wake(self)
 
     def clear(self) -> None:
-        """Release all entries, because the subscription has ended."""
+        """Release all batches, because the subscription has ended."""
         self.attach(None)
         self._take_all()
 
-    def _take_all(self) -> Iterable[Entry]:
-        entries = self.unsent
+    def _take_all(self) -> Iterable[Batch]:
+        batches = self.unsent
         self.unsent = deque()
-        for entry in entries:
-            self._account(entry, -1)
-        return entries
+        for batch in batches:
+            self._account(batch, -1)
+        return batches
 
 
-def _without_values(entry: Entry) -> Entry:
-    """Return what a closing publisher still sends of a fixed entry: its numbers, and any last words."""
-    rows = [row for row in entry.rows() if row.flags & (WILL | FORGET)]
-    return entry_of_rows(entry.until, entry.last, rows, entry.reason, Retention.FIXED)
+def _without_values(batch: Batch) -> Batch:
+    """Return what a closing publisher still sends of a fixed batch: its numbers, and any last words."""
+    rows = [row for row in batch.rows() if row.flags & (WILL | FORGET)]
+    return batch_of_rows(batch.until, batch.last, rows, batch.reason, Retention.FIXED)

@@ -1,4 +1,4 @@
-"""The frames that nodes exchange if both send `CURSORS_PROPERTY`. `docs/wire/topic-cursors.md` specifies them.
+"""The frames that nodes exchange if both send `CURSORS_PROPERTY`. `docs/wire/topics.md` specifies them.
 
 Each is a MessagePack array that begins with its tag. Its first byte is therefore at least 0x90, which tells it from the
 frames of keepers, traffic reports and interests.
@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct, msgpack
 
-from .entry import Number
+from .batch import Number
 
 CURSORS_PROPERTY: Final = "X-Covey-Topic-Cursors"
 FIRST_BYTE: Final = 0x90
@@ -115,12 +115,12 @@ class Opened(Frame, tag=5):
 
 
 class Data(Frame, tag=6):
-    """An entry, or a piece of its content. A large piece follows as a second part instead.
+    """A batch, or a piece of its content. A large piece follows as a second part instead.
 
     Attributes:
         after: for each subscription that it is for, the position that it continues.
         offset, total: where the piece begins in the content, and the size of that.
-        head: that of the entry, with its last piece.
+        head: that of the batch, with its last piece.
         overtaken: the subscriptions with `wants_behind` that this frame is the first to overtake.
         caught_up: those of them that lack nothing once they have this frame.
     """

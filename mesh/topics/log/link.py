@@ -11,13 +11,13 @@ from covey.transports.link import Message
 
 from ...window import Window
 from ..wire import LARGE
+from .batch import Batch
 from .cursor import Cursor
-from .entry import Entry
 from .frames import Ack, Data, Poll, encode
 
 _PIECES_PER_WINDOW: Final = 8
 _IDLE_POLLS_PER_WINDOW: Final = 2
-"""While entries wait, a window has `_PIECES_PER_WINDOW` polls. Otherwise it has only this many."""
+"""While batches wait, a window has `_PIECES_PER_WINDOW` polls. Otherwise it has only this many."""
 _MAX_PIECE_BYTES: Final = 512 << 10
 _POLL_BYTES: Final = 1 << 20
 """Without a window, a poll follows this many bytes, so that the cursors can release them."""
@@ -26,7 +26,7 @@ _FLUSH_BYTES: Final = 128 << 10
 _FRAME_OVERHEAD: Final = 60
 """The bytes that a frame takes on the path besides its piece."""
 _MAX_SHARING: Final = 64
-"""The number of cursors that are searched for the same entry. Any further ones get another copy."""
+"""The number of cursors that are searched for the same batch. Any further ones get another copy."""
 _WHOLE: Final = 1 << 62
 
 
@@ -54,7 +54,7 @@ class Carrier(Protocol):
 
 
 class Link:
-    """Sends the entries of the cursors that are attached to it.
+    """Sends the batches of the cursors that are attached to it.
 
     Args:
         now: returns a new timestamp of the publisher.
@@ -62,7 +62,7 @@ class Link:
 
     Attributes:
         takes_turns: whether the window applies. A single plain subscription leaves the queueing to the kernel.
-        is_paced: whether the window is a strict limit until all is acknowledged, because the entries are not live.
+        is_paced: whether the window is a strict limit until all is acknowledged, because the batches are not live.
         is_closing: whether to send without polls or a window, because a subscriber answers none after a goodbye.
         answered: the time of the last poll that was answered.
     """
@@ -76,7 +76,7 @@ class Link:
         self._carrier = carrier
         self._now = now
         self._ready: OrderedDict[Cursor, None] = OrderedDict()
-        """The cursors that have unsent entries, in the order of their turns."""
+        """The cursors that have unsent batches, in the order of their turns."""
         self._turn_bytes = 0
         """What the first of them has sent since it became the first."""
         self._unpolled: dict[Cursor, None] = {}
@@ -97,7 +97,7 @@ class Link:
 
     @property
     def is_behind(self) -> bool:
-        """Whether a cursor has unsent entries."""
+        """Whether a cursor has unsent batches."""
         return bool(self._ready)
 
     def wake(self, cursor: Cursor) -> None:
@@ -177,11 +177,11 @@ class Link:
         offset = cursor.offset
         if (cursor.max_age or cursor.latest) and not offset:
             cursor.refresh(self._arrival_of(cursor.unsent[0]))
-        entry = cursor.unsent[0]
+        batch = cursor.unsent[0]
         piece_size = self._piece_size()
-        piece = entry.content[offset : offset + piece_size]
-        total = len(entry.content)
-        sharing = [cursor] if len(ready) == 1 else self._at_same_piece(entry, offset)
+        piece = batch.content[offset : offset + piece_size]
+        total = len(batch.content)
+        sharing = [cursor] if len(ready) == 1 else self._at_same_piece(batch, offset)
         after = {}
         for one in sharing:
             after[one.id] = one.position
@@ -190,9 +190,9 @@ class Link:
             if not one.unsent:
                 del ready[one]
 
-        head = entry.head if offset + len(piece) == total else b""
+        head = batch.head if offset + len(piece) == total else b""
         is_large = len(piece) >= LARGE
-        frame = Data(after, entry.until, offset, total, head, b"" if is_large else piece)
+        frame = Data(after, batch.until, offset, total, head, b"" if is_large else piece)
         if self._not_overtaken or self._overtaken:
             self._report_order(frame, sharing)
         self._carrier.write([encode(frame), piece] if is_large else encode(frame))
@@ -206,19 +206,19 @@ class Link:
             ready.move_to_end(cursor)
         return size
 
-    def _at_same_piece(self, entry: Entry, offset: int) -> list[Cursor]:
+    def _at_same_piece(self, batch: Batch, offset: int) -> list[Cursor]:
         return [
             one
             for one in islice(self._ready, _MAX_SHARING)
-            if one.unsent[0] is entry and one.offset == offset
+            if one.unsent[0] is batch and one.offset == offset
         ]
 
-    def _arrival_of(self, entry: Entry) -> int:
-        """Estimate when an entry will have arrived, if it is begun now and shares the path with the other cursors."""
+    def _arrival_of(self, batch: Batch) -> int:
+        """Estimate when a batch will have arrived, if it is begun now and shares the path with the other cursors."""
         window = self.window
-        round_trips = 1 + len(self._ready) * len(entry.content) / window.size
+        round_trips = 1 + len(self._ready) * len(batch.content) / window.size
         delay = int(1e9 * window.rtt * round_trips) if window.has_seen_queue else 0
-        # However slow the path seems, the newer entries are tried. Otherwise the estimate could never improve.
+        # However slow the path seems, the newer batches are tried. Otherwise the estimate could never improve.
         return self._now() + min(delay, 3 * next(iter(self._ready)).max_age // 4)
 
     def _report_order(self, frame: Data, recipients: list[Cursor]) -> None:

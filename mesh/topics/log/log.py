@@ -1,4 +1,4 @@
-"""A publisher's topics and recent entries, and the cursors to which it appends each new entry."""
+"""A publisher's topics and recent batches, and the cursors to which it appends each new batch."""
 
 from __future__ import annotations
 
@@ -13,44 +13,44 @@ from ..pattern import MAX_TOPIC_BYTES, PatternIndex, TopicPattern
 from ..properties import KEEP
 from ..topic_index import TopicIndex
 from ..wire import LARGE
-from .catch_up import Past, Start, catch_up
-from .cursor import Cursor, Outlet, Owner
-from .entry import (
+from .batch import (
     EARLIER,
     FORGET,
-    MAX_ENTRY_BYTES,
+    MAX_BATCH_BYTES,
     ROW_OVERHEAD,
     WILL,
-    Entry,
+    Batch,
     Reason,
     Retention,
     Row,
-    entry_of,
-    entry_of_frames,
-    entry_of_one,
-    entry_of_rows,
+    batch_of,
+    batch_of_frames,
+    batch_of_one,
+    batch_of_rows,
     merge_parts,
     paginate,
     select,
     summarize,
     time_of,
 )
+from .catch_up import Past, Start, catch_up
+from .cursor import Cursor, Outlet, Owner
 from .topic import Topic
 
 T = TypeVar("T", bound=Topic)
 
 MAX_HISTORY_BYTES = 2 << 20
-"""The usual size of the recent entries. It fits into the CPU cache, whereas a larger one slows down every message."""
+"""The usual size of the recent batches. It fits into the CPU cache, whereas a larger one slows down every message."""
 _MAX_TOPICS = 100_000
 _MAX_UNKEPT_NAME_BYTES = 8 << 20
 """Beyond this many topics, or this length of the names without a kept value, the oldest of those are evicted."""
 _EVICTED_SHARE: Final = 100
-"""One in this many topics is evicted at once, so that subscriptions need few entries to learn of it."""
+"""One in this many topics is evicted at once, so that subscriptions need few batches to learn of it."""
 _MAX_DELETIONS = 10_000
 _MAX_DELETED_NAME_BYTES = 8 << 20
 """The number of deletions that are remembered for absent subscribers, and the total length of their topics."""
 _FIELDS: Final = 4
-"""The items that each message takes in the batch."""
+"""The items that each message takes in the list of pending ones."""
 
 
 class Log(Generic[T]):
@@ -61,11 +61,11 @@ class Log(Generic[T]):
         new_topic: creates a topic from the arguments of `Topic`.
 
     Attributes:
-        floor: the recent entries have every message after this position.
+        floor: the recent batches have every message after this position.
         max_history_bytes: the limit of their size.
         on_topic: called with a topic that is new, or whose cursors have changed.
         on_new_topic: called after that with a new one, before its first message.
-        on_flush: called with the topics, times, flags and data of the messages that have become an entry.
+        on_flush: called with the topics, times, flags and data of the messages that have become a batch.
     """
 
     def __init__(self, clock: Callable[[], int], new_topic: Callable[[str, bytes, int], T]) -> None:
@@ -77,15 +77,15 @@ class Log(Generic[T]):
         self.max_history_bytes = MAX_HISTORY_BYTES
         self.on_new_topic: Callable[[T], None] = lambda _topic: None
         self.on_topic: Callable[[T], None] = lambda _topic: None
-        self.on_flush: Callable[[list[Any]], None] = lambda _batch: None
+        self.on_flush: Callable[[list[Any]], None] = lambda _pending: None
         self._clock = clock
         self._new_topic = new_topic
         self._time = 0
-        self._batch: list[Any] = []
-        """The topic, time, flags and data of each message that is in no entry yet. A flat list is the cheapest."""
+        self._pending: list[Any] = []
+        """The topic, time, flags and data of each message that is in no batch yet. A flat list is the cheapest."""
         self._batch_bytes = 0
-        self._history: deque[Sequence[Entry]] = deque()
-        """For each batch, its entries for different sets of cursors. They have the same position."""
+        self._history: deque[Sequence[Batch]] = deque()
+        """For each flush, its batches for different sets of cursors. They have the same position."""
         self._followers: PatternIndex[tuple[Cursor, TopicPattern]] = PatternIndex()
         self._unkept: OrderedDict[str, T] = OrderedDict()
         self._unkept_bytes = 0
@@ -139,8 +139,8 @@ class Log(Generic[T]):
         self.flush()
         self.has_evicted = True
         numbers = {topic.name: topic.number for topic in topics}
-        entry = entry_of_rows(self.now(), numbers, [], Reason.EVICTED, Retention.FIXED)
-        self._remember([entry])
+        batch = batch_of_rows(self.now(), numbers, [], Reason.EVICTED, Retention.FIXED)
+        self._remember([batch])
         wanted: dict[Cursor, set[str]] = {}
         for topic in topics:
             self._set_evictable(topic, evictable=False)
@@ -150,12 +150,12 @@ class Log(Generic[T]):
                 continue
             for cursor in topic.cursors:
                 wanted.setdefault(cursor, set()).add(topic.name)
-        self._distribute([(select(entry, names), [cursor]) for cursor, names in wanted.items()])
+        self._distribute([(select(batch, names), [cursor]) for cursor, names in wanted.items()])
 
     # -- publishing
 
     def publish(self, topic: T, flags: int, data: bytes, keep: int = 0) -> int:
-        """Add a message to the batch, and return its timestamp. The caller must `flush` soon.
+        """Add a message to the pending ones, and return its timestamp. The caller must `flush` soon.
 
         Args:
             keep: the number of the topic's messages to keep, including this one.
@@ -163,7 +163,7 @@ class Log(Generic[T]):
         size = len(data)
         if size >= LARGE:
             self.flush()
-            size = MAX_ENTRY_BYTES  # It gets an entry of its own, which avoids a copy.
+            size = MAX_BATCH_BYTES  # It gets a batch of its own, which avoids a copy.
         now = self._clock()
         if now <= self._time:
             now = self._time + 1
@@ -172,36 +172,36 @@ class Log(Generic[T]):
         if keep:
             flags |= KEEP
             self._keep(topic, Row(topic.name, now, topic.number, flags, data), keep)
-        self._batch += topic, now, flags, data
+        self._pending += topic, now, flags, data
         self._batch_bytes += size + ROW_OVERHEAD
-        if self._batch_bytes >= MAX_ENTRY_BYTES:
+        if self._batch_bytes >= MAX_BATCH_BYTES:
             self.flush()
         return now
 
     def publish_many(self, topic: T, flags: int, data: Sequence[bytes]) -> None:
-        """Add messages of one topic to the batch, as `publish` adds each."""
+        """Add messages of one topic, as `publish` adds each."""
         largest = max(map(len, data), default=0)
         if largest >= LARGE:
             for content in data:
                 self.publish(topic, flags, content)
             return
-        per_entry = MAX_ENTRY_BYTES // (largest + ROW_OVERHEAD)
-        for begin in range(0, len(data), per_entry):
-            run = data[begin : begin + per_entry]
+        per_batch = MAX_BATCH_BYTES // (largest + ROW_OVERHEAD)
+        for begin in range(0, len(data), per_batch):
+            run = data[begin : begin + per_batch]
             size = sum(map(len, run)) + ROW_OVERHEAD * len(run)
-            if not self.fits_batch(size):
+            if not self.fits_pending(size):
                 self.flush()
             first = self.now()
             self._time = first + len(run) - 1
-            self._batch += chain.from_iterable(
+            self._pending += chain.from_iterable(
                 zip(repeat(topic), range(first, first + len(run)), repeat(flags), run)
             )
             self._batch_bytes += size
             topic.number += len(run)
 
-    def fits_batch(self, size: int) -> bool:
-        """Return whether this many more bytes leave the batch open."""
-        return self._batch_bytes + size + ROW_OVERHEAD < MAX_ENTRY_BYTES
+    def fits_pending(self, size: int) -> bool:
+        """Return whether this many more bytes fit into the batch that the pending messages will form."""
+        return self._batch_bytes + size + ROW_OVERHEAD < MAX_BATCH_BYTES
 
     def publish_will(self, topic: T, flags: int, data: bytes) -> int:
         """Publish last words. No cursor drops them, and they replace the kept values of their topic."""
@@ -246,53 +246,53 @@ class Log(Generic[T]):
         while len(self._deletions) > _MAX_DELETIONS or self._deleted_bytes > _MAX_DELETED_NAME_BYTES:
             oldest, _ = self._deletions.popitem(last=False)
             self._deleted_bytes -= len(oldest)
-        entry = entry_of_rows(row.time, {}, [row], Reason.MISSED)
-        self._remember([entry])
-        self._distribute([(entry, topic.cursors)])
+        batch = batch_of_rows(row.time, {}, [row], Reason.MISSED)
+        self._remember([batch])
+        self._distribute([(batch, topic.cursors)])
         return row.time
 
     def flush(self) -> None:
-        """Make entries of the batch, and append them to the cursors. Whatever needs a position calls this first."""
-        batch = self._batch
-        if not batch:
+        """Append the pending messages to the cursors, as batches. Whatever needs a position calls this first."""
+        pending = self._pending
+        if not pending:
             return
-        self._batch = []
+        self._pending = []
         self._batch_bytes = 0
-        self.on_flush(batch)
-        if len(batch) == _FIELDS:
-            topic, time, flags, data = batch
+        self.on_flush(pending)
+        if len(pending) == _FIELDS:
+            topic, time, flags, data = pending
             topic.last_time = time
-            entry = entry_of_one(topic.name, time, topic.number, flags, data)
-            self._remember((entry,))
-            self._distribute(((entry, topic.cursors),))
+            batch = batch_of_one(topic.name, time, topic.number, flags, data)
+            self._remember((batch,))
+            self._distribute(((batch, topic.cursors),))
             return
-        topics = batch[0::_FIELDS]
-        times = batch[1::_FIELDS]
+        topics = pending[0::_FIELDS]
+        times = pending[1::_FIELDS]
         last_times = dict(zip(topics, times, strict=True))
         audiences: dict[tuple[Cursor, ...], list[T]] = {}
         for topic, time in last_times.items():
             topic.last_time = time
             audiences.setdefault(topic.cursors, []).append(topic)
         if len(audiences) == 1:
-            entry = _entry_of_batch(times[-1], batch, last_times)
-            self._remember((entry,))
-            self._distribute(((entry, topics[0].cursors),))
+            batch = _encode_pending(times[-1], pending, last_times)
+            self._remember((batch,))
+            self._distribute(((batch, topics[0].cursors),))
         else:
-            self._flush_parts(batch, audiences)
+            self._flush_parts(pending, audiences)
 
-    def _flush_parts(self, batch: list[Any], audiences: dict[tuple[Cursor, ...], list[T]]) -> None:
-        """Divide a batch whose topics have different cursors. Each cursor gets one entry, in order of publication."""
-        until = batch[1 - _FIELDS]
+    def _flush_parts(self, pending: list[Any], audiences: dict[tuple[Cursor, ...], list[T]]) -> None:
+        """Divide messages whose topics have different cursors. Each cursor gets one batch, in order of publication."""
+        until = pending[1 - _FIELDS]
         groups = [*audiences.values()]
-        topics = batch[0::_FIELDS]
-        rows = [*zip(*[iter(batch)] * _FIELDS, strict=True)]
+        topics = pending[0::_FIELDS]
+        rows = [*zip(*[iter(pending)] * _FIELDS, strict=True)]
         parts: list[list[Any]] = [[] for _ in groups]
         part_of = {topic: part for part, group in zip(parts, groups, strict=True) for topic in group}
         deque(
             map(list.extend, map(part_of.__getitem__, topics), rows), maxlen=0
         )  # This is a loop at C speed.
-        entries = [*map(_entry_of_batch, repeat(until), parts, groups)]
-        self._remember(entries)
+        batches = [*map(_encode_pending, repeat(until), parts, groups)]
+        self._remember(batches)
 
         wanted: dict[Cursor, tuple[int, ...]] = {}
         for position, cursors in enumerate(audiences):
@@ -302,29 +302,29 @@ class Log(Generic[T]):
         for cursor, positions in wanted.items():
             readers.setdefault(positions, []).append(cursor)
 
-        def entry_for(positions: tuple[int, ...]) -> Entry:
+        def batch_for(positions: tuple[int, ...]) -> Batch:
             if len(positions) == 1:
-                return entries[positions[0]]
+                return batches[positions[0]]
             selected = dict.fromkeys(topic for position in positions for topic in groups[position])
             merged = chain.from_iterable(compress(rows, map(selected.__contains__, topics)))
-            return _entry_of_batch(until, [*merged], selected)
+            return _encode_pending(until, [*merged], selected)
 
-        self._distribute([(entry_for(positions), cursors) for positions, cursors in readers.items()])
+        self._distribute([(batch_for(positions), cursors) for positions, cursors in readers.items()])
 
-    def _distribute(self, entries: Iterable[tuple[Entry, Iterable[Cursor]]]) -> None:
-        """Append entries to cursors. They are sent only then, so that the cursors of a connection can share them."""
+    def _distribute(self, batches: Iterable[tuple[Batch, Iterable[Cursor]]]) -> None:
+        """Append batches to cursors. They are sent only then, so that the cursors of a connection can share them."""
         outlets: dict[Outlet | None, None] = {}
-        for entry, cursors in entries:
+        for batch, cursors in batches:
             for cursor in cursors:
-                cursor.append(entry)
+                cursor.append(batch)
                 outlets[cursor.outlet] = None
         for outlet in outlets:
             if outlet is not None:
                 outlet.send()
 
-    # -- recent entries
+    # -- recent batches
 
-    def _remember(self, parts: Sequence[Entry]) -> None:
+    def _remember(self, parts: Sequence[Batch]) -> None:
         self._history.append(parts)
         for part in parts:
             self.history_bytes += part.size
@@ -338,30 +338,30 @@ class Log(Generic[T]):
             self.floor = part.until
 
     def release(self, until: int) -> None:
-        """Release the recent entries up to a position, and those that exceed `max_history_bytes`."""
+        """Release the recent batches up to a position, and those that exceed `max_history_bytes`."""
         history = self._history
         while history and (history[0][0].until <= until or self.history_bytes > self.max_history_bytes):
             self._release_oldest()
 
     def recent_names(self) -> set[str]:
-        """Return the topics of the recent entries, which may have been evicted since."""
+        """Return the topics of the recent batches, which may have been evicted since."""
         return {name for parts in self._history for part in parts for name in part.last}
 
     def past(self, owner: Owner, pattern: TopicPattern, since: int = 0) -> Past:
-        """Return the recent entries after a position that match a pattern, and that a subscriber may receive."""
+        """Return the recent batches after a position that match a pattern, and that a subscriber may receive."""
         self.flush()
         numbers = {topic.name: topic.number for topic in self.matching(owner, pattern)}
         if self.has_evicted:
             evicted = self.recent_names().difference(self.topics)
             numbers |= {name: 0 for name in evicted if _wants(owner, pattern, name)}
         names = numbers.keys()
-        batches = takewhile(lambda parts: parts[0].until > since, reversed(self._history)) if numbers else ()
+        flushes = takewhile(lambda parts: parts[0].until > since, reversed(self._history)) if numbers else ()
         found = (
             [select(one, names) for one in parts if not names.isdisjoint(one.last.keys())]
-            for parts in batches
+            for parts in flushes
         )
-        entries = [merge_parts(parts) for parts in found if parts][::-1]
-        return Past(entries, max(self.floor, since), numbers | _numbers_before(entries))
+        batches = [merge_parts(parts) for parts in found if parts][::-1]
+        return Past(batches, max(self.floor, since), numbers | _numbers_before(batches))
 
     # -- cursors
 
@@ -374,11 +374,11 @@ class Log(Generic[T]):
 
     def catch_up(
         self, owner: Owner, pattern: TopicPattern, start: Start, past: Past | None = None
-    ) -> list[Entry]:
-        """Return the entries with which a subscription begins. It then has the numbers of all its topics.
+    ) -> list[Batch]:
+        """Return the batches with which a subscription begins. It then has the numbers of all its topics.
 
         Args:
-            past: what was held for an invited subscriber, which reaches further back than the recent entries.
+            past: what was held for an invited subscriber, which reaches further back than the recent batches.
         """
         self.flush()
         topics = self.matching(owner, pattern)
@@ -391,34 +391,34 @@ class Log(Generic[T]):
         if start.is_keeper or max(since, start.position) < past.floor:
             deletions = [row for row in self._deletions.values() if _wants(owner, pattern, row.name)]
         self.now()  # The catch-up may take the position that follows `start.position`.
-        entries = [*catch_up(start, past, topics, deletions)]
+        batches = [*catch_up(start, past, topics, deletions)]
         if not start.has_numbers:
             kept = (row for topic in topics for row in topic.kept)
-            entries += self.unnumbered(
-                row for row in kept if not row.number and row.time > _start_of(entries)
+            batches += self.unnumbered(
+                row for row in kept if not row.number and row.time > _start_of(batches)
             )
         numbers = {topic.name: topic.number for topic in topics}
-        return [*entries, *summarize(self.now(), numbers, [], Reason.MISSED)]
+        return [*batches, *summarize(self.now(), numbers, [], Reason.MISSED)]
 
-    def repeat_kept(self, owner: Owner, pattern: TopicPattern, position: int) -> list[Entry]:
-        """Return entries with the kept values of the topics that have had no newer one since a position."""
+    def repeat_kept(self, owner: Owner, pattern: TopicPattern, position: int) -> list[Batch]:
+        """Return batches with the kept values of the topics that have had no newer one since a position."""
         self.flush()
         topics = [topic for topic in self.matching(owner, pattern) if not topic.has_kept_after(position)]
         return self.unnumbered(row for topic in topics for row in topic.kept)
 
-    def unnumbered(self, rows: Iterable[Row]) -> list[Entry]:
-        """Return entries at new positions for kept values that have no place among the messages."""
+    def unnumbered(self, rows: Iterable[Row]) -> list[Batch]:
+        """Return batches at new positions for kept values that have no place among the messages."""
         marked = sorted((row._replace(number=0, flags=row.flags | EARLIER) for row in rows), key=time_of)
         pages = paginate(marked) if marked else []
-        return [entry_of_rows(self.now(), {}, page, Reason.EARLIER, Retention.FIXED) for page in pages]
+        return [batch_of_rows(self.now(), {}, page, Reason.EARLIER, Retention.FIXED) for page in pages]
 
     def append_frames(self, cursor: Cursor, frames: Sequence[bytes]) -> int:
         """Append other frames to a cursor, behind all that was published, and return their position."""
         self.flush()
         pages = paginate(Row("", number, 0, 0, frame) for number, frame in enumerate(frames))
-        entries = [entry_of_frames(self.now(), [row.data for row in page]) for page in pages]
-        self._distribute((entry, [cursor]) for entry in entries)
-        return entries[-1].until
+        batches = [batch_of_frames(self.now(), [row.data for row in page]) for page in pages]
+        self._distribute((batch, [cursor]) for batch in batches)
+        return batches[-1].until
 
     def add_cursor(self, owner: Owner, number: int, **options: Any) -> Cursor:
         """Return a new cursor without patterns; the options are those of `Cursor`."""
@@ -466,7 +466,7 @@ class Log(Generic[T]):
     def start_counting(self, cursor: Cursor, topics: Iterable[T]) -> None:
         """Tell a subscription that the messages of these topics so far are no losses."""
         if numbers := {topic.name: topic.number for topic in topics if topic.number}:
-            cursor.append(entry_of_rows(self.now(), numbers, [], Reason.EARLIER, Retention.FIXED))
+            cursor.append(batch_of_rows(self.now(), numbers, [], Reason.EARLIER, Retention.FIXED))
 
     def _rematch(self, cursor: Cursor, topics: Iterable[T]) -> list[T]:
         """Update whether a cursor gets these topics, and return those that it did not get before."""
@@ -486,9 +486,9 @@ class Log(Generic[T]):
         return added
 
 
-def _start_of(entries: Iterable[Entry]) -> int:
+def _start_of(batches: Iterable[Batch]) -> int:
     """Return the position at which a first catch-up states its numbers."""
-    return next(entry.until for entry in entries if entry.reason is Reason.START)
+    return next(batch.until for batch in batches if batch.reason is Reason.START)
 
 
 def _wants(owner: Owner, pattern: TopicPattern, name: str) -> bool:
@@ -496,20 +496,20 @@ def _wants(owner: Owner, pattern: TopicPattern, name: str) -> bool:
     return pattern.matches(topic) and owner.may_receive(topic)
 
 
-def _entry_of_batch(until: int, batch: list[Any], topics: Iterable[Topic]) -> Entry:
+def _encode_pending(until: int, pending: list[Any], topics: Iterable[Topic]) -> Batch:
     last = {topic.name: topic.number for topic in topics}
-    names = [topic.name for topic in batch[0::_FIELDS]] if len(last) > 1 else ()
-    return entry_of(until, last, names, batch[1::_FIELDS], batch[2::_FIELDS], batch[3::_FIELDS])
+    names = [topic.name for topic in pending[0::_FIELDS]] if len(last) > 1 else ()
+    return batch_of(until, last, names, pending[1::_FIELDS], pending[2::_FIELDS], pending[3::_FIELDS])
 
 
-def _numbers_before(entries: Iterable[Entry]) -> dict[str, int]:
-    """Return the numbers that the topics of some recent entries had before them."""
+def _numbers_before(batches: Iterable[Batch]) -> dict[str, int]:
+    """Return the numbers that the topics of some recent batches had before them."""
     numbers: dict[str, int] = {}
-    for entry in entries:
-        if entry.last.keys() <= numbers.keys():
+    for batch in batches:
+        if batch.last.keys() <= numbers.keys():
             continue
-        counts = entry.count_by_topic()
-        for name, number in entry.last.items():
+        counts = batch.count_by_topic()
+        for name, number in batch.last.items():
             if number:
                 numbers.setdefault(name, number - counts[name])
     return numbers

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import repeat
 from typing import Final, NamedTuple
 
-from .entry import EARLIER, Columns, Reason
+from .batch import EARLIER, Columns, Reason
 from .frames import Data
 
 _MAX_TOPICS: Final = 1_000_000
@@ -46,20 +46,20 @@ class Reader:
 
     @property
     def is_receiving(self) -> bool:
-        """Whether an entry has arrived in part."""
+        """Whether a batch has arrived in part."""
         return bool(self._pieces) and self._pieces_until > self.position
 
     def assemble(self, frame: Data, piece: bytes) -> Sequence[bytes] | None:
-        """Add a piece, and return all those of its entry if it was the last.
+        """Add a piece, and return all those of its batch if it was the last.
 
         Raises:
             ValueError: it does not continue the previous one.
         """
         if not frame.offset:
-            self.discard_pieces()  # A cursor that rewinds abandons an entry that is partly sent.
+            self.discard_pieces()  # A cursor that rewinds abandons a batch that is partly sent.
             self._pieces_until = frame.until
         if frame.offset != self._pieces_end or frame.offset + len(piece) > frame.total:
-            raise ValueError("a piece does not continue its entry")
+            raise ValueError("a piece does not continue its batch")
         pieces = self._pieces
         pieces.append(piece)
         self._pieces_end += len(piece)
@@ -69,12 +69,12 @@ class Reader:
         return pieces
 
     def discard_pieces(self) -> None:
-        """Forget an incomplete entry."""
+        """Forget an incomplete batch."""
         self._pieces = []
         self._pieces_end = 0
 
     def take(self, after: int, until: int, columns: Columns) -> Sequence[slice | Gap]:
-        """Advance over an entry if it continues the position. Return its new messages and its gaps, in order."""
+        """Advance over a batch if it continues the position. Return its new messages and its gaps, in order."""
         position = self.position
         if not after <= position < until:
             return ()
@@ -112,7 +112,7 @@ class Reader:
         # Only a message that arrives can replace earlier ones.
         at_end = Reason.MISSED if reason in (Reason.SKIPPED, Reason.EVICTED) else reason
         for name, number in columns.last.items():
-            # After an exit, an entry may name a kept value that an earlier connection has overtaken meanwhile.
+            # After an exit, a batch may name a kept value that an earlier connection has overtaken meanwhile.
             if number and number != known.get(name):
                 steps += self._skip_to(name, number, at_end)
             if reason is Reason.EVICTED:

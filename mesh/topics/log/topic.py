@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
+from .batch import Row
 from .cursor import Cursor
-from .entry import Row
 
 
 class Topic:

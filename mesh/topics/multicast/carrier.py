@@ -1,4 +1,4 @@
-"""Carries the entries of several subscriptions in one multicast feed.
+"""Carries the batches of several subscriptions in one multicast feed.
 
 The feed has a cursor of its own, which matches the same topics as those of its members. What it sends counts as sent
 for their cursors too, and their reports acknowledge it. A member leaves by rewinding its cursor to its connection.
@@ -28,8 +28,8 @@ from covey.system.interface import Interface
 from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
 
+from ..log.batch import Reason, Retention
 from ..log.cursor import Cursor, Owner
-from ..log.entry import Reason, Retention
 from ..log.frames import Data, Join, encode
 from ..log.log import Log
 from ..publishing.batching import CountedTopic
@@ -47,7 +47,7 @@ _LOOKAHEAD = 1 << 20
 
 
 class State(enum.Enum):
-    """What a feed does with its entries."""
+    """What a feed does with its batches."""
 
     YIELDING = enum.auto()
     """It leaves the link to the earlier frames on its members' connections, which they must deliver first."""
@@ -91,7 +91,7 @@ class Seat:
         return delivered_by(self.pipe) + tuning.SMALL_BACKLOG >= self.backlog_end or not has_unsent(self.pipe)
 
     def wake(self, cursor: Cursor) -> None:
-        """Do nothing, because the feed's own cursor gets the same entries."""
+        """Do nothing, because the feed's own cursor gets the same batches."""
 
     def release(self, cursor: Cursor) -> None:
         """Do nothing, because only `leave` ends a membership."""
@@ -172,7 +172,7 @@ class Feed:
 
     @property
     def age(self) -> float:
-        """The seconds for which the oldest unsent entry has waited."""
+        """The seconds for which the oldest unsent batch has waited."""
         waited = self.sender.queue.age(self._loop.time())
         if self.cursor is None or not self.cursor.unsent:
             return waited
@@ -201,7 +201,7 @@ class Feed:
         self._write_output()
 
     def admit(self, seat: Seat) -> None:
-        """Send a subscription's entries through the feed from now on, if it has all that the feed has sent."""
+        """Send a subscription's batches through the feed from now on, if it has all that the feed has sent."""
         session = seat.session
         if seat.is_admitted or session.seat is not seat or self.state is State.CLOSED:
             return
@@ -229,8 +229,8 @@ class Feed:
         owner = Owner()
         owner.permits = first.owner.permits
         cursor = self._log.add_cursor(owner, self.sender.feed, position=first.position, latest=first.latest)
-        for entry in first.unsent:
-            cursor.append(entry)
+        for batch in first.unsent:
+            cursor.append(batch)
         for pattern in first.patterns:
             self._log.follow(cursor, pattern)
         cursor.attach(self)
@@ -264,7 +264,7 @@ class Feed:
         self._send_soon()
 
     def check_topic(self, topic: CountedTopic) -> None:
-        """Dismiss the members for which a topic makes the feed's entries differ from their own."""
+        """Dismiss the members for which a topic makes the feed's batches differ from their own."""
         if self.cursor is None:
             return
         is_fed = self.cursor in topic.cursors
@@ -292,7 +292,7 @@ class Feed:
             self._send_soon()
 
     def _acknowledge(self, seat: Seat) -> None:
-        """Release the entries of the frames that a member has reported."""
+        """Release the batches of the frames that a member has reported."""
         link = seat.session.link
         if self.cursor is None or link is None or not 0 < seat.polled_at <= link.answered:
             return
@@ -302,7 +302,7 @@ class Feed:
         seat.cursor.acknowledge(min(position, seat.cursor.position))
 
     def _write_output(self) -> None:
-        """Send the frames that control the feed. They go ahead of all entries."""
+        """Send the frames that control the feed. They go ahead of all batches."""
         sessions: dict[Session, None] = {}
         while self.sender.output:
             member, frame, *_ = self.sender.output.popleft()
@@ -312,7 +312,7 @@ class Feed:
         for session in sessions:
             session.flush()
 
-    # -- entries
+    # -- batches
 
     def wake(self, cursor: Cursor) -> None:
         """Do nothing, because there is only one cursor."""
@@ -320,8 +320,8 @@ class Feed:
     def release(self, cursor: Cursor) -> None:
         """Do nothing, because there is only one cursor."""
 
-    def _take_entries(self) -> None:
-        """Give the sender what it can send next. With `latest`, an entry would only age there."""
+    def _take_batches(self) -> None:
+        """Give the sender what it can send next. With `latest`, a batch would only age there."""
         cursor = self.cursor
         queue = self.sender.queue
         if cursor is None:
@@ -329,22 +329,22 @@ class Feed:
         lookahead = 0 if cursor.latest else _LOOKAHEAD
         while cursor.unsent and (not queue or queue.size < lookahead):
             cursor.refresh(0)
-            entry = cursor.unsent[0]
-            content = entry.content
+            batch = cursor.unsent[0]
+            content = batch.content
             after = cursor.position
             cursor.advance(len(content))
-            cursor.acknowledge(entry.until)
+            cursor.acknowledge(batch.until)
             is_large = len(content) >= LARGE
             head = encode(
                 Data(
-                    {cursor.id: after}, entry.until, 0, len(content), entry.head, b"" if is_large else content
+                    {cursor.id: after}, batch.until, 0, len(content), batch.head, b"" if is_large else content
                 )
             )
             self.sender.write([head, content] if is_large else head, 1, self._loop.time())
             self._starts.append((queue.frames - 1, after))
             for seat in self.seats.values():
                 if seat.is_admitted:
-                    seat.cursor.skip_sent(entry.until)
+                    seat.cursor.skip_sent(batch.until)
             if self.sender.output:
                 self._poll_newcomers()
 
@@ -357,7 +357,7 @@ class Feed:
 
     def _forget_starts(self) -> None:
         lacking = [next(self.sender.unacknowledged(member), None) for member in self.seats]
-        first = min((entry.number for entry in lacking if entry is not None), default=inf)
+        first = min((batch.number for batch in lacking if batch is not None), default=inf)
         while self._starts and self._starts[0][0] < first:
             self._starts.popleft()
 
@@ -384,7 +384,7 @@ class Feed:
             self._is_sending = False
         is_waiting = self.state is State.SENDING and bool(self.sender.queue)
         self._waiting_since = self._loop.time() if is_waiting else None
-        # A feed that always has something to send is not starved as long as its entries are young.
+        # A feed that always has something to send is not starved as long as its batches are young.
         if self._starved_for > tuning.MAX_STARVED and self.age > tuning.MAX_STARVED:
             for seat in self.admitted:
                 seat.member.fail(Failure.STARVED)
@@ -416,7 +416,7 @@ class Feed:
         is_sending = self.state is State.SENDING
         while True:
             if is_sending:
-                self._take_entries()
+                self._take_batches()
             if (datagrams := self.sender.next_datagrams(has_room=is_sending)) is None:
                 return
             yield datagrams

@@ -1,6 +1,6 @@
 """Serves subscribers that know no positions: plain SUB sockets here, and nodes of earlier releases in `old_nodes.py`.
 
-Such a subscriber has one cursor for all its patterns, which ends with its connection. The adapter reads the entries on
+Such a subscriber has one cursor for all its patterns, which ends with its connection. The adapter reads the batches on
 its behalf, translates them, and acknowledges them at once.
 """
 
@@ -17,9 +17,9 @@ from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 
 from ..current import is_deletion_content
+from ..log.batch import EARLIER, ENCODING, FORGET, Columns, Reason, Retention, Row
 from ..log.catch_up import Start
 from ..log.cursor import MAX_QUEUED_BYTES, Cursor
-from ..log.entry import EARLIER, ENCODING, FORGET, Columns, Reason, Retention, Row
 from ..log.reader import Gap, Reader
 from ..pattern import MAX_TOPIC_BYTES, TopicPattern
 from ..properties import split
@@ -56,7 +56,7 @@ class Adapter(Recipient):
 
     @abstractmethod
     def _translate(self, columns: Columns, steps: Sequence[slice | Gap]) -> None:
-        """Write the messages and gaps of an entry."""
+        """Write the messages and gaps of a batch."""
 
     def wake(self, cursor: Cursor) -> None:
         """Do nothing, because there is only one cursor."""
@@ -71,25 +71,25 @@ class Adapter(Recipient):
         self._is_sending = True
         try:
             while self._cursor.unsent and not self.is_blocked():
-                self._write_entries(_FLUSH_BYTES)
+                self._write_batches(_FLUSH_BYTES)
                 self.flush()
         finally:
             self._is_sending = False
 
-    def _write_entries(self, room: float) -> None:
+    def _write_batches(self, room: float) -> None:
         cursor = self._cursor
         while cursor.unsent and room > 0:
-            entry = cursor.unsent[0]
+            batch = cursor.unsent[0]
             after = cursor.position
-            cursor.advance(len(entry.content))
-            cursor.acknowledge(entry.until)
-            columns = entry.columns()
-            self._translate(columns, self._reader.take(after, entry.until, columns))
-            room -= entry.size
+            cursor.advance(len(batch.content))
+            cursor.acknowledge(batch.until)
+            columns = batch.columns()
+            self._translate(columns, self._reader.take(after, batch.until, columns))
+            room -= batch.size
 
     def _check_backlog(self) -> None:
         """Raise ProtocolError if the subscriber asks for ever more catch-ups without reading them."""
-        waiting = sum(entry.size for entry in self._cursor.unsent if entry.retention is Retention.FIXED)
+        waiting = sum(batch.size for batch in self._cursor.unsent if batch.retention is Retention.FIXED)
         if waiting > MAX_QUEUED_BYTES:
             raise ProtocolError("a subscriber does not read the kept values that it has asked for")
 
@@ -102,7 +102,7 @@ class Adapter(Recipient):
 
     def finish(self) -> None:
         """Implement `Recipient.finish`."""
-        self._write_entries(float("inf"))
+        self._write_batches(float("inf"))
         self.flush()
 
 
@@ -149,13 +149,13 @@ class ZmqSubscriber(Adapter):
         age = asyncio.get_running_loop().time() - self.pipe.created_at
         lookback = int(1e9 * (age + _LOOKBACK)) if age < _LOOKBACK else 0
         names = {topic.name for topic in topics}
-        entries = log.catch_up(self, pattern, Start(log.now(), lookback))
+        batches = log.catch_up(self, pattern, Start(log.now(), lookback))
         rows = [
-            row for entry in entries for row in entry.rows() if row.name in names and not is_old_deletion(row)
+            row for batch in batches for row in batch.rows() if row.name in names and not is_old_deletion(row)
         ]
         log.start_counting(self._cursor, topics)
-        for entry in log.unnumbered(rows):
-            self._cursor.append(entry)
+        for batch in log.unnumbered(rows):
+            self._cursor.append(batch)
 
     def _cancel(self, prefix: bytes) -> None:
         if (number := self._numbers.pop(prefix, None)) is not None:

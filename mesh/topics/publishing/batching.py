@@ -1,4 +1,4 @@
-"""The hot path of publishing: decides when the log's batch becomes an entry, and counts what is published.
+"""The hot path of publishing: decides when pending messages become a batch, and counts what is published.
 
 The first message of an iteration of the event loop is sent immediately, because it is often the only one. The following
 ones form a batch, which is sent when the iteration ends. After a millisecond or 2 MiB, the caller must yield to the
@@ -19,7 +19,7 @@ from covey.system.loops import check_loop
 
 from ...headers import MAX_FRAME_SIZE
 from ..log import log as log_module
-from ..log.entry import ENCODING
+from ..log.batch import ENCODING
 from ..log.log import Log
 from ..log.topic import Topic
 from ..pattern import TopicPattern
@@ -37,9 +37,9 @@ _FULL_VALUE_TOPICS = 2000
 _SMALL_VALUE: Final = 1024
 """With more topics than that, new ones retain their newest value for reports only if it has at most this size."""
 MAX_EXPANDED_BYTES = 32 << 20
-"""The size of the recent entries while a subscriber without a cursor is expected."""
+"""The size of the recent batches while a subscriber without a cursor is expected."""
 _SWEEP_INTERVAL = 30.0
-"""A recent entry is released by the second sweep that follows it, so a stall of the event loop does not age it."""
+"""A recent batch is released by the second sweep that follows it, so a stall of the event loop does not age it."""
 
 
 class CountedTopic(Topic):
@@ -90,7 +90,7 @@ class Batcher:
         local_sink: gives topic, data, encoding and timestamp to the node's own subscriptions, and returns whether any
             match.
         on_load: called with each topic of a batch and its bytes, before they are sent.
-        is_awaited: returns whether a subscriber has yet to connect. The recent entries do not expire meanwhile.
+        is_awaited: returns whether a subscriber has yet to connect. The recent batches do not expire meanwhile.
     """
 
     def __init__(self) -> None:
@@ -201,7 +201,7 @@ class Batcher:
         if topic is None or topic.may_be_own:
             return None
         size = len(data)
-        if size >= LARGE or not self.log.fits_batch(size):
+        if size >= LARGE or not self.log.fits_pending(size):
             return None
         if not self._period_ends_at:
             return None  # Only the loop can begin a period.
@@ -231,27 +231,27 @@ class Batcher:
         if is_burst and not self._period_ends_at:
             self._start_period(_BURST_PERIODS * _PERIOD)
 
-    def _count(self, batch: list[Any]) -> None:
+    def _count(self, pending: list[Any]) -> None:
         """Update the counters for the topics, times, flags and data of messages that are being sent."""
-        topics = batch[0::4]
+        topics = pending[0::4]
         self._published += len(topics)
         first = topics[0]
         if topics.count(first) == len(topics):
-            size = sum(map(len, batch[3::4]))
+            size = sum(map(len, pending[3::4]))
             first.size_bytes += size
-            first.note_last(*batch[-3:])
+            first.note_last(*pending[-3:])
             self.copies += first.receivers * len(topics)
             if self.on_load is not None:
                 self.on_load(first, size)
             return
-        for topic, size in zip(topics, map(len, batch[3::4]), strict=True):
+        for topic, size in zip(topics, map(len, pending[3::4]), strict=True):
             topic.size_bytes += size
         counts = Counter(topics)
-        for topic, end in dict(zip(topics, range(4, len(batch) + 1, 4), strict=True)).items():
-            topic.note_last(*batch[end - 3 : end])
+        for topic, end in dict(zip(topics, range(4, len(pending) + 1, 4), strict=True)).items():
+            topic.note_last(*pending[end - 3 : end])
             self.copies += topic.receivers * counts[topic]
             if self.on_load is not None:
-                self.on_load(topic, counts[topic] * len(batch[end - 1]))
+                self.on_load(topic, counts[topic] * len(pending[end - 1]))
 
     # -- this node's own subscriptions
 
@@ -266,15 +266,15 @@ class Batcher:
             for row in topic.kept:
                 yield topic.name, row.data, row.flags & ENCODING, row.time
 
-    # -- the recent entries
+    # -- the recent batches
 
     def expect_subscriber(self) -> None:
-        """Hold more recent entries for a while, because a subscriber may soon ask for them."""
+        """Hold more recent batches for a while, because a subscriber may soon ask for them."""
         self.log.max_history_bytes = MAX_EXPANDED_BYTES
         self._schedule_sweep()
 
     def is_filling(self, size: int) -> bool:
-        """Return whether this many more bytes would take the recent entries beyond half of their limit."""
+        """Return whether this many more bytes would take the recent batches beyond half of their limit."""
         return 2 * (self.log.history_bytes + size) > self.log.max_history_bytes
 
     def _schedule_sweep(self) -> None:
@@ -291,7 +291,7 @@ class Batcher:
             self._schedule_sweep()
 
     def close(self) -> None:
-        """Release the recent entries."""
+        """Release the recent batches."""
         self.log.release(self.now())
         if self._sweep is not None:
             self._sweep.cancel()

@@ -10,8 +10,8 @@ from math import inf
 from covey.messaging.pipe import Pipe
 from covey.transports.stream import StreamLink
 
+from ..log.batch import Reason
 from ..log.cursor import Cursor
-from ..log.entry import Reason
 from .progress import delivered_by, has_unsent
 from .recipient import Recipient
 from .recipients import Recipients

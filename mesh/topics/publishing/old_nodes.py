@@ -13,8 +13,8 @@ from covey.errors import ProtocolError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 
+from ..log.batch import EARLIER, ENCODING, FORGET, Columns, Reason, Row
 from ..log.catch_up import Start
-from ..log.entry import EARLIER, ENCODING, FORGET, Columns, Reason, Row
 from ..log.frames import Will
 from ..log.reader import Gap
 from ..pattern import TopicPattern
@@ -132,10 +132,10 @@ class OldSubscriber(Adapter):
                 yield frame
         if not self.is_legacy and (start.is_keeper or start.position):
             yield from content.foreign_tombstones(self, pattern)
-        for entry in self._log.catch_up(self, pattern, start):
-            if entry.flags & WAITED:
+        for batch in self._log.catch_up(self, pattern, start):
+            if batch.flags & WAITED:
                 self.request_backpressure()
-            for row in entry.rows():
+            for row in batch.rows():
                 if row.flags & FORGET:
                     yield self._deletion(row.name, row.time)
                     continue

@@ -52,7 +52,7 @@ class Publication:
 
     Attributes:
         socket: the one that subscribers connect to. The node's listener binds and closes it.
-        table: takes the messages.
+        batcher: takes the messages.
         lost_receivers: the number of peers that had not confirmed all messages with `wait=True` when they died or when
             `drain` gave up.
     """
@@ -67,7 +67,7 @@ class Publication:
         **socket_options: Any,
     ) -> None:
         self.socket = PublisherSocket(host, access, tombstones, node_counters, **socket_options)
-        self.table = self.socket.batcher
+        self.batcher = self.socket.batcher
         self.stored = self.socket.content.stored
         self.reporter = self.socket.content.reporter
         self.will_waiter = WillConfirmation(self.socket, host)
@@ -85,7 +85,7 @@ class Publication:
         """Whether `drain` has ended. Each subscriber then has its messages, or has been counted as lost."""
         self._first_subscribers: asyncio.Task[None] | None = None
         """Shared by all callers, so that cancelling one of them does not restart the timeout."""
-        self.table.is_awaited = lambda: self._is_holding or self.lacks_subscribers()
+        self.batcher.is_awaited = lambda: self._is_holding or self.lacks_subscribers()
 
     # -- messages
 
@@ -107,7 +107,7 @@ class Publication:
         """Wait until every subscriber of a topic has room, before `count` messages with `size` bytes in total."""
         first = self._first_subscribers
         has_waited = first is not None and first.done()
-        if not has_waited and self.table.is_filling(size + count * _BYTES_PER_MESSAGE):
+        if not has_waited and self.batcher.is_filling(size + count * _BYTES_PER_MESSAGE):
             # The log is about to release messages for which connecting subscribers have no cursor yet.
             if first is None:
                 first = self._tasks.create_task(self._wait_for_first_subscribers(), name="first subscribers")
@@ -191,7 +191,7 @@ class Publication:
     def publish_wills(self, *, has_failed: bool) -> None:
         """Publish last words as the node leaves: all of them after a failure, or else those with `always`."""
         for will in self._wills.due(has_failed=has_failed):
-            self.table.publish_will(will.topic, will.content or b"", will.encoding)
+            self.batcher.publish_will(will.topic, will.content or b"", will.encoding)
             self._published_wills.append(will.topic)
 
     # -- subscribers
@@ -229,7 +229,7 @@ class Publication:
     def restart_settling(self, seconds: float) -> None:
         """Expect new subscribers for a while. A leaving node waits for them."""
         self._expects_newcomers_until = max(self._expects_newcomers_until, self._loop.time() + seconds)
-        self.table.expect_subscriber()
+        self.batcher.expect_subscriber()
 
     def handle_entered(self, uuid: UUID) -> None:
         """Settle whether a new peer needs a connection."""
@@ -252,7 +252,7 @@ class Publication:
         """Return the numbers of published messages, of their copies, of dropped ones, and of multicast subscribers."""
         multicast = self.socket.multicast
         by_multicast = 0 if multicast is None else multicast.subscriber_count()
-        return self.table.published, self.table.copies, self.socket.statistics().dropped, by_multicast
+        return self.batcher.published, self.batcher.copies, self.socket.statistics().dropped, by_multicast
 
     # -- leaving
 
@@ -292,7 +292,7 @@ class Publication:
             return cursor.waited_until > 0 and is_present and self._may_answer(recipient)
 
         self.socket.is_leaving = True
-        if not self.table.has_reliable:
+        if not self.batcher.has_reliable:
             return
         barrier = Barrier(self._recipients, is_awaited, needs_answer=True)
         slowest = max((self._host.round_trip(recipient.uuid) for recipient in barrier.poll()), default=0.0)

@@ -105,7 +105,7 @@ class Recipient(Owner, ABC):
         return monotonic() >= self._delivered_at + FROZEN_AFTER
 
     def write(self, frame: Message) -> None:
-        """Add a frame to the next `flush`, ahead of all unsent entries."""
+        """Add a frame to the next `flush`, ahead of all unsent batches."""
         if self.pipe is not None:
             self.pipe.outbox.append(frame)
 
@@ -119,7 +119,7 @@ class Recipient(Owner, ABC):
         return self.pipe is None or self.pipe.unsent > 0
 
     def send_control(self, frame: Message) -> None:
-        """Send a frame ahead of all unsent entries."""
+        """Send a frame ahead of all unsent batches."""
         self.write(frame)
         self.flush()
 
@@ -148,10 +148,10 @@ class Recipient(Owner, ABC):
         return True
 
     def send_will(self, will: Will) -> None:
-        """Send last words or their withdrawal, ahead of all unsent entries."""
+        """Send last words or their withdrawal, ahead of all unsent batches."""
 
     def send_stored(self, number: int, frames: Sequence[bytes]) -> None:
-        """Send a keeper's frames for a subscription, behind its unsent entries."""
+        """Send a keeper's frames for a subscription, behind its unsent batches."""
 
     def is_sending_to(self, number: int) -> bool:
         """Return whether such frames are still waiting."""

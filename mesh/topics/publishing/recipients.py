@@ -9,8 +9,8 @@ from uuid import UUID
 from covey.messaging.pipe import Pipe
 
 from ..host import TopicHost
+from ..log.batch import ENCODING
 from ..log.cursor import Cursor
-from ..log.entry import ENCODING
 from ..log.log import Log
 from .adapters import ZmqSubscriber
 from .batching import CountedTopic

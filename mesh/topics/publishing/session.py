@@ -200,13 +200,13 @@ class Session(Recipient):
         self.flush()
 
     def _handle_other(self, frame: bytes) -> None:
-        if frame[0] == Kind.CURSOR_INTEREST:
+        if frame[0] == Kind.INTEREST:
             self._on_interest(self, frame[1:])
         elif frame[0] == Kind.REPORT and self.seat is not None:
             self.seat.handle_report(frame)
 
     def leave_feed(self, cursor: Cursor | None = None) -> None:
-        """Take a subscription, or any, out of its feed, because its entries are about to differ from the feed's."""
+        """Take a subscription, or any, out of its feed, because its batches are about to differ from the feed's."""
         if self.seat is not None and cursor in (None, self.seat.cursor):
             self.seat.leave()
 
@@ -283,13 +283,13 @@ class Session(Recipient):
         past = None
         if follows and (held := self._held.get((pattern.text, pattern.is_exact))) is not None:
             held_cursor, origin = held
-            past = origin._replace(entries=[*held_cursor.unsent])
+            past = origin._replace(batches=[*held_cursor.unsent])
         cursor = log.add_cursor(
             self, request.id, position=request.position, latest=request.latest, max_age=request.max_age
         )
         cursor.wants_behind = request.wants_behind
-        for entry in log.catch_up(self, pattern, start, past):
-            cursor.append(entry)
+        for batch in log.catch_up(self, pattern, start, past):
+            cursor.append(batch)
         if follows:
             log.follow(cursor, pattern)
         return cursor
@@ -304,13 +304,13 @@ class Session(Recipient):
             for frame in content.foreign_tombstones(self, pattern):
                 self.write(frame)
         if request.repeats_kept:
-            for entry in self._log.repeat_kept(self, pattern, request.position):
-                cursor.append(entry)
+            for batch in self._log.repeat_kept(self, pattern, request.position):
+                cursor.append(batch)
         cursor.acknowledge(request.position)
         if request.latest or request.max_age > 0 or self._shares_path():
             link.start_turns()
         cursor.attach(link)
-        if sum(entry.size for entry in cursor.unsent) > link.window.size:
+        if sum(batch.size for batch in cursor.unsent) > link.window.size:
             link.is_paced = True
 
     def _shares_path(self) -> bool:
@@ -344,9 +344,9 @@ class Session(Recipient):
             self._last_held_id -= 1  # No subscription has a negative number.
             cursor = log.add_cursor(self, self._last_held_id)
             past = Past((), 0, {}) if has_permission_changed else log.past(self, pattern)
-            self._held[key] = cursor, past._replace(entries=())
-            for entry in past.entries:
-                cursor.append(entry)
+            self._held[key] = cursor, past._replace(batches=())
+            for batch in past.batches:
+                cursor.append(batch)
             topics = log.follow(cursor, pattern)
             if has_permission_changed:
                 log.start_counting(cursor, topics)

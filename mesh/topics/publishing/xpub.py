@@ -27,7 +27,7 @@ from covey.transports.stream import StreamLink
 
 from ..host import AccessPolicy, NodeCounters, TopicHost
 from ..interest import read_interest
-from ..log.entry import Reason
+from ..log.batch import Reason
 from ..log.frames import CURSORS_PROPERTY, Hello, read_request
 from ..log.log import Log
 from ..tombstones import TombstoneLog
@@ -216,7 +216,7 @@ class PublisherSocket(Socket):
         """Release the cursors of a peer that is gone, so that nobody waits for it."""
         self.prospects.handle_exited(uuid, has_died=has_died)
         if has_died:
-            self.batcher.expect_subscriber()  # If it returns, only the recent entries have its messages.
+            self.batcher.expect_subscriber()  # If it returns, only the recent batches have its messages.
         if (session := self.recipients.sessions.get(uuid)) is not None:
             session.may_resume = False
             if session.pipe is None:
@@ -317,7 +317,7 @@ class PublisherSocket(Socket):
             recipient.receive(messages)
         except _INVALID as cause:
             raise ProtocolError(f"a subscriber sent an invalid request: {cause}") from cause
-        if len(recipient.patterns) > subscriptions and messages[-1][0] != Kind.CURSOR_INTEREST:
+        if len(recipient.patterns) > subscriptions and messages[-1][0] != Kind.INTEREST:
             self.prospects.discard_early_interest(recipient.uuid)
         self.content.stored.flushed(pipe)
         self.changed.wake_all()
@@ -338,7 +338,7 @@ class PublisherSocket(Socket):
                 self.pipe_refused(pipe, str(error))
 
     def give_out(self) -> None:
-        """Send the batch that the log has collected."""
+        """Send the messages that the log has collected."""
         self.log.flush()
 
     def pipe_flushed(self, pipe: Pipe) -> None:

@@ -29,8 +29,9 @@ from ..inbox import Inbox
 from ..log.frames import CURSORS_PROPERTY
 from ..message import TopicMessage
 from ..wire import FLAGS_PROPERTY, LARGE, MULTICAST_PROPERTY, NODE_PROPERTY, PROPERTY, PROTOCOL, nearby_name
+from .native import MAX_FRAME_BYTES, NativeProtocol
 from .progress import Progress
-from .protocol import MAX_FRAME_BYTES, CursorProtocol, Protocol
+from .protocol import Protocol
 from .sinks import Subscriptions
 from .state import State
 
@@ -271,7 +272,7 @@ class Connection(Socket):
             self._report_unknown_loss()
 
     def _report_unknown_loss(self) -> None:
-        """Handle a peer that is gone without its final numbers. An entry that was cut short counts as one message."""
+        """Handle a peer that is gone without its final numbers. A batch that was cut short counts as one message."""
         session = self.session
         if not self.said_goodbye:  # It may come back, and then replays or counts everything.
             if session.has_received:
@@ -362,7 +363,7 @@ class Connection(Socket):
     def _protocol_for(self, pipe: Pipe) -> type[Protocol]:
         metadata = {} if pipe.properties is None else pipe.properties.metadata
         if CURSORS_PROPERTY in metadata:
-            return CursorProtocol
+            return NativeProtocol
         from .old_nodes import OldProtocol, PlainProtocol
 
         if metadata.get(PROPERTY) != PROTOCOL:
@@ -415,14 +416,14 @@ class Connection(Socket):
 
     def refetch_stored(self, subscription: Inbox[Any]) -> None:
         """Ask for stored values again, because another publisher was lost before it sent its kept values."""
-        stream = self.session.cursor(subscription)
+        stream = self.session.stream(subscription)
         stream.needs_refetch = True
         if self._protocol is not None:
             self._protocol.refetch_if_due(stream)
 
     def state_interest(self, frame: bytes) -> None:
         """Ask the peer whether the connection is needed, if there is one."""
-        if isinstance(self._protocol, CursorProtocol):
+        if isinstance(self._protocol, NativeProtocol):
             self._protocol.write(frame)
 
     def invalidate_cache(self) -> None:

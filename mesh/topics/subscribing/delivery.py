@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ...peer import Peer
 from ..inbox import MAX_DELAY, Inbox
-from ..log.entry import Reason
+from ..log.batch import Reason
 from ..log.reader import Gap
 from ..message import TopicMessage, message_of
 from ..stored_frames import read_history, read_stored

@@ -20,7 +20,7 @@ from ..host import TopicHost
 from ..multicast import network, tuning
 from ..multicast.receiver import FeedReceiver
 from ..multicast.wire import DATAGRAM, MAX_WINDOW, MOVE, Status
-from ..wire import WITH_LONG_NUMBER, Kind
+from ..wire import Kind
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _MAX_FOREIGN = 512
@@ -256,26 +256,3 @@ class FeedReader:
         self._reads_due = _LAST_READS
         self._deliver()
         self.close()
-
-    def _receivers(self) -> list[FeedReceiver]:
-        return [receiver for receiver in (self._previous, self._receiver) if receiver is not None]
-
-    def waiting_notices(self) -> list[Message]:
-        """Return the updates to last words that are waiting behind a gap in the feed."""
-        waiting = (frame for receiver in self._receivers() for frame in receiver.waiting)
-        return [frame for frame in waiting if kind_of(frame) in (Kind.WILL, Kind.FORGOTTEN)]
-
-    def salvage(self, *, needs_topic: bool) -> list[Message]:
-        """Return a MISSED frame for the messages that cannot be repaired now, and the frames that waited for them.
-
-        With `needs_topic`, there is no MISSED frame if the feed has carried several topics.
-        """
-        frames: list[Message] = []
-        for receiver in self._receivers():
-            missing = receiver.count_missing()
-            can_report = receiver.sole_topic or not needs_topic
-            if missing and can_report:
-                frames.append(WITH_LONG_NUMBER.pack(Kind.MISSED, missing) + receiver.sole_topic)
-            # These frames would claim that nothing before it is missing.
-            frames += [frame for frame in receiver.waiting if kind_of(frame) not in (Kind.MARK, Kind.END)]
-        return frames

@@ -13,7 +13,7 @@ from covey.timers import EarliestTimer
 
 from ..host import TopicHost
 from ..inbox import Inbox
-from ..interest import MAX_INTEREST_BYTES, Interest, RetryTimers, Use, interest_kind
+from ..interest import MAX_INTEREST_BYTES, Interest, RetryTimers, Use
 from .traffic import TrafficWatch
 
 _FIRST_RETRY = 0.25
@@ -118,7 +118,7 @@ class Interests:
     def frame(self) -> bytes:
         """Return the INTEREST frame."""
         if self._frame is None:
-            self._frame = Interest(self.version, list(self._patterns)).encode(interest_kind(self._host))
+            self._frame = Interest(self.version, list(self._patterns)).encode()
         return self._frame
 
     def ask(self, uuid: UUID, *, delay: float = 0.0) -> None:

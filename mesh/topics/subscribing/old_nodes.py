@@ -19,7 +19,7 @@ from covey.transports.zmtp.frames import SKIPPED
 from ...peer import Peer
 from ..current import SAME_TIME, as_kept
 from ..inbox import Inbox
-from ..log.entry import Reason
+from ..log.batch import Reason
 from ..log.reader import Gap
 from ..message import TopicMessage, message_of
 from ..pattern import PatternIndex
@@ -99,7 +99,7 @@ class PlainProtocol(_Unaddressed):
     def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """Cancel a prefix, unless another subscription has the same."""
         prefix = subscription.matcher.prefix
-        self._live.remove(self._progress.cursor(subscription))
+        self._live.remove(self._progress.stream(subscription))
         if self.link is not None and all(
             other.matcher.prefix != prefix for other in self._reader.subscriptions
         ):
@@ -170,7 +170,7 @@ class OldProtocol(_Unaddressed):
 
     def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.unsubscribe`."""
-        self._live.remove(self._progress.cursor(subscription))
+        self._live.remove(self._progress.stream(subscription))
         self.write(WITH_NUMBER.pack(Kind.UNSUBSCRIBE, subscription.number))
 
     def request_clock(self) -> None:

@@ -86,7 +86,7 @@ class Progress:
         self._lost = 0
         self._created_at = time.monotonic()
 
-    def cursor(self, subscription: Inbox[Any]) -> Stream:
+    def stream(self, subscription: Inbox[Any]) -> Stream:
         """Return the stream of a subscription, creating it if necessary."""
         stream = self.streams.get(subscription.number)
         if stream is None:
@@ -117,7 +117,7 @@ class Progress:
 
         That equals an empty catch-up on a connection which then broke, so a later connection resumes from there.
         """
-        stream = self.cursor(subscription)
+        stream = self.stream(subscription)
         stream.is_complete = True
         if stream.state is State.STARTING:
             stream.reader.position = max(stream.reader.position, until)

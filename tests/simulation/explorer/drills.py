@@ -15,7 +15,6 @@ from collections import Counter
 from functools import partial
 
 import covey
-from covey.mesh.topics.publishing import replay_buffer
 
 from . import interest, programs
 from .faults import PATIENT_TIMEOUTS, Harm
@@ -344,7 +343,7 @@ class Drills:
                 message = await anext(subscription)
             sent_at, _ = publisher.published[topic][number_of(message)]
             # A tight replay buffer does not last for as long as connecting takes on the slowest paths.
-            replayed_from = self._world.now - 0.1 * replay_buffer._MAX_FRAMES
+            replayed_from = self._world.now - 10
             expected_at = max(opened_at, min(sent_at, replayed_from))
             return sent_at - expected_at, (time.time() - message.sent) - (self._world.now - sent_at)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from covey.mesh.topics.log import cursor, log
-from covey.mesh.topics.publishing import backlog, batching, queues, replay_buffer
+from covey.mesh.topics.publishing import batching
 from covey.mesh.trust import directory_watch
 
 from ..world.network import UDP
@@ -169,12 +169,7 @@ def limits(world, *, tight):
     values = [(directory_watch, "_POLL_INTERVAL", KEY_POLL_INTERVAL)]
     if tight:
         values += [
-            (replay_buffer, "_MAX_FRAMES", 100),
-            (backlog, "_MAX_MESSAGES", 40),
-            (backlog, "_CHUNK_BYTES", 10_000),
-            (backlog, "_LOW_WATER_FRAMES", 4),
-            (queues, "MAX_QUEUED_FRAMES", 120),
-            (cursor, "MAX_QUEUED_ENTRIES", 120),
+            (cursor, "MAX_QUEUED_BATCHES", 120),
             (cursor, "MAX_QUEUED_BYTES", 1_000_000),
             (log, "MAX_HISTORY_BYTES", 200_000),
             (batching, "MAX_EXPANDED_BYTES", 200_000),

@@ -17,7 +17,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 import covey
-from covey.mesh import config
 
 
 class Bug(NamedTuple):
@@ -220,8 +219,7 @@ def unneeded_connections_stay_open():
 def _with_cursors(inject):
     """Replace the bug of the same name if that core is selected."""
     name = inject.__name__.removeprefix("_").replace("_", "-")
-    if config.USES_CURSORS:
-        OLD_BUGS[name] = OLD_BUGS[name]._replace(inject=inject)
+    OLD_BUGS[name] = OLD_BUGS[name]._replace(inject=inject)
     return inject
 
 
@@ -234,7 +232,7 @@ def _replay_starts_too_early():
             reader.position = min(reader.position, 1)
         subscribe(protocol, subscription)
 
-    _wrap("covey.mesh.topics.subscribing.protocol:CursorProtocol.subscribe", forget_position)
+    _wrap("covey.mesh.topics.subscribing.native:NativeProtocol.subscribe", forget_position)
 
 
 @_with_cursors
@@ -264,7 +262,7 @@ def _last_words_follow_a_goodbye():
 @_with_cursors
 def _flush_needs_no_acknowledgement():
     async def only_write(publication):
-        publication.table.log.flush()
+        publication.batcher.log.flush()
 
     _replace("covey.mesh.topics.publishing.publication:Publication.flush", only_write)
 

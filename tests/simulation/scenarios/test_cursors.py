@@ -206,7 +206,7 @@ async def test_a_full_queue_drops_its_oldest_messages_but_no_current_kept_value(
 
 @simulated
 async def test_messages_with_wait_survive_an_outage_that_overflows_the_queue(world, monkeypatch):
-    monkeypatch.setattr(cursor, "MAX_QUEUED_ENTRIES", 10)
+    monkeypatch.setattr(cursor, "MAX_QUEUED_BATCHES", 10)
     publisher, subscriber = await start_pair(world)
     subscription, received = await listen(subscriber, "t/")
     await publisher.run(publisher.node.wait_subscribed("t/log"))

@@ -6,12 +6,12 @@ import random
 from collections import deque
 from itertools import count
 
+from covey.mesh.topics.log import batch as batch_module
 from covey.mesh.topics.log import cursor as cursor_module
-from covey.mesh.topics.log import entry as entry_module
 from covey.mesh.topics.log import log as log_module
+from covey.mesh.topics.log.batch import EARLIER, FORGET, Reason, Retention, read_columns
 from covey.mesh.topics.log.catch_up import Start
 from covey.mesh.topics.log.cursor import Owner
-from covey.mesh.topics.log.entry import EARLIER, FORGET, Reason, Retention, read_columns
 from covey.mesh.topics.log.frames import Ack, Data, Poll, read_reply
 from covey.mesh.topics.log.link import Link
 from covey.mesh.topics.log.log import Log
@@ -125,8 +125,8 @@ class Wire:
         if cursor is None:
             options = {"position": start.position, "latest": program.latest, "max_age": program.max_age}
             cursor = log.add_cursor(node.owner, program.id, **options)
-            for entry in log.catch_up(node.owner, program.pattern, start):
-                cursor.append(entry)
+            for batch in log.catch_up(node.owner, program.pattern, start):
+                cursor.append(batch)
             log.follow(cursor, program.pattern)
             program.held_since = log.now()
             if not start.has_numbers:
@@ -150,8 +150,8 @@ class Run:
         self.random = random.Random(seed)
         pick = self.random.choice
         monkeypatch.setattr(cursor_module, "MAX_QUEUED_BYTES", pick([3000, 60_000, 10**7]))
-        monkeypatch.setattr(cursor_module, "MAX_QUEUED_ENTRIES", pick([4, 30, 1000]))
-        monkeypatch.setattr(entry_module, "MAX_ENTRY_BYTES", pick([100, 100_000]))
+        monkeypatch.setattr(cursor_module, "MAX_QUEUED_BATCHES", pick([4, 30, 1000]))
+        monkeypatch.setattr(batch_module, "MAX_BATCH_BYTES", pick([100, 100_000]))
         monkeypatch.setattr(log_module, "MAX_HISTORY_BYTES", pick([1000, 30_000, 10**7]))
         self.evicts = self.random.random() < 0.2
         monkeypatch.setattr(log_module, "_MAX_TOPICS", 3 if self.evicts else 100)
@@ -240,9 +240,9 @@ class Run:
         for node in self.nodes:
             cursors = node.owner.cursors.values()
             loose = [one for cursor in cursors for one in cursor.unsent if one.retention is Retention.LOOSE]
-            assert node.owner.loose_bytes == sum(entry.size for entry in loose), "the size of the queue"
+            assert node.owner.loose_bytes == sum(batch.size for batch in loose), "the size of the queue"
             for cursor in cursors:
-                positions = [entry.until for entry in (*cursor.sent, *cursor.unsent)]
+                positions = [batch.until for batch in (*cursor.sent, *cursor.unsent)]
                 assert positions == sorted(set(positions)), "positions increase"
 
     def finish(self):

@@ -1,4 +1,4 @@
-"""Entries: consecutive messages that are encoded once, and shared by the log and all cursors."""
+"""Batches: consecutive messages that are encoded once, and shared by the log and all cursors."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ WILL: Final = 0x400
 FORGET: Final = 0x800
 """It is no message, and has no number: the publisher has deleted what it had published on the topic."""
 
-MAX_ENTRY_BYTES: Final = 128 << 10
-"""An entry of small messages ends at about this size, so that the kernel's buffer has room for a report behind it."""
+MAX_BATCH_BYTES: Final = 128 << 10
+"""A batch of small messages ends at about this size, so that the kernel's buffer has room for a report behind it."""
 ROW_OVERHEAD: Final = 16
-"""The bytes that an entry needs for a message besides its data."""
-_ENTRY_OVERHEAD: Final = 200
-"""The memory that an entry takes besides its encoded messages."""
+"""The bytes that a batch needs for a message besides its data."""
+_BATCH_OVERHEAD: Final = 200
+"""The memory that a batch takes besides its encoded messages."""
 
 
 class Reason(enum.IntEnum):
-    """What the gaps in the numbers of an entry mean."""
+    """What the gaps in the numbers of a batch mean."""
 
     MISSED = 0
     SKIPPED = 1
@@ -53,14 +53,14 @@ class Reason(enum.IntEnum):
 
 
 class Retention(enum.Enum):
-    """How a cursor treats an entry that it cannot send yet."""
+    """How a cursor treats a batch that it cannot send yet."""
 
     LOOSE = enum.auto()
     """It counts towards the limit of the queue, and is dropped beyond it."""
     WAITED = enum.auto()
     """It has a message with `wait=True`, so the publisher waits instead."""
     SUMMARY = enum.auto()
-    """It is what a compaction has left. The next one merges it with later entries."""
+    """It is what a compaction has left. The next one merges it with later batches."""
     FIXED = enum.auto()
     """It changes how the subscription counts, or cannot be replaced by numbers. It is never merged."""
 
@@ -76,10 +76,10 @@ class Row(NamedTuple):
 
 
 class Columns(Struct, array_like=True, gc=False):
-    """The messages of an entry, as they are encoded.
+    """The messages of a batch, as they are encoded.
 
     Attributes:
-        last: for each topic, the number up to which the entry has every message or stands for its loss.
+        last: for each topic, the number up to which the batch has every message or stands for its loss.
         index: the topic of each message, as a position in `last`; empty if that has only one.
         numbers: that of each message; empty if those of each topic lead up to `last` without a gap.
         flags: those of each message, or one value for all.
@@ -111,7 +111,7 @@ class Columns(Struct, array_like=True, gc=False):
         return [next(counters[name]) for name in names]
 
 
-class Entry(Struct, frozen=True, gc=False):
+class Batch(Struct, frozen=True, gc=False):
     """Encoded `Columns`, and what a cursor must know of them.
 
     Attributes:
@@ -168,7 +168,7 @@ _decode_outline = msgpack.Decoder(_Outline).decode
 
 
 def read_columns(head: bytes, content: bytes) -> Columns:
-    """Decode an entry.
+    """Decode a batch.
 
     Raises:
         ValueError: it is invalid.
@@ -182,12 +182,12 @@ def read_columns(head: bytes, content: bytes) -> Columns:
     has_flags = len(columns.flags) in (1, total)
     has_numbers = len(columns.numbers) in (0, total)
     if not all((has_data, has_topics, has_flags, has_numbers)):
-        raise ValueError("the columns of an entry differ in length")
+        raise ValueError("the columns of a batch differ in length")
     return columns
 
 
-def entry_of_one(name: str, time: int, number: int, flags: int, data: bytes) -> Entry:
-    """Return what `entry_of` makes of a single message, at a third of the cost."""
+def batch_of_one(name: str, time: int, number: int, flags: int, data: bytes) -> Batch:
+    """Return what `batch_of` makes of a single message, at a third of the cost."""
     last = {name: number}
     if len(data) < LARGE:
         head = b""
@@ -196,11 +196,11 @@ def entry_of_one(name: str, time: int, number: int, flags: int, data: bytes) -> 
         head = _encode((0, last, (), (time,), (), (flags,), ()))
         content = data
     retention = Retention.WAITED if flags & WAITED else Retention.LOOSE
-    size = len(head) + len(content) + _ENTRY_OVERHEAD
-    return Entry(time, last, head, content, Reason.MISSED, retention, flags, size)
+    size = len(head) + len(content) + _BATCH_OVERHEAD
+    return Batch(time, last, head, content, Reason.MISSED, retention, flags, size)
 
 
-def entry_of(
+def batch_of(
     until: int,
     last: Mapping[str, int],
     names: Sequence[str],
@@ -211,7 +211,7 @@ def entry_of(
     numbers: Sequence[int] = (),
     reason: Reason = Reason.MISSED,
     retention: Retention | None = None,
-) -> Entry:
+) -> Batch:
     """Encode columns. Without `retention`, their flags decide it."""
     index: list[int] = []
     if len(last) > 1:
@@ -228,71 +228,71 @@ def entry_of(
     any_flags = reduce(or_, distinct_flags, 0)
     if retention is None:
         retention = Retention.WAITED if any_flags & WAITED else Retention.LOOSE
-    size = len(head) + len(content) + _ENTRY_OVERHEAD
-    return Entry(until, last, head, content, reason, retention, any_flags, size)
+    size = len(head) + len(content) + _BATCH_OVERHEAD
+    return Batch(until, last, head, content, reason, retention, any_flags, size)
 
 
-def entry_of_rows(
+def batch_of_rows(
     until: int,
     last: Mapping[str, int],
     rows: Sequence[Row],
     reason: Reason,
     retention: Retention | None = None,
-) -> Entry:
+) -> Batch:
     """Encode messages that state their numbers. `last` needs only the topics that end with a gap."""
     names, times, numbers, flags, data = zip(*rows, strict=True) if rows else ((),) * len(Row._fields)
     covered = dict.fromkeys(names, 0) | {row.name: row.number for row in rows if row.number}
     covered |= {name: number for name, number in last.items() if number}
-    return entry_of(
+    return batch_of(
         until, covered, names, times, flags, data, numbers=numbers, reason=reason, retention=retention
     )
 
 
-def entry_of_frames(until: int, frames: Sequence[bytes]) -> Entry:
+def batch_of_frames(until: int, frames: Sequence[bytes]) -> Batch:
     """Wrap other frames, so that they keep their place in a cursor."""
-    return entry_of(until, {}, (), (), (), frames, reason=Reason.FRAMES, retention=Retention.FIXED)
+    return batch_of(until, {}, (), (), (), frames, reason=Reason.FRAMES, retention=Retention.FIXED)
 
 
 def paginate(rows: Iterable[Row]) -> list[list[Row]]:
-    """Divide sorted rows into entries. There is always one, and a position never separates rows of the same time."""
+    """Divide sorted rows into batches. There is always one, and a position never separates rows of the same time."""
     pages: list[list[Row]] = [[]]
-    room = MAX_ENTRY_BYTES
+    room = MAX_BATCH_BYTES
     for row in rows:
         is_large = len(row.data) >= LARGE
         page = pages[-1]
         is_full = is_large or room <= 0
         if page and is_full and row.time > page[-1].time:
             pages.append([])
-            room = MAX_ENTRY_BYTES
+            room = MAX_BATCH_BYTES
         pages[-1].append(row)
         room = 0 if is_large else room - len(row.data) - ROW_OVERHEAD
     return pages
 
 
-def summarize(until: int, last: Mapping[str, int], rows: Iterable[Row], reason: Reason) -> Iterator[Entry]:
-    """Yield entries with only these rows, which stand for all messages up to the numbers in `last`."""
+def summarize(until: int, last: Mapping[str, int], rows: Iterable[Row], reason: Reason) -> Iterator[Batch]:
+    """Yield batches with only these rows, which stand for all messages up to the numbers in `last`."""
     *pages, final = paginate(rows)
     for page in pages:
-        yield entry_of_rows(page[-1].time, {}, page, reason, Retention.SUMMARY)
-    yield entry_of_rows(until, last, final, reason, Retention.SUMMARY)
+        yield batch_of_rows(page[-1].time, {}, page, reason, Retention.SUMMARY)
+    yield batch_of_rows(until, last, final, reason, Retention.SUMMARY)
 
 
-def select(entry: Entry, names: Container[str], after: int = 0) -> Entry:
-    """Return the part of an entry that belongs to some topics, and follows a position."""
-    last = {name: number for name, number in entry.last.items() if name in names}
-    if len(last) == len(entry.last) and not after:
-        return entry
-    rows = [row for row in entry.rows() if row.name in last and row.time > after]
-    is_unchanged = entry.retention in (Retention.SUMMARY, Retention.FIXED)
-    return entry_of_rows(entry.until, last, rows, entry.reason, entry.retention if is_unchanged else None)
+def select(batch: Batch, names: Container[str], after: int = 0) -> Batch:
+    """Return the part of a batch that belongs to some topics, and follows a position."""
+    last = {name: number for name, number in batch.last.items() if name in names}
+    if len(last) == len(batch.last) and not after:
+        return batch
+    rows = [row for row in batch.rows() if row.name in last and row.time > after]
+    is_unchanged = batch.retention in (Retention.SUMMARY, Retention.FIXED)
+    return batch_of_rows(batch.until, last, rows, batch.reason, batch.retention if is_unchanged else None)
 
 
-def merge_parts(parts: Sequence[Entry]) -> Entry:
-    """Join entries that have different topics of the same batch."""
+def merge_parts(parts: Sequence[Batch]) -> Batch:
+    """Join batches that have different topics of the same flush."""
     if len(parts) == 1:
         return parts[0]
     rows = sorted((row for part in parts for row in part.rows()), key=time_of)
-    return entry_of_rows(parts[0].until, {}, rows, Reason.MISSED)
+    return batch_of_rows(parts[0].until, {}, rows, Reason.MISSED)
 
 
 def time_of(row: Row) -> int:

@@ -1,0 +1,446 @@
+"""The subscriber's end of one connection to a publisher that speaks the protocol of `log/frames.py`."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from itertools import count
+from math import ceil
+from typing import TYPE_CHECKING, Any
+
+from covey.bounded import BoundedTable
+from covey.messaging.pipe import Pipe
+from covey.transports.link import Message
+from covey.transports.shared_memory import MemoryReader
+from covey.transports.zmtp.frames import SKIPPED
+
+from ...headers import MAX_FRAME_SIZE
+from ...peer import Peer
+from ..current import as_kept
+from ..inbox import Inbox
+from ..interest import read_answer
+from ..log.batch import EARLIER, ENCODING, FORGET, WILL, Columns, Reason, read_columns
+from ..log.frames import (
+    FIRST_BYTE,
+    Ack,
+    Clock,
+    Close,
+    Data,
+    End,
+    Frame,
+    Hello,
+    Join,
+    Memory,
+    Open,
+    Opened,
+    Poll,
+    Will,
+    encode,
+    read_reply,
+)
+from ..log.reader import ALL, Gap
+from ..message import TopicMessage, message_of, messages_of
+from ..properties import KEEP, WAITED
+from ..wire import MAX_TIME, MULTICAST_KINDS, Kind
+from .delivery import Messages
+from .progress import Progress, Stream
+from .protocol import Protocol
+from .sinks import Subscriptions, lose_skipped
+from .traffic import TrafficWatch
+
+if TYPE_CHECKING:
+    from .feed import FeedReader
+
+MAX_FRAME_BYTES = MAX_FRAME_SIZE + (1 << 17)
+"""The largest message, plus room for its topic."""
+_STALL = 500_000_000
+"""A frame that is this many nanoseconds old may have waited for this process, along with a goodbye."""
+_GOODBYE_WAIT = 0.2
+"""Seconds for which the answer to such a frame waits, so that the goodbye can mute it."""
+_MARKS = EARLIER | WILL | FORGET
+
+_MAX_FEEDS = 4
+"""The feeds whose subscriptions are remembered. The last frames of one can follow the offer of the next."""
+
+_attempts = count(1)
+
+
+class NativeProtocol(Protocol):
+    """A connection to a publisher that has a cursor for each subscription."""
+
+    has_acks = True
+
+    def __init__(self, pipe: Pipe, peer: Peer, progress: Progress, reader: Subscriptions) -> None:
+        super().__init__(pipe, peer, progress, reader)
+        self._memory: MemoryReader | None = None
+        self._paused: set[int] = set()
+        self._catching_up: dict[int, Opened] = {}
+        """The subscriptions that have yet to reach the positions in their answer."""
+        self._barriers: set[int] = set()
+        """Those of them that wait for the positions of others."""
+        self._feed: FeedReader | None = None
+        self._fed: BoundedTable[int, int] = BoundedTable(_MAX_FEEDS)
+        """The subscription that each multicast feed is for."""
+
+    @property
+    def received_bytes(self) -> int:
+        """Implement `Protocol.received_bytes`."""
+        return super().received_bytes + (0 if self._feed is None else self._feed.received)
+
+    @property
+    def is_receiving(self) -> bool:
+        """Implement `Protocol.is_receiving`."""
+        has_pieces = any(stream.reader.is_receiving for stream in self._streams.values())
+        has_datagrams = self._feed is not None and self._feed.is_receiving
+        return super().is_receiving or has_pieces or has_datagrams
+
+    def close(self) -> None:
+        """Release the peer's shared memory now instead of waiting for the garbage collector."""
+        if self._feed is not None and self.pipe is not None:
+            feed = self._feed
+            feed.disconnect()
+            self._feed = None
+        super().close()
+        self._memory = None
+
+    # -- requests
+
+    def _send(self, frame: Frame) -> None:
+        self.write(encode(frame))
+
+    def begin(self, subscriptions: Iterable[Inbox[Any]]) -> None:
+        """Implement `Protocol.begin`."""
+        subscriptions = [*subscriptions]
+        self._send(Hello(next(_attempts), [subscription.number for subscription in subscriptions]))
+        self.request_clock()
+        for subscription in subscriptions:
+            self.subscribe(subscription)
+
+    def subscribe(self, subscription: Inbox[Any]) -> None:
+        """Implement `Protocol.subscribe`."""
+        stream = self._start_request(subscription)
+        clock = self._progress.clock
+        request = Open(
+            subscription.number,
+            subscription.pattern,
+            exact=subscription.matcher.is_exact,
+            position=stream.reader.position,
+            has_numbers=stream.reader.has_numbers,
+            sent_at=max(0, time.time_ns() - clock.shift),
+            is_synchronized=clock.is_known,
+            age=ceil(1e9 * (time.monotonic() - subscription.opened_at)),
+            lookback=int(1e9 * subscription.lookback),
+            latest=subscription.latest,
+            max_age=min(ceil(1e9 * (subscription.max_age or 0)), MAX_TIME),
+            wants=subscription.wants,
+            stored_since=subscription.since,
+            is_snapshot=subscription.is_snapshot,
+            is_barrier=subscription.is_barrier,
+            is_keeper=subscription.forgotten is not None,
+            repeats_kept=stream.needs_kept and stream.reader.position > 0,
+            wants_behind=subscription.behind_changed is not None,
+        )
+        self._send(request)
+        self.has_seen_end &= isinstance(subscription, TrafficWatch)
+
+    def unsubscribe(self, subscription: Inbox[Any]) -> None:
+        """Implement `Protocol.unsubscribe`."""
+        self._catching_up.pop(subscription.number, None)
+        self._paused.discard(subscription.number)
+        self._send(Close(subscription.number))
+        self._progress.remove(subscription)
+        self._check_catch_ups(())  # A barrier may have been waiting for it.
+
+    def request_clock(self) -> None:
+        """Implement `Protocol.request_clock`."""
+        self._send(Clock(time.time_ns()))
+
+    def pause(self, subscription: Inbox[Any], *, paused: bool) -> None:
+        """Implement `Protocol.pause`."""
+        if paused:
+            self._paused.add(subscription.number)
+        else:
+            self._paused.discard(subscription.number)
+        self._acknowledge(0, {}, {})
+
+    def report_delay(self, subscription: Inbox[Any], delay: int) -> None:
+        """Implement `Protocol.report_delay`."""
+        self._after_goodbye(lambda: self._acknowledge(0, {}, {subscription.number: min(delay, MAX_TIME)}))
+
+    def _acknowledge(self, poll: int, positions: dict[int, int], delays: dict[int, int]) -> None:
+        self._send(Ack(poll, positions, [*self._paused], delays))
+
+    def _answer(self, poll: Poll) -> None:
+        streams = self._streams
+        positions = {
+            number: streams[number].reader.position for number in poll.subscriptions if number in streams
+        }
+        may_precede_goodbye = time.time_ns() - self._progress.clock.shift > poll.time + _STALL
+        if may_precede_goodbye:
+            self._after_goodbye(lambda: self._acknowledge(poll.time, positions, {}))
+        else:
+            self._acknowledge(poll.time, positions, {})
+            self.flush()
+
+    def _after_goodbye(self, write: Callable[[], None]) -> None:
+        """Write a request once a goodbye, if one has arrived, has had time to mute it."""
+
+        def write_if_present() -> None:
+            if self.pipe is None or self.is_muted:
+                return
+            if self._reader.host.may_be_leaving(self._peer.uuid):
+                self._after_goodbye(write)
+            else:
+                write()
+
+        asyncio.get_running_loop().call_later(_GOODBYE_WAIT, write_if_present)
+
+    # -- received frames
+
+    def receive(self, messages: list[Message]) -> None:
+        """Implement `Protocol.receive`."""
+        left = len(messages)
+        restored = messages if self._memory is None else self._memory.restore(messages)
+        for message in restored:
+            left -= 1
+            if self.pipe is None:
+                return  # A frame has ended the connection, or has given the session to another.
+            if isinstance(message, bytes):
+                head = message
+                piece = None
+            else:
+                head, piece = message  # type: ignore[assignment]  # Only blocks of earlier releases are views.
+            if head[0] < FIRST_BYTE:
+                self._handle_other(head)
+                continue
+            frame = read_reply(head)
+            if type(frame) is Data:
+                self.handle_data(frame, frame.piece if piece is None else piece, at_once=not left)
+            else:
+                self._handle_control(frame)
+
+    def _handle_other(self, frame: bytes) -> None:
+        if frame[0] in MULTICAST_KINDS:
+            self._take_fed(self._feed_reader().merge([frame]))
+        elif frame[0] == Kind.ANSWER:
+            answer = read_answer(frame)
+            if not (answer.is_invitation or self.is_retired):
+                self._reader.handle_dismissal(self._peer.uuid, answer)
+        else:
+            self._handle_shared(frame)
+
+    def _feed_reader(self) -> FeedReader:
+        if self.pipe is None or self._reader.host.multicast is False:
+            raise ValueError("an unexpected offer of multicast")
+        if self._feed is None:
+            from .feed import FeedReader
+
+            self._feed = FeedReader(
+                self.pipe, self._reader.host, self._read_feed, lambda: self.backpressure.is_blocking
+            )
+        return self._feed
+
+    def _read_feed(self) -> None:
+        """Deliver the batches that have come by multicast. An error closes the connection, as it does there."""
+        if self._feed is None:
+            return
+        self.received_at = time.monotonic()
+        self.delays.tick(self.received_at)
+        try:
+            self._take_fed(self._feed.merge([]))
+        except Exception as error:
+            self._feed.close()
+            if self.link is not None:
+                self.link.pause_reading()
+                self.link.fail_soon(error)
+
+    def _take_fed(self, messages: list[Message]) -> None:
+        for message in messages:
+            head, piece = (message, None) if isinstance(message, bytes) else message
+            frame = read_reply(head)
+            if not isinstance(frame, Data):
+                raise ValueError("a feed has a frame that is no batch")
+            frame.after = {self._fed[feed]: after for feed, after in frame.after.items() if feed in self._fed}
+            self.handle_data(frame, frame.piece if piece is None else piece)
+
+    def _handle_control(self, frame: Frame) -> None:
+        match frame:
+            case Poll():
+                self._answer(frame)
+            case Opened() if frame.id in self._streams:
+                self._catching_up[frame.id] = frame
+                if frame.positions.keys() != {frame.id}:
+                    self._barriers.add(frame.id)
+                self._check_catch_ups([frame.id])
+            case Clock():
+                self._progress.clock.compare(frame.asked_at, frame.time)
+            case Will():
+                self._handle_will(frame)
+            case Memory():
+                self._accept_memory(frame)
+            case Join():
+                self._fed[frame.feed] = frame.id
+            case End():
+                self._reader.host.mark_leaving(self._peer.uuid)
+                # It says nothing about a subscription whose request it has crossed.
+                resuming = {one for one, stream in self._streams.items() if stream.reader.position}
+                self.has_seen_end = resuming.issubset(frame.subscriptions)
+
+    def _handle_will(self, will: Will) -> None:
+        if will.content is None:
+            self._reader.wills.forget(self._peer.uuid, will.topic)
+        elif self.accepts_wills:
+            shift = self._progress.clock.shift
+            self._reader.handle_will(
+                message_of(will.topic, will.content, self._peer, will.time, shift, will.encoding & ENCODING)
+            )
+
+    def _accept_memory(self, offer: Memory) -> None:
+        if self.pipe is not None and self.pipe.address.startswith("localhost:"):
+            process = int(self.pipe.address.rpartition(":")[2])
+            with suppress(OSError):  # Without shared memory, large frames go through the socket.
+                self._memory = MemoryReader(process, offer.descriptor)
+                self._send(offer)
+
+    def _check_catch_ups(self, numbers: Iterable[int]) -> None:
+        """End the catch-ups that are complete, among these subscriptions and those that wait for others."""
+        streams = self._streams
+        self._barriers.intersection_update(self._catching_up)
+        for number in [*numbers, *self._barriers]:
+            opened = self._catching_up.get(number)
+            if opened is None or number not in streams:
+                continue
+            if all(
+                one not in streams or streams[one].reader.position >= at
+                for one, at in opened.positions.items()
+            ):
+                del self._catching_up[number]
+                if not streams[number].subscription.is_barrier:
+                    self.has_keeper = opened.has_keeper
+                self._go_live(streams[number], is_complete=not opened.has_keeper)
+
+    # -- batches
+
+    def handle_data(self, frame: Data, piece: bytes, *, at_once: bool = False) -> None:
+        """Give a batch to the subscriptions that it names, once all its pieces have arrived."""
+        if frame.overtaken:
+            self._set_overtaken(frame.overtaken, overtaken=True)
+        is_whole = len(piece) == frame.total or (piece is SKIPPED and not frame.offset)
+        if len(frame.after) > 1 or frame.caught_up or self._catching_up:
+            at_once = False  # The application must not run before this frame is done with.
+        columns = None
+        messages: Messages = []
+        for number, after in frame.after.items():
+            stream = self._streams.get(number)
+            if stream is None:
+                continue
+            content: bytes | None = piece
+            if not is_whole:
+                content = self._assemble(stream, frame, piece, is_needed=columns is None)
+            if content is None:
+                continue
+            if content is SKIPPED:
+                self._skip(stream, after, frame)
+                continue
+            if columns is None:
+                columns = read_columns(frame.head, content)
+                messages = self._messages_in(columns)
+            self._take(
+                stream, stream.reader.take(after, frame.until, columns), columns, messages, at_once=at_once
+            )
+        if frame.caught_up:
+            self._set_overtaken(frame.caught_up, overtaken=False)
+        if self._catching_up:
+            self._check_catch_ups(frame.after)
+
+    def _assemble(self, stream: Stream, frame: Data, piece: bytes, *, is_needed: bool) -> bytes | None:
+        """Add a piece, and return the content of its batch if that is complete."""
+        if frame.total > MAX_FRAME_BYTES:
+            raise ValueError(f"a batch has {frame.total} bytes")
+        self._note_answer(stream.subscription)
+        pieces = stream.reader.assemble(frame, piece)
+        if pieces is None:
+            return None
+        try:
+            return b"".join(pieces) if is_needed else b""
+        except MemoryError:
+            return SKIPPED
+
+    def _skip(self, stream: Stream, after: int, frame: Data) -> None:
+        """Count a large message that did not fit into memory. The next connection brings any other batch again."""
+        if not frame.head:
+            raise MemoryError
+        columns = read_columns(frame.head, b"")
+        for step in stream.reader.take(after, frame.until, columns):
+            if isinstance(step, Gap):
+                self._delivery.count(stream, step)
+            else:
+                lose_skipped([stream.subscription], "".join(columns.names()), self._peer.uuid)
+
+    def _messages_in(self, columns: Columns) -> Messages:
+        times = columns.times
+        flags = columns.flags
+        shift = self._progress.clock.shift
+        self._progress.count += len(times)
+        if len(times) == 1 and flags[0] & ENCODING < KEEP and len(columns.last) == 1:
+            (name,) = columns.last
+            return [TopicMessage(name, columns.data[0], self._peer, times[0], shift, flags[0] & ENCODING)]
+        encodings = bytes(map(ENCODING.__and__, flags)) * (len(times) if len(flags) == 1 else 1)
+        data = columns.data if times else ()
+        return messages_of(columns.names(), data, self._peer, times, shift, encodings)
+
+    def _take(
+        self,
+        stream: Stream,
+        steps: Sequence[slice | Gap],
+        columns: Columns,
+        messages: Messages,
+        *,
+        at_once: bool,
+    ) -> None:
+        if columns.reason is Reason.FRAMES:
+            frames = columns.data if steps else ()
+            for frame in frames:
+                self._handle_shared(frame)
+            return
+        flags = 0
+        for flag in set(columns.flags):
+            flags |= flag
+        if messages and stream.subscription.is_snapshot:
+            self._note_answer(stream.subscription)
+        has_kept = bool(flags & KEEP)
+        waits = bool(flags & WAITED)
+        for step in steps:
+            if isinstance(step, Gap):
+                self._delivery.count(stream, step)
+            elif flags & _MARKS:
+                self._take_marked(stream, messages[step], columns.all_flags()[step], waits=waits)
+            elif step is ALL:
+                self._delivery.deliver(
+                    stream, messages, columns.last, has_kept=has_kept, waits=waits, at_once=at_once
+                )
+            else:
+                part = messages[step]
+                topics = {message.topic for message in part}
+                self._delivery.deliver(stream, part, topics, has_kept=has_kept, waits=waits, at_once=False)
+
+    def _take_marked(self, stream: Stream, messages: Messages, flags: list[int], *, waits: bool) -> None:
+        """Deliver messages among which are earlier values, last words or deletions."""
+        for message, flag in zip(messages, flags, strict=True):
+            if flag & FORGET:
+                self._delivery.forget_for(stream, message.topic, message.published)
+                continue
+            if flag & WILL:
+                self._delivery.note_leaving(message.published - 1)
+            marked = as_kept(message) if flag & EARLIER else message
+            self._delivery.deliver(
+                stream, [marked], [message.topic], has_kept=True, waits=waits, at_once=False
+            )
+
+    def _set_overtaken(self, numbers: Iterable[int], *, overtaken: bool) -> None:
+        for number in numbers:
+            if (stream := self._streams.get(number)) is not None:
+                stream.is_overtaken = overtaken
+                self.report_behind([stream])
