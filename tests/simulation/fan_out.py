@@ -26,7 +26,6 @@ from unittest.mock import patch
 
 import covey
 from tests.simulation import World
-from tests.topic_cores import feed_members
 
 MBIT = 125_000
 """Bytes per second."""
@@ -288,8 +287,6 @@ class _Play:
     async def _sample_members(self, publisher):
         while True:
             await asyncio.sleep(_SAMPLE_INTERVAL)
-            if publisher.node._table is None:
-                continue
             for node in feed_members(publisher.node):
                 self._by_node[node].in_feed.append(self._now)
 
@@ -359,6 +356,12 @@ class _Play:
                 self.result.published.setdefault(stream.topic, []).append(self._now)
                 await node.publish(stream.topic, _NUMBER.pack(number).ljust(stream.size), wait=stream.wait)
                 self.result.payload_bytes += stream.size
+
+
+def feed_members(node):
+    """Return the UUIDs, as bytes, of the subscribers that get a running node's messages by multicast."""
+    sessions = node._running.topics.publisher.recipients.sessions.values()
+    return [one.uuid.bytes for one in sessions if one.seat is not None and one.seat.is_admitted]
 
 
 async def _compute(seconds):

@@ -268,6 +268,37 @@ class Drills:
         self._expect_at_most("the alarms' delay", alarms.longest_delay, limit)
 
     @_drill
+    async def full_queue(self):
+        """A full queue drops its oldest messages, but no current kept value and nothing with `wait=True`."""
+        if self._scenario.layout.is_slow:
+            return
+        reader, publisher = await self._start([programs.subscribe("s/")], [])
+        (stream,) = reader.streams
+        plain, mixed, sure = (f"s/{publisher.member.name}/{name}" for name in ("left", "mixed", "sure"))
+        for topic in (plain, mixed, sure):
+            await publisher.do(publisher.publish(topic, 8))
+        await self._settle()
+
+        async def overfill():
+            for number in range(400):
+                await publisher.publish(plain, 500)
+                await asyncio.sleep(0.001)  # Each message gets a batch of its own.
+                if number == 150:  # By now, the kernel takes no more.
+                    await publisher.publish(mixed, 8, keep=True)
+                    await asyncio.sleep(0.001)
+                    await publisher.publish(sure, 8, wait=True)
+                    await asyncio.sleep(0.001)
+            await publisher.publish(sure, 8)
+
+        await asyncio.gather(self._faults.apply("silence", reader.member, 1), publisher.do(overfill()))
+        await self._settle()
+        self._invariants.check_kept(stream, publisher, mixed, 1)
+        self._expect("the last message", stream.last[publisher, plain], 400)
+        self._expect(
+            "received and missed", stream.received[publisher, plain] + stream.subscription.missed, 401
+        )
+
+    @_drill
     async def max_age(self):
         """After an outage, a subscription with `max_age` gets only fresh messages, and counts the others."""
         reader, publisher = await self._start([], [])
@@ -342,10 +373,7 @@ class Drills:
                 opened_at = self._world.now
                 message = await anext(subscription)
             sent_at, _ = publisher.published[topic][number_of(message)]
-            # A tight replay buffer does not last for as long as connecting takes on the slowest paths.
-            replayed_from = self._world.now - 10
-            expected_at = max(opened_at, min(sent_at, replayed_from))
-            return sent_at - expected_at, (time.time() - message.sent) - (self._world.now - sent_at)
+            return sent_at - opened_at, (time.time() - message.sent) - (self._world.now - sent_at)
 
         # "If their clocks differ, the start can be early or late by as long as connecting took."
         is_same_clock = reader.host.clock_offset == publisher.host.clock_offset

@@ -8,12 +8,14 @@
 | current | the last kept value of a topic is the newest of all publishers, also from a keeper | topics |
 | values | a message or answer is what was sent | topics, services |
 | count | the gap before a message is its `missed`, which the counters of its subscription include | topics |
-| delivery | soon after healing, subscriptions and `get` have the newest values, and `wait=True` loses none | topics |
+| count | soon after healing, those counters also include the losses that no later message shows | topics |
+| delivery | soon after healing, subscriptions and `get` have the newest values, and every current kept value | topics |
+| waiting | no message with `wait=True` is lost while both nodes are peers, except to `latest` or `max_age` | topics |
 | ending | the last burst of a publisher that leaves is delivered, or without `wait=True` counted as missed | topics |
 | readings | a short program with `wait=True` reaches every running subscriber, or logs a warning | topics |
 | new topics | `publish` counts every subscriber, and the first message and last words reach it | topics |
 | interest | in a large mesh, no subscriber stays connected to a publisher without a matching topic | topics |
-| replay | nothing is missed in an outage that the replay buffer covers | topics |
+| replay | nothing is missed in an outage that the publisher's history covers | topics |
 | keepers | a keeper serves the kept values of departed publishers | keepers |
 | last words | last words arrive once, and only if a node was lost, has failed, or has left after `always` | topics |
 | whispers | whispers and shouts keep their order, and whispers have gaps only across an exit | liveness |
@@ -337,11 +339,15 @@ class Invariants:
         self._due = {
             (run, topic): len(log) - 1 for run in runs for topic, log in run.published.items() if log
         }
+        kept = [(run, topic, number) for run in runs for topic, number in run.kept.items()]
         await asyncio.gather(*(run.process.run(self._check_requests(run, runs)) for run in runs))
         await asyncio.sleep(3 + self.slack * self._scenario.layout.is_slow)
         for run in runs:
             for stream in run.streams:
                 self._check_delivery(run, stream)
+                for publisher, topic, number in kept:
+                    self.check_kept(stream, publisher, topic, number)
+                stream.check_silent_losses(self._due)
                 stream.check_skipped()
                 stream.check_missed()
                 if stream.matches(SHARED_TOPIC):
@@ -468,6 +474,13 @@ class Invariants:
             has_status = online in publisher.unnumbered_topics and stream.matches(online)
             if has_status and (state := stream.states.get(online)) != "online":
                 self._fail("delivery", f"{stream} has {publisher.name} as {state}")
+
+    def check_kept(self, stream, publisher, topic, number):
+        """A subscription gets a current kept value, however many messages without `keep` have followed it."""
+        if stream.run is publisher or stream.subscription.latest or not stream.matches(topic):
+            return
+        if topic != SHARED_TOPIC and stream.last_kept.get((publisher, topic), -1) < number:
+            self._fail("delivery", f"{stream} lacks the kept value {number} of {publisher.name} on {topic}")
 
     def check_current(self, stream, publishers):
         """A subscription ends with the newest value that it has got, and none of these publishers has a newer one."""

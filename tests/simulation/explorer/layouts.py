@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from covey.mesh.topics.log import cursor, log
-from covey.mesh.topics.publishing import batching
+from covey.mesh.topics.publishing import batching, recipient
 from covey.mesh.trust import directory_watch
 
 from ..world.network import UDP
@@ -171,6 +171,7 @@ def limits(world, *, tight):
         values += [
             (cursor, "MAX_QUEUED_BATCHES", 120),
             (cursor, "MAX_QUEUED_BYTES", 1_000_000),
+            (recipient, "MAX_WAITED_BYTES", 200_000),
             (log, "MAX_HISTORY_BYTES", 200_000),
             (batching, "MAX_EXPANDED_BYTES", 200_000),
         ]

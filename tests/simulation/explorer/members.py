@@ -67,6 +67,7 @@ class Run:
         has_missed_revocation: whether it has started with an outdated revocation list.
         waits_at_end: whether it has published its last burst with `wait=True`.
         published: by topic, the time and size of each message; the index is the message's number.
+        waited, kept: by topic, the numbers of the messages with `wait=True`, and that of the current kept value.
         unnumbered_topics: the other topics that it has used.
         small_mesh: the size of the mesh above which its subscriptions connect by interest.
         present: the names of the peers that have entered and not exited.
@@ -103,6 +104,8 @@ class Run:
         self.waits_at_end = False
         self.has_missed_revocation = self.scenario.security.is_outdated(member.name)
         self.published = defaultdict(list)
+        self.waited = defaultdict(set)
+        self.kept = {}
         self.unnumbered_topics = set()
         self.small_mesh = self.random.choice(self.scenario.small_meshes)
         self.connected_at_end = set()
@@ -171,6 +174,10 @@ class Run:
     async def publish(self, topic, size, **options):
         """Publish the next numbered message of a topic, and return the result."""
         log = self.published[topic]
+        if options.get("wait"):
+            self.waited[topic].add(len(log))
+        if options.get("keep"):
+            self.kept[topic] = len(log)
         result = await self.node.publish(topic, payload(len(log), size), **options)
         log.append((self.scenario.now, size))
         return result

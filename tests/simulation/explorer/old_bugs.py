@@ -129,17 +129,14 @@ def missed_advertisement_is_not_repeated():
 
 @_bug("order", "--nodes 2 --trial replay")
 def replay_starts_too_early():
-    """Either the position or the numbers would prevent duplicates, so both fail."""
+    """Either the cursor or the reader would prevent duplicates, so both fail."""
 
-    def earlier(position, session, subscription):
-        found = position(session, subscription)
-        return found and found - 10**9
+    def forget_position(subscribe, protocol, subscription):
+        if reader := getattr(protocol._streams.get(subscription.number), "reader", None):
+            reader.position = min(reader.position, 1)
+        subscribe(protocol, subscription)
 
-    def all_new(advance, cursor, topic, number, count=0):
-        return advance(cursor, topic, number, count)._replace(new=count)
-
-    _wrap("covey.mesh.topics.subscribing.session:TopicSession.position", earlier)
-    _wrap("covey.mesh.topics.subscribing.cursor:Cursor.advance", all_new)
+    _wrap("covey.mesh.topics.subscribing.native:NativeProtocol.subscribe", forget_position)
 
 
 @_bug("count", "--nodes 2 --trial first-catch-up")
@@ -150,28 +147,36 @@ def losses_count_twice():
 
 @_bug("count", "--nodes 2 --trial resumption")
 def message_overtakes_its_loss_report():
-    path = "covey.mesh.topics.publishing.writer:TopicWriter._write_to_full"
-    _reword(path, "if lost := subscriber.lost.pop(topic, 0):", "if lost := 0:")
-    _reword("covey.mesh.topics.publishing.lanes:Lanes._admit", "if topic in lane.lost:", "if False:")
-    _reword("covey.mesh.topics.publishing.lanes:Lanes._remove_first", "self._report_lost(lane)", "pass")
+    def count_later(count, *arguments):
+        asyncio.get_running_loop().call_later(1, count, *arguments)
+
+    _wrap("covey.mesh.topics.subscribing.delivery:Delivery.count", count_later)
 
 
 @_bug("count", "--nodes 2 --trial first-catch-up")
 def losses_in_a_first_catch_up_are_not_counted():
-    path = "covey.mesh.topics.subscribing.requests:Requests._prepare_counting"
-    _reword(path, "if cursor.is_counting:", "if cursor.is_counting and not cursor.takes_earlier:")
+    _wrap("covey.mesh.topics.log.reader:Reader._skip_to", lambda skip, *arguments: skip(*arguments)[:0])
+
+
+@_bug("waiting", "--drills full-queue")
+def full_queue_drops_waited_messages():
+    _replace("covey.mesh.topics.log.batch:WAITED", 0)
+
+
+@_bug("delivery", "--drills full-queue")
+def full_queue_drops_kept_values():
+    _disable("covey.mesh.topics.log.log:Log.is_kept", False)
 
 
 @_bug("delivery", "--nodes 2 --trial first-catch-up")
 def kept_values_do_not_undo_last_words():
-    path = "covey.mesh.topics.subscribing.requests:Requests.subscribe"
-    _reword(path, "= cursor.repeats_kept(", "= request.resumes and cursor.repeats_kept(")
+    _disable("covey.mesh.topics.log.log:Log.repeat_kept", [])
 
 
 @_bug("last words", "--drills last-words")
 def last_words_follow_a_goodbye():
-    path = "covey.mesh.topics.publishing.publisher:TopicPublisher.publish_wills"
-    _wrap(path, lambda publish, publisher, has_failed: publish(publisher, has_failed=True))
+    path = "covey.mesh.topics.publishing.publication:Publication.publish_wills"
+    _wrap(path, lambda publish, publication, has_failed: publish(publication, has_failed=True))
 
 
 @_bug("latest", "--drills latest")
@@ -186,21 +191,21 @@ def latest_holds_the_oldest_message():
 
 @_bug("flush", "--drills flush")
 def flush_needs_no_acknowledgement():
-    async def only_write(publisher, *_):
-        publisher.table.flush()
+    async def only_write(publication):
+        publication.batcher.log.flush()
 
-    _replace("covey.mesh.topics.publishing.publisher:TopicPublisher.flush", only_write)
+    _replace("covey.mesh.topics.publishing.publication:Publication.flush", only_write)
 
 
 @_bug("turns", "--drills turns")
 def subscriptions_take_no_turns():
-    _disable("covey.mesh.topics.publishing.lanes:Lanes._has_room", True)
+    _disable("covey.mesh.topics.log.link:Link._has_room", True)
 
 
 @_bug("age", "--drills max-age")
 def max_age_is_ignored():
     _disable("covey.mesh.topics.inbox:Inbox.has_expired", False)
-    _disable("covey.mesh.topics.publishing.lanes:Lanes._expire")
+    _wrap("covey.mesh.topics.log.cursor:Cursor.refresh", lambda refresh, cursor, _: refresh(cursor, 0))
 
 
 @_bug("current", "--drills current-value")
@@ -211,71 +216,6 @@ def last_value_to_arrive_is_current():
 @_bug("strangers", "--drills strangers")
 def unneeded_connections_stay_open():
     _disable("covey.mesh.topics.subscribing.reader:TopicReader._review")
-
-
-# The same bugs in the core with cursors
-
-
-def _with_cursors(inject):
-    """Replace the bug of the same name if that core is selected."""
-    name = inject.__name__.removeprefix("_").replace("_", "-")
-    OLD_BUGS[name] = OLD_BUGS[name]._replace(inject=inject)
-    return inject
-
-
-@_with_cursors
-def _replay_starts_too_early():
-    """Either the cursor or the reader would prevent duplicates, so both fail."""
-
-    def forget_position(subscribe, protocol, subscription):
-        if reader := getattr(protocol._streams.get(subscription.number), "reader", None):
-            reader.position = min(reader.position, 1)
-        subscribe(protocol, subscription)
-
-    _wrap("covey.mesh.topics.subscribing.native:NativeProtocol.subscribe", forget_position)
-
-
-@_with_cursors
-def _message_overtakes_its_loss_report():
-    def count_later(count, *arguments):
-        asyncio.get_running_loop().call_later(1, count, *arguments)
-
-    _wrap("covey.mesh.topics.subscribing.delivery:Delivery.count", count_later)
-
-
-@_with_cursors
-def _losses_in_a_first_catch_up_are_not_counted():
-    _wrap("covey.mesh.topics.log.reader:Reader._skip_to", lambda skip, *arguments: skip(*arguments)[:0])
-
-
-@_with_cursors
-def _kept_values_do_not_undo_last_words():
-    _disable("covey.mesh.topics.log.log:Log.repeat_kept", [])
-
-
-@_with_cursors
-def _last_words_follow_a_goodbye():
-    path = "covey.mesh.topics.publishing.publication:Publication.publish_wills"
-    _wrap(path, lambda publish, publication, has_failed: publish(publication, has_failed=True))
-
-
-@_with_cursors
-def _flush_needs_no_acknowledgement():
-    async def only_write(publication):
-        publication.batcher.log.flush()
-
-    _replace("covey.mesh.topics.publishing.publication:Publication.flush", only_write)
-
-
-@_with_cursors
-def _subscriptions_take_no_turns():
-    _disable("covey.mesh.topics.log.link:Link._has_room", True)
-
-
-@_with_cursors
-def _max_age_is_ignored():
-    _disable("covey.mesh.topics.inbox:Inbox.has_expired", False)
-    _wrap("covey.mesh.topics.log.cursor:Cursor.refresh", lambda refresh, cursor, _: refresh(cursor, 0))
 
 
 # Services

@@ -34,6 +34,8 @@ class Stream:
         """The number of messages, by publisher and topic."""
         self.last = {}
         """The number of the newest message, by publisher and topic."""
+        self.last_kept = {}
+        """The same for messages with `keep`."""
         self.states = {}
         """The value of each `online` topic."""
         self.online = {}
@@ -112,12 +114,15 @@ class Stream:
         if topic == SHARED_TOPIC and self._is_repeated_current(message):
             return
         self.received[key] += 1
+        if message.keep:
+            self.last_kept[key] = max(number, self.last_kept.get(key, -1))
         self._live_count += not (message.kept or message.stored)
         self._reported[key] += message.missed
         self._total_reported += message.missed
         if self._total_reported > self.subscription.missed + self.subscription.dropped:
             self._fail("count", message, number, last)
         if number > last:
+            self._check_waited(message, key, number)
             self._check_gap(message, key, number, sent_at)
             self.last[key] = number
         elif not (message.kept and not message.stored and self._may_repeat(publisher, topic, number)):
@@ -189,6 +194,17 @@ class Stream:
                 "count", f"{self} counts {missed} losses, but lacks only {lacking}"
             )
 
+    def check_silent_losses(self, due):
+        """Check that losses are counted even if no later message shows them. `due` has the last numbers to expect."""
+        subscription = self.subscription
+        if subscription.latest:
+            return
+        lacking = sum(max(0, number - self.last[key]) for key, number in due.items() if key in self._counting)
+        if lacking > (unreported := subscription.missed + subscription.dropped - self._total_reported):
+            self._scenario.timeline.violation(
+                "count", f"{self} lacks {lacking} last messages, but counts {unreported}"
+            )
+
     def _may_repeat(self, publisher, topic, number):
         """Allow a kept value again after its publisher's exit, and once more if a fault may have interrupted that."""
         scenario = self._scenario
@@ -198,6 +214,21 @@ class Stream:
         settled_at = scenario.faults.calm_since(self.run, publisher) + scenario.invariants.meeting_time
         return exited_at >= self.opened_at and previous <= max(exited_at, settled_at)
 
+    def _check_waited(self, message, key, number):
+        """Check that the gap before a message has none with `wait=True`, unless the two nodes have parted since."""
+        publisher, topic = key
+        if self.subscription.latest or self._max_age is not None:
+            return
+        if key not in self._counting and not self._was_open_before(publisher, topic):
+            return
+        last = self.last.get(key, -1)
+        if publisher.waited[topic].isdisjoint(range(last + 1, number)):
+            return
+        previous_at, _ = publisher.published[topic][max(0, last)]
+        parted_at = max(self.run.exits.get(publisher.name, -inf), publisher.exits.get(self.run.name, -inf))
+        if parted_at < previous_at - self._scenario.invariants.meeting_time:
+            self._fail("waiting", message, number, last)
+
     def _check_gap(self, message, key, number, sent_at):
         reported = self._reported.pop(key)
         is_mixed = key[1].endswith("/mixed")
@@ -206,16 +237,12 @@ class Stream:
             self._skipped += number - self.last[key] - 1
         skips = self.subscription.latest or self._max_age is not None
         if key in self._counting and not (skips or message.stored):
-            gap = number - self.last[key] - 1
-            if is_mixed and message.keep and reported > gap:  # A kept value also reports the losses after it.
-                self._reported[key] = reported - gap
-            elif reported != gap:
+            if reported != number - self.last[key] - 1:
                 self._fail("count", message, number, self.last[key])
         elif key not in self.last and not skips and self._was_open_before(*key) and reported < number:
             self._fail("new topics", message, number, -1)
         # Of the kept messages from before it reached the publisher, a subscription may get only the latest.
-        # And nothing shows how many of the losses that its first kept value reports came after that value.
-        is_unclear = is_mixed and (sent_at < self._met_at.get(key[0], inf) or (message.keep and reported))
+        is_unclear = is_mixed and sent_at < self._met_at.get(key[0], inf)
         if not (message.stored or is_unclear):
             self._counting.add(key)
 

@@ -104,7 +104,7 @@ class Trial:
             await flood
 
     async def _replay(self):
-        """Publish less during an outage than the replay buffer holds."""
+        """Publish less during an outage than the publisher's history holds."""
         await self._join()
         self._subscribe()
         await asyncio.sleep(self._random.choice((0.5, 3)))

@@ -13,12 +13,12 @@ from tests.simulation.explorer.old_bugs import OLD_BUGS
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
+PARTS = ("--trial", "--brief", "--state")
 SEEDS = [
     "1-20",
     *(pytest.param(f"{first}-{first + 19}", marks=pytest.mark.repetition) for first in range(21, 100, 20)),
-    "1-20 --trial",
-    "1-20 --brief",
-    "1-20 --state",
+    *(f"1-4 {option}" for option in PARTS),
+    *(pytest.param(f"5-20 {option}", marks=pytest.mark.repetition) for option in PARTS),
     "1-2 --nodes 2 --faults congest",
     "1-2 --nodes 2 --faults flap congest stop silence",
 ]
@@ -45,7 +45,9 @@ def test_seeds_keep_every_promise(seeds):
     assert re.search("^0 of [1-9]", explore("--seeds", *seeds.split()), re.MULTILINE)
 
 
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize(
+    "mode", [mode if mode == "open" else pytest.param(mode, marks=pytest.mark.repetition) for mode in MODES]
+)
 def test_a_seed_gives_the_same_run_with_the_debug_log_and_with_another_allocator(mode, monkeypatch):
     arguments = "--seeds", MODES[mode], "--nodes", 2
     plain, verbose = explore(*arguments), explore(*arguments, "--debug")
@@ -57,6 +59,7 @@ def test_a_seed_gives_the_same_run_with_the_debug_log_and_with_another_allocator
     assert "FAULT" in plain
 
 
+@pytest.mark.repetition
 def test_a_run_does_not_depend_on_addresses_in_memory(monkeypatch):
     usual = explore("--seeds", 1116)  # Several tasks of one node wait for the same event.
     monkeypatch.setenv("PYTHONMALLOC", "malloc")
