@@ -28,8 +28,9 @@ _MAX_RETAINED = 64 << 20
 _NUMBER = struct.Struct("!I")
 _DUPLICATE_WINDOW = _MODULUS // 2
 """How far back a duplicate's sequence may be. The other half of the numbers shows a gap."""
-MAX_IN_FLIGHT = 30_000
-"""Unacknowledged messages at which whispers wait. The rest of the duplicate window is left for protocol messages."""
+MAX_IN_FLIGHT = 15_000
+"""Unacknowledged messages at which whispers wait. All may be retransmitted, and older nodes recognize duplicates only
+16,384 numbers back. The difference is left for protocol messages."""
 _PING_AFTER_MESSAGES = 1000
 _PING_AFTER_BYTES = 4 << 20
 """A PING follows this many messages or bytes. A busy session has no other, and could release nothing without them."""

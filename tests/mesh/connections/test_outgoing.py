@@ -10,7 +10,7 @@ import pytest
 
 from covey.mesh.connections.outgoing import QUEUE_LIMIT, OutgoingConnection, OutgoingConnections
 from covey.mesh.peers.actions import Connect, Disconnect, Send
-from covey.mesh.peers.session import MAX_IN_FLIGHT
+from covey.mesh.peers.session import MAX_IN_FLIGHT, PeerSession
 from covey.messaging import Router
 from tests.waiting import until
 
@@ -155,6 +155,28 @@ async def test_senders_wait_for_acknowledgements_and_retransmissions_do_not_fill
         assert not waiting.done()
         connection.release(MAX_IN_FLIGHT // 2)
         await waiting
+    connection.close()
+    await running
+
+
+async def test_an_older_node_recognizes_all_retransmitted_messages_as_duplicates(router, monkeypatch):
+    monkeypatch.setattr("covey.mesh.peers.session._DUPLICATE_WINDOW", 1 << 14)  # As at 3a331db8.
+    sender, receiver = PeerSession(), PeerSession()
+    receiver.hear(1)
+    socket, endpoint = router
+    connection = connection_to(endpoint, Link())
+    running = asyncio.create_task(connection.run())
+
+    async def is_next_new():
+        return receiver.accept(int.from_bytes((await socket.recv_multipart())[2]))
+
+    async with asyncio.timeout(120):
+        while connection.has_room:
+            for _ in range(1000):
+                connection.post([b"ZR\x02", sender.next_sequence().to_bytes(2)])
+            assert all([await is_next_new() for _ in range(1000)])
+        connection.redial(endpoint)
+        assert not await is_next_new()
     connection.close()
     await running
 
