@@ -12,6 +12,7 @@ import pytest
 
 import covey
 from tests.lan.host import environment
+from tests.marks import not_on_windows
 
 
 def run_program(code: str) -> subprocess.CompletedProcess[str]:
@@ -107,6 +108,24 @@ signal.signal(signal.SIGTERM, lambda *_: print("mine"))
 print(covey.run(terminate()))
 """
     assert run_program(code).stdout.split() == ["-15", "mine", "alive"]
+
+
+@pytest.mark.integration
+@not_on_windows("`faulthandler.register` is missing there")
+def test_sigterm_does_not_replace_the_handler_of_a_c_library() -> None:
+    code = """
+import asyncio, covey, faulthandler, signal
+
+async def terminate():
+    signal.raise_signal(signal.SIGTERM)
+    await asyncio.sleep(0.01)
+
+faulthandler.register(signal.SIGTERM)
+covey.run(terminate())
+signal.raise_signal(signal.SIGTERM)
+"""
+    done = run_program(code)
+    assert (done.returncode, done.stderr.count("most recent call first")) == (0, 2)
 
 
 @pytest.mark.integration

@@ -10,6 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from covey.system.loops import running_loop
+from covey.system.signal_actions import c_handler
 from covey.system.signals import StopSignals
 
 T = TypeVar("T")
@@ -30,8 +31,8 @@ def run(
     Ctrl-C cancels the coroutine, so that everything it opened is closed, and raises `KeyboardInterrupt`. If the program
     does not catch it, the process exits with status 130 and prints no traceback.
 
-    SIGTERM cancels it too, unless the program has its own handler, and then exits with status 143. Nodes publish their
-    last words as they leave. A second signal cancels the cleanup.
+    SIGTERM cancels it too, unless the program or a C library has its own handler, and then exits with status 143.
+    Nodes publish their last words as they leave. A second signal cancels the cleanup.
 
     Args:
         main: the coroutine.
@@ -43,8 +44,8 @@ def run(
             "covey.run() cannot be called from a running event loop; await the coroutine instead"
         )
     is_main_thread = threading.current_thread() is threading.main_thread()
-    is_unhandled = is_main_thread and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
-    with StopSignals([signal.SIGTERM] if is_unhandled else []) as stop:
+    is_unhandled = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and c_handler(signal.SIGTERM) is None
+    with StopSignals([signal.SIGTERM] if is_main_thread and is_unhandled else []) as stop:
         try:
             with asyncio.Runner(debug=debug, loop_factory=loop_factory) as runner:
                 # What is not a coroutine gets asyncio's own error.
