@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from .options import MeshOptions
 
 _MAX_VERSION_LENGTH = 40
+_MAX_UNREACHED = 10
+"""Nodes that one notice lists."""
 
 
 def open_node(
@@ -131,7 +133,8 @@ async def wait_for_slow_link(node: Node) -> None:
 
 def incomplete_text(node: Node, *, includes_overdue: bool = False) -> str:
     """Return a line that says why a result may lack some nodes; empty if nothing suggests that."""
-    return node._running.discovery.unheard(includes_overdue=includes_overdue).text
+    unheard = node._running.discovery.unheard(includes_overdue=includes_overdue)
+    return unheard.text or "; ".join(unreached_lines(node)[:_MAX_UNREACHED])
 
 
 def no_peers_text(node: Node) -> str:

@@ -14,7 +14,6 @@ from covey.tools.nodes import (
     incomplete_text,
     no_peers_text,
     open_node,
-    unreached_lines,
     wait_for_slow_link,
     wait_until_found,
 )
@@ -73,7 +72,7 @@ def command(
             timeout = timeouts.Default(max(wait, 0.1) + unused) if start is None else None
             messages = await node.get(topic, exact=exact, since=start, max_age=max_age, timeout=timeout)
             why = no_peers_text(node)
-            incomplete = incomplete_text(node) or "; ".join(unreached_lines(node)[:_MAX_NOTICES])
+            incomplete = incomplete_text(node)
         for message in messages:
             if as_json:
                 write_line(json_line(message_fields(message)))

@@ -7,8 +7,9 @@ import pytest
 import covey
 from covey.mesh.completeness.provider_queries import ProviderQueries
 from covey.tools.commands import call
+from covey.tools.nodes import incomplete_text
 from tests.mesh.key_helpers import CertificateAuthority, Pins
-from tests.simulation import simulated
+from tests.simulation import TCP, simulated
 from tests.simulation.commands import run_command
 from tests.simulation.meshes import Mesh
 
@@ -106,3 +107,17 @@ async def test_the_command_fails_and_names_it(world, capsys):
     output = capsys.readouterr()
     assert len(output.out.splitlines()) == 2
     assert "'m3': other members list it" in output.err
+
+
+@simulated
+async def test_every_command_reports_a_node_that_was_announced_but_cannot_be_reached(world):
+    mesh = Mesh(world, "link")
+    await mesh.add()
+    asker = await mesh.add()
+    await asyncio.sleep(10)
+    assert asker.call(incomplete_text, asker.node) == ""
+    walled = world.host("walled", mesh.new_link())
+    world.drop(lambda packet, host: packet.protocol is TCP and walled in (host, packet.sender))
+    await mesh.add(walled)
+    await asyncio.sleep(10)
+    assert "was announced, but" in asker.call(incomplete_text, asker.node)
