@@ -54,6 +54,8 @@ class ServiceDispatcher:
 
     Attributes:
         observers: functions to call when this node's own services have changed.
+        proxied: the names of the services that this node offers for others, as a broker does for its clients. Unlike
+            its own, it may call them, and is then one of their providers like any peer.
     """
 
     def __init__(
@@ -65,17 +67,21 @@ class ServiceDispatcher:
         authorize: Callable[[str], object] = lambda _service: None,
     ) -> None:
         self.observers: list[Callable[[], None]] = []
+        self.proxied: set[str] = set()
         self._members = members
+        self._itself = Peer(members.config.uuid, members.config.name, "", via="self")
+        """Without a key, it has the permissions of this node."""
         self._announced_details = ""
         self._is_closed = False
         self._joiners: dict[UUID, Joiner] = {}
         self._has_woken_readers = False
         """Whether a whisper or shout has arrived since the last single answer. Its readers must run first."""
         sender = Sender(members, tasks)
+        sender.on_loopback = lambda frames: self.heard(Whisper(self._itself, tuple(frames)))
         self._sender = sender
         self._permits = permits
         self.may_offer = may_offer
-        self.caller = Caller(sender, members.peer, self.may_offer, lambda name: name in self.provider.names)
+        self.caller = Caller(sender, self._peer_of, self.may_offer, lambda name: name in self.provider.names)
         self.provider = Provider(
             sender,
             permits,
@@ -86,6 +92,9 @@ class ServiceDispatcher:
         for peer in members.peers():
             for service in peer.services:
                 self.caller.providers.offered(peer.uuid, service)
+
+    def _peer_of(self, uuid: UUID) -> Peer | None:
+        return self._itself if uuid == self._itself.uuid else self._members.peer(uuid)
 
     def has_calls(self, uuid: UUID) -> bool:
         """Return whether calls to or from a peer are pending, so that its silence may only mean that it is busy."""
@@ -110,7 +119,7 @@ class ServiceDispatcher:
 
     def providers(self, service: str) -> tuple[Peer, ...]:
         """Return the peers that offer a service and are permitted to."""
-        return tuple(self.caller.candidates(service))
+        return tuple(peer for peer in self.caller.candidates(service) if peer is not self._itself)
 
     # -- events and messages from peers
 
@@ -179,6 +188,16 @@ class ServiceDispatcher:
         for peer in self._members.connected_peers():
             if HEADER_MESH in peer.headers:
                 self._sender.send(peer.uuid, offers)
+        if self.proxied:
+            self._offer_to_itself(offers)
+
+    def _offer_to_itself(self, offers: Offers) -> None:
+        uuid = self._itself.uuid
+        self.caller.providers.withdrew_all(uuid)
+        for service in self.proxied.intersection(offers.services):
+            self.caller.providers.offered(uuid, service)
+        self._sender.use_bundles(uuid)
+        self.caller.handle_offers(self._itself, offers)
 
     def heard(self, event: Whisper) -> None:
         """Handle a whisper with service messages. What can be answered at once goes back in one whisper."""

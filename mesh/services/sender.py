@@ -81,19 +81,22 @@ class _Outbox:
 
 
 class Sender:
-    """Sends the service messages of one node. Those for a node that is not a peer are dropped.
+    """Sends the service messages of one node. Those for another node that is not a peer are dropped.
 
     Attributes:
         congested: the peers, by `UUID.int`, for which so much is queued that further calls must wait.
         on_room: called when a peer is no longer congested.
+        on_loopback: called with the frames that this node has sent to itself.
         will_flush: set by whoever calls `flush` before the event loop continues, which saves an iteration.
     """
 
     def __init__(self, members: Members, tasks: asyncio.TaskGroup) -> None:
         self.congested: set[int] = set()
         self.on_room: Callable[[], None] = lambda: None
+        self.on_loopback: Callable[[list[bytes]], None] = lambda _frames: None
         self.will_flush = False
         self._members = members
+        self._own_key = members.config.uuid.int
         self._tasks = tasks
         self._loop = asyncio.get_running_loop()
         self._outboxes: dict[int, _Outbox] = {}
@@ -109,7 +112,8 @@ class Sender:
 
     def connect(self, uuid: UUID) -> None:
         """Connect to a peer if necessary."""
-        self._members.connect(uuid)
+        if uuid.int != self._own_key:
+            self._members.connect(uuid)
 
     def round_trip(self, uuid: UUID) -> float:
         """Return the seconds of a round trip to a peer."""
@@ -121,7 +125,7 @@ class Sender:
 
     def is_up(self, uuid: UUID) -> bool:
         """Whether a peer is alive, and the connection to it is established."""
-        return self._members.is_up(uuid)
+        return uuid.int == self._own_key or self._members.is_up(uuid)
 
     def has_stalled(self, uuid: UUID) -> bool:
         """Whether a peer has been silent for the time after which it would exit if it had no calls."""
@@ -330,7 +334,8 @@ class Sender:
         """Return the outbox for a node. It is kept only for a peer, because only `exited` would remove it."""
         if (outbox := self._outboxes.get(uuid.int)) is None:
             outbox = _Outbox(uuid, self._loop.time())
-            if uuid in self._members and not self._is_closed:
+            is_member = uuid in self._members or uuid.int == self._own_key
+            if is_member and not self._is_closed:
                 self._outboxes[uuid.int] = outbox
         return outbox
 
@@ -358,6 +363,9 @@ class Sender:
         if self._is_closed:
             return
         uuid = outbox.uuid
+        if uuid.int == self._own_key:
+            self._loop.call_soon(self.on_loopback, frames)
+            return
         is_peer = self._members.send(uuid, frames, at_once=True)
         if not is_peer:
             return

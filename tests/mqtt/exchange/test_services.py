@@ -75,6 +75,64 @@ async def test_calls_pass_over_a_client_that_is_busy(serve, connect, program, ca
         assert await calling == b"device"
 
 
+@pytest.mark.parametrize("size", [10, 200_000])
+async def test_the_clients_of_a_broker_and_the_mesh_share_its_calls(serve, connect, program, size):
+    port, node = await serve()
+    device, client = [await connect(port, name) for name in ("device", "client")]
+    await device.subscribe("$serve/valve/+")
+    await client.subscribe("$answer/+")
+    started, finish = asyncio.Queue(), asyncio.Event()
+
+    async def handle(call):
+        started.put_nowait(call)
+        await finish.wait()
+        return b"program"
+
+    async with program.serve("valve", handle, limit=1):
+        await node.wait_for_service("valve", timeout=TIMEOUT)
+        assert [peer.name for peer in node.services()["valve"]] == ["program"]
+        # One call more than the clients have slots can only start if both providers get some.
+        for number in range(RUNNING + 1):
+            client.publish(f"$call/valve/{number}", bytes(size))
+        requests = [await device.message() for _ in range(RUNNING)]
+        async with asyncio.timeout(TIMEOUT):
+            await started.get()
+        assert all(request[1] == bytes(size) for request in requests)
+
+        # With all slots taken, the next call goes to the first that becomes free.
+        client.publish("$call/valve/late", b"late")
+        answer(device, requests.pop()[0])
+        requests.append(await device.message())
+        assert requests[-1][1] == b"late"
+        finish.set()
+        for request in requests:
+            answer(device, request[0])
+        answers = [(await client.message())[1] for _ in range(RUNNING + 2)]
+    assert sorted(answers) == [b"device"] * (RUNNING + 1) + [b"program"]
+
+
+async def test_the_node_of_a_broker_calls_its_clients_but_not_itself(serve, connect):
+    port, node = await serve()
+    device = await connect(port, "device")
+    await device.subscribe("$serve/valve/+")
+    await until(lambda: "valve" in node.own_services)
+
+    async def run_job():
+        async with node.map("valve", [b""]) as results:
+            return [result.value async for result in results]
+
+    for make_call, expected in (
+        (lambda: node.call("valve", timeout=TIMEOUT), b"device"),
+        (run_job, [b"device"]),
+    ):
+        calling = asyncio.create_task(make_call())
+        answer(device, (await device.message())[0])
+        assert await calling == expected
+    async with node.serve("own", print):
+        with pytest.raises(covey.NoService, match="does not call itself"):
+            await node.call("own")
+
+
 async def test_each_of_many_clients_gets_a_call_at_once(serve, connect, program):
     port, _ = await serve()
     devices = [await connect(port, f"valve{number}") for number in range(RUNNING + 4)]

@@ -45,6 +45,7 @@ from ..sessions.session import ClientRoute, ClientSession, Subscription
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
+    from covey.mesh.services.dispatcher import ServiceDispatcher
     from covey.mesh.services.server import Call
     from covey.mesh.services.stream_reader import AnswerStream
 
@@ -191,8 +192,8 @@ class Services:
     def stream(
         self, service: str, data: bytes, encoding: EncodingName, properties: Mapping[str, str], timeout: float
     ) -> AnswerStream[Any] | ClientAnswer:
-        """Call a client of this broker if one offers the service, or else a member of the mesh, which may stream."""
-        if self._providers(service):
+        """Call a client of this broker, or a member of the mesh, which may stream."""
+        if self._has_only_clients(service):
             return ClientAnswer(partial(self._ask, service, data, properties, timeout))
         return self._node.stream(service, data, encoding=encoding, properties=properties, timeout=timeout)
 
@@ -203,11 +204,22 @@ class Services:
         properties = call_properties(request.properties)
         timeout = min(request.expires_in or CALL_TIMEOUT, CALL_TIMEOUT)
         with self.failing_on_stop(service):
-            if self._providers(service):
+            if self._has_only_clients(service):
                 return await self._ask(service, data, properties, timeout)
             return await self._node.call(
                 service, data, encoding=encoding, properties=properties, timeout=timeout
             )
+
+    def _has_only_clients(self, service: str) -> bool:
+        """Whether only clients of this broker offer a service, so that the node's scheduler has nothing to choose.
+
+        Calls then go straight to them: they need no slot, and still arrive after a drain has withdrawn the offer.
+        """
+        return bool(self._providers(service)) and not self._dispatcher.providers(service)
+
+    @property
+    def _dispatcher(self) -> ServiceDispatcher:
+        return self._node._running.start_services()
 
     async def _call_and_answer(self, session: ClientSession, request: Batch) -> None:
         with contained("a call from an MQTT client"):
@@ -276,6 +288,8 @@ class Services:
             await changed.wait()
             changed.clear()
 
+        proxied = self._dispatcher.proxied
+        proxied.add(service)
         try:
             # An offline provider keeps its place among the node's services, so that it can return.
             while self._router.subscribers(f"{SERVE}{service}/+") and not self._is_draining:
@@ -294,6 +308,7 @@ class Services:
         except CoveyError as error:
             _log.warning("the service %r of an MQTT client cannot be offered: %s", service[:80], error)
         finally:
+            proxied.discard(service)
             del self._offers[service]
 
     async def _handle_call(self, service: str, call: Call) -> Any:
