@@ -76,6 +76,19 @@ async def test_a_local_call_refuses_nan():
             await serving.run(None, nan)
 
 
+async def test_assigning_the_drain_time_refuses_nan():
+    async with covey.Node(media=[], settle=0) as node, node.serve("x", print, drain=1) as serving:
+        with pytest.raises(OptionError, match="drain"):
+            serving.drain = nan
+        assert serving.drain == 1
+
+
+@pytest.mark.parametrize("argument", ["retry_after", "commit_interval"])
+def test_a_keeper_refuses_nan(argument):
+    with pytest.raises(OptionError, match=argument):
+        covey.Keeper([], None, None, None, None, **{argument: nan})
+
+
 def test_blocking_calls_refuse_nan():
     with covey.blocking.Node(media=[], settle=0) as node, covey.blocking.Pair() as sock:
         subscription = node.subscribe("x").open()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -142,26 +142,19 @@ class Caller:
         now = self._loop.time()
         made_at = now
         deadline = inf if timeout is None else now + timeout - waited
-        patience = PATIENCE
-        tried: tuple[UUID, ...] = ()
-        refusal: CallFailed | None = None
+        refused: list[AwaitedCall] = []
         call = None
         try:
             while True:
-                queue = None
-                if peer is None:
-                    queue = self._queues.get(service)
-                    if queue is None:
-                        queue = self._open_queue(service)
-                elif not self.can_send(peer, service):
+                queue = self._queue_for(service) if peer is None else None
+                if peer is not None and not self.can_send(peer, service):
                     await self._wait_for(peer, service, deadline)
                     now = self._loop.time()
                 if now >= deadline:
                     raise TimeoutError
-                # A lone call resumes as its answer is read, which saves an iteration of the event loop.
-                waiter = asyncio.Future(loop=self._loop) if self._waiting else ResumingFuture()
                 call = AwaitedCall(
-                    waiter,
+                    # A lone call resumes as its answer is read, which saves an iteration of the event loop.
+                    asyncio.Future(loop=self._loop) if self._waiting else ResumingFuture(),
                     data,
                     encoding,
                     made_at,
@@ -169,42 +162,14 @@ class Caller:
                     service=service,
                     properties=properties,
                     on_items=on_items,
-                    patience=patience,
+                    patience=PATIENCE if call is None else call.patience,
                 )
-                try:
-                    self._deadlines.add(call, deadline)
-                    if queue is not None:
-                        queue.submit(call, now)
-                    elif peer is not None:
-                        call.peer = peer
-                        self._begin(call, now)
-                    await waiter
-                except asyncio.CancelledError:
-                    self.cancel(call)
-                    raise
-                finally:
-                    self._deadlines.discard(call)
-                    self._waiting.pop(call.number, None)
-                    if queue is not None:
-                        queue.end(call)
-
-                outcome = call.outcome
+                outcome = await self._attempt(call, queue, peer, now)
                 if isinstance(outcome, Answer):
                     return outcome
-                assert outcome is not None
-                if not isinstance(outcome, NotStarted):
-                    if isinstance(outcome, TimeoutError):
-                        self.cancel(call)
-                    raise outcome
                 if not isinstance(outcome, Returned):
-                    refusal = outcome.error or refusal
-                    if peer is not None:
-                        raise refusal or NoService(service, peer.name)
-                    if call.number:
-                        tried = (*tried, call.peer.uuid)
-                    if not await self._find_another(service, tried, deadline, None if refusal else discover):
-                        raise refusal or self.no_service(service)
-                patience = call.patience
+                    refused.append(call)
+                    await self._check_others(refused, peer, discover)
                 now = self._loop.time()
         except TimeoutError:
             self.failed += 1
@@ -214,7 +179,59 @@ class Caller:
             self.failed += 1
             raise
 
-    def _open_queue(self, service: str) -> CallQueue:
+    async def _attempt(
+        self, call: AwaitedCall, queue: CallQueue | None, peer: Peer | None, now: float
+    ) -> Answer | NotStarted:
+        """Send a call through a queue, or else to `peer`. Raise its error, unless it may be sent again."""
+        try:
+            self._deadlines.add(call, call.deadline)
+            if queue is not None:
+                queue.submit(call, now)
+            elif peer is not None:
+                call.peer = peer
+                self._begin(call, now)
+            await call.waiter
+        except asyncio.CancelledError:
+            self.cancel(call)
+            raise
+        finally:
+            self._deadlines.discard(call)
+            self._waiting.pop(call.number, None)
+            if queue is not None:
+                queue.end(call)
+
+        outcome = call.outcome
+        if isinstance(outcome, (Answer, NotStarted)):
+            return outcome
+        assert outcome is not None
+        if isinstance(outcome, TimeoutError):
+            self.cancel(call)
+        raise outcome
+
+    async def _check_others(
+        self, refused: list[AwaitedCall], peer: Peer | None, discover: Discover | None
+    ) -> None:
+        """Raise the latest reason for a refusal, unless a provider is left that none of the attempts has reached."""
+        latest = refused[-1]
+        service = latest.service
+        errors = [call.outcome.error for call in refused if isinstance(call.outcome, NotStarted)]
+        reason = next(filter(None, reversed(errors)), None)
+        if peer is not None:
+            raise reason or NoService(service, peer.name)
+        tried = {call.peer.uuid for call in refused if call.number}
+
+        def is_found() -> bool:
+            return any(other.uuid not in tried for other in self.candidates(service))
+
+        if reason is None and discover is not None and not is_found():
+            await discover(is_found, None if latest.deadline == inf else latest.deadline - self._loop.time())
+        if not is_found():
+            raise reason or self.no_service(service)
+
+    def _queue_for(self, service: str) -> CallQueue:
+        queue = self._queues.get(service)
+        if queue is not None:
+            return queue
         if self.is_closed:
             raise SocketClosed(_LEFT)
         if not any(self.candidates(service)):
@@ -250,18 +267,6 @@ class Caller:
             reason = f"only this node offers the service {service!r}, and {NOT_ITSELF}"
             return NoService(service, reason=reason)
         return NoService(service)
-
-    async def _find_another(
-        self, service: str, tried: Collection[UUID], deadline: float, discover: Discover | None
-    ) -> bool:
-        """Return whether a provider is left that has not refused a call."""
-
-        def is_found() -> bool:
-            return any(peer.uuid not in tried for peer in self.candidates(service))
-
-        if discover is not None and not is_found():
-            await discover(is_found, None if deadline == inf else deadline - self._loop.time())
-        return is_found()
 
     def candidates(self, service: str) -> Iterator[Peer]:
         """Yield the peers that offer a service and are permitted to."""

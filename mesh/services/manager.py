@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from covey import timeouts, timers
-from covey.durations import check_duration
 from covey.errors import CallRefused, CallTimeout, NoRoute, NoService, OptionError
 from covey.unexpected import run_until_one_ends
 
@@ -68,7 +67,6 @@ class Services:
             raise TypeError(f"handler must be a function that takes a Call, not {type(handler).__name__}")
         if limit < 1:
             raise OptionError("limit", f"must be at least 1; got {limit}")
-        check_duration("drain", drain, at_least=0, is_required=True)
         return self._dispatcher.serve(name, handler, limit, thread=thread, drain=drain)
 
     def call(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final, TypeAlias
@@ -68,9 +69,9 @@ class OpenCall(msgspec.Struct, eq=False, kw_only=True):
     def handle_start(self) -> None:
         """Called when the provider reports the start of the handler."""
 
+    @abstractmethod
     def resolve(self, outcome: Answer | Exception) -> bool:
         """Called with the answer or an error, perhaps before `send` returns; return False if it is too late."""
-        raise NotImplementedError
 
 
 class Candidate:

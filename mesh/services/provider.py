@@ -429,7 +429,9 @@ class Provider:
             grace = admission.grace(uuid)
             has_slot = admission.claim(uuid)
         must_wait = bool(runner.waiting) or len(runner.running) + runner.held >= runner.slots
-        if must_wait or request.is_tracked or self.sender.congested or number in client.calls:
+        may_lack_room = must_wait or self.sender.congested
+        is_duplicate = number in client.calls
+        if may_lack_room or is_duplicate or request.is_tracked:
             refusal = self._refusal(
                 serving, client, request, must_wait=must_wait and not has_slot, grace=grace
             )

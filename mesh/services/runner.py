@@ -18,6 +18,7 @@ import inspect
 import logging
 import time
 import types
+from abc import abstractmethod
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator
 from contextlib import suppress
@@ -109,13 +110,13 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
     work: tuple[asyncio.Task[None], Awaitable[object]] | None = None
     writer: StreamWriter | None = None
 
+    @abstractmethod
     def report_start(self) -> None:
         """Called just before the handler."""
-        raise NotImplementedError
 
+    @abstractmethod
     def finish(self, outcome: Outcome) -> None:
         """Called once, when the handler has ended or will not run."""
-        raise NotImplementedError
 
     def handle_delay(self) -> None:
         """Called once, when it has waited for a slot for more than a few round trips."""

@@ -173,6 +173,10 @@ def tour_services(a, b):
             items.aclose(**T)
     with a.serve("old", print) as serving:
         serving.rename("new")
+        serving.drain = 3
+        assert serving.drain == 3
+        with pytest.raises(covey.OptionError, match="drain"):
+            serving.drain = -1
         assert (serving.is_offered, a.own_services) == (True, {"new"})
     tour_catalog(a, b)
     reopen(lambda: b.call_all("double"))
