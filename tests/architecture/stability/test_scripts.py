@@ -34,7 +34,6 @@ def field_names(value, prefix=""):
 
 
 def check_fields(kind, value):
-    FIELDS[kind] = " ".join(sorted(field_names(value)))
     assert set(FIELDS[kind].split()) - field_names(value) == set(), kind
 
 
