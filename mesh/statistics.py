@@ -19,7 +19,7 @@ class NodeStatistics(Value):
     published_to: int
     """Copies queued for subscribers."""
     publish_dropped: int
-    """Copies that were dropped because a subscriber's queue was full."""
+    """Copies that were dropped because a subscription's queue at this node was full, or because this node left."""
     received: int
     """Received topic messages."""
     received_dropped: int

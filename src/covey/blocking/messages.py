@@ -165,7 +165,7 @@ def _make_publish() -> Callable[..., int]:
                 )
                 if must_yield:
                     program.run_one_iteration()
-            elif len(content) < SMALL:  # After a large message, the loop must run to read the receipts.
+            elif len(content) < SMALL:  # After a large message, the loop must run to read the answers.
                 with program:
                     if table := node._table or node._permitted_table(topic):
                         count = table.publish(topic, content, kind, keep, is_alone=True)
