@@ -198,9 +198,9 @@ async def measure(arguments: argparse.Namespace) -> list[dict[str, object]]:
             bench = Bench(lan, secret_file, after_imports=arguments.after_imports)
             for count in arguments.nodes:
                 rounds: dict[str, list[Round]] = {kind.name: [] for kind in kinds}
-                for turn in range(arguments.rounds):
+                for rotation in range(arguments.rounds):
                     for at in range(len(kinds)):
-                        kind = kinds[(at + turn) % len(kinds)]
+                        kind = kinds[(at + rotation) % len(kinds)]
                         rounds[kind.name].append(await bench.run(kind, count))
                 rows += _rows(count, rounds)
     return rows

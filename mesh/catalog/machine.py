@@ -76,8 +76,9 @@ def scan_networks(pins: Sequence[str], *, may_block: bool) -> Networks:
     for candidate in current_candidates(pins):
         row = candidate.interface
         is_stated = is_pinned(row, pins)
-        is_usable = row.address and row.has(Flag.UP) and row.has(Flag.RUNNING) and not row.is_tentative
-        if not is_usable or not wire.host_address(row.address):
+        has_link = row.has(Flag.UP) and row.has(Flag.RUNNING)
+        has_address = row.address and not row.is_tentative
+        if not (has_link and has_address and wire.host_address(row.address)):
             continue
         is_chosen = bool(pins) and is_stated
         if row.has(Flag.LOOPBACK) and not is_chosen:

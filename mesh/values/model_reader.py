@@ -404,12 +404,8 @@ class _Adapter:
             missing.discard(name)
             if name in record.fields:
                 adapted[new_keys.get(key, key)] = self._part(record.fields[name], item, scope)
-                if (
-                    needs_both_keys
-                    and key in new_keys
-                    and key in record.dumped_by_name
-                    and key not in record.names
-                ):
+                is_renamed = needs_both_keys and key in new_keys
+                if is_renamed and key in record.dumped_by_name and key not in record.names:
                     adapted[key] = adapted[new_keys[key]]
                 continue
             scope.found.misfits += 1
