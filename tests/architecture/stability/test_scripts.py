@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 import signal
 import socket
+import time
+from functools import partial
 from pathlib import Path
 
 import aiohttp
@@ -33,8 +36,20 @@ def field_names(value, prefix=""):
     return {f"{prefix}{name}" for name in value}.union(*inner)
 
 
+def missing_fields(kind, value):
+    return set(FIELDS[kind].split()) - field_names(value)
+
+
 def check_fields(kind, value):
-    assert set(FIELDS[kind].split()) - field_names(value) == set(), kind
+    assert missing_fields(kind, value) == set(), kind
+
+
+async def wait_for_fields(kind, fetch):
+    """Check output that shows what is known at the moment, which on a busy machine may be too little at first."""
+    deadline = time.monotonic() + 120
+    while missing_fields(kind, value := await fetch()) and time.monotonic() < deadline:  # noqa: ASYNC110
+        await asyncio.sleep(0.1)
+    check_fields(kind, value)
 
 
 class Shell:
@@ -51,10 +66,14 @@ class Shell:
         assert done.status == status, f"covey {line}: {done.errors}"
         return done.output
 
+    async def read(self, command, arguments="", status=0, text=""):
+        """Run a command with `--json`, and return its lines."""
+        output = await self.run(f"{command} --json {arguments}", status, text)
+        return [json.loads(line) for line in output.splitlines()]
+
     async def check(self, command, arguments="", *, status=0, text="", kind=None):
         """Run a command with `--json`, check its fields, and return its last line."""
-        output = await self.run(f"{command} --json {arguments}", status, text)
-        lines = [json.loads(line) for line in output.splitlines()]
+        lines = await self.read(command, arguments, status, text)
         check_fields(kind or command, lines)
         return lines[-1]
 
@@ -129,16 +148,14 @@ async def test_commands_that_ask_a_peer(shell, node):
     mesh = f"{MESH} --wait 60"
     await shell.check("get", f"temp/ {mesh}")
     await shell.check("sub", f"temp/ --count 1 {MESH}")
-    await shell.check("top", f"temp/ --count 1 {MESH}")
+    await wait_for_fields("top", partial(shell.read, "top", f"temp/ --count 1 {MESH}"))
     await shell.check("call", f"upper hello {mesh}")
     await shell.check("call", f"upper hello --all {mesh}", kind="call --all")
     await shell.check("call", f"nothing {MESH} --wait 0.1", status=1, kind="call that fails")
     await shell.check("clear", f"light/hall {MESH} --wait 0.1", status=1)
     await shell.check("map", f"upper {MESH}", text="hello\n")
     await shell.check("find", f"web {mesh}")
-    while not (peers := await shell.run(f"peers --json {MESH}")):
-        pass  # It lists whom it has found after a fixed time, which may be too short on a busy machine.
-    check_fields("peers", [json.loads(line) for line in peers.splitlines()])
+    await wait_for_fields("peers", partial(shell.read, "peers", MESH))
     async with node.subscribe("light/"):
         await shell.check("pub", f"light/hall on {mesh}")
 
@@ -217,11 +234,14 @@ async def test_the_routes_of_the_agent(shell, node):
                 assert response.status == status, f"{method} {path}"
                 return await response.text()
 
+        async def get_json(path):
+            return json.loads(await request("GET", path))
+
         assert "<html" in await request("GET", "/")
         assert "covey_build_info{" in await request("GET", "/metrics")
-        check_fields("GET /prometheus/NAME", json.loads(await request("GET", "/prometheus/web")))
-        check_fields("GET /status.json", json.loads(await request("GET", "/status.json")))
-        check_fields("GET /topics/PATTERN", json.loads(await request("GET", "/topics/temp/")))
+        await wait_for_fields("GET /prometheus/NAME", partial(get_json, "/prometheus/web"))
+        await wait_for_fields("GET /status.json", partial(get_json, "/status.json"))
+        await wait_for_fields("GET /topics/PATTERN", partial(get_json, "/topics/temp/"))
         check_fields("PUT /topics/TOPIC", json.loads(await request("PUT", "/topics/light?keep=1", data="on")))
         assert await request("GET", "/topics/light") == "on"
         await request("DELETE", "/topics/light", 204)
