@@ -94,7 +94,6 @@ async def test_nothing_reaches_the_wire(lan: LanFactory, tmp_path: Path) -> None
         "lan",
         "network_guard.py",
         "ports.py",
-        "topic_cores.py",
         "waiting.py",
     ):
         (tmp_path / "tests" / name).symlink_to(TESTS / name)

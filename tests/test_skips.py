@@ -37,7 +37,6 @@ def test_skips_fail_only_where_everything_is_required(tmp_path: Path, required: 
         "lan",
         "network_guard.py",
         "ports.py",
-        "topic_cores.py",
         "waiting.py",
     ):
         (tests / name).symlink_to(TESTS / name)

@@ -349,12 +349,12 @@ async def test_subscribers_receive_only_permitted_topics(
 
 
 async def test_a_receiver_enforces_its_own_subscribe_permission(
-    ca: CertificateAuthority, enter: Factory
+    ca: CertificateAuthority, enter: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     quiet = Permissions(subscribe=Patterns(("temp/*",)))
     a, listener = await enter(ca.member("a")), await enter(ca.member("listener", quiet))
     await meet(a, listener)
-    a._runtime.topics.publisher._access = UNRESTRICTED
+    monkeypatch.setattr(a._runtime.topics.publisher.content.access, "topics_permitted_to", lambda _: None)
     async with listener.subscribe("") as everything:
         await a.wait_subscribed("temp/x", timeout=60)
         await a.publish("secret", b"")

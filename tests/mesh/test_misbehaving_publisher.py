@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import struct
 
 import pytest
 
+from covey.mesh.topics.log.batch import batch_of_one
 from covey.mesh.topics.subscription import inbox_of
-from covey.mesh.topics.wire import HEAD, STAMP, Kind
+from covey.mesh.topics.wire import Kind
+from tests.waiting import until
 
 from .test_misbehaving_member import LIMITED, ca, enter, meet
 
@@ -22,16 +23,16 @@ async def test_its_loss_reports_and_replies_count_only_for_permitted_topics(ca, 
     async with reader.subscribe("robot/**") as heard, reader.subscribe("x") as others, asyncio.timeout(30):
         await unruly.publish("x", b"1", keep=True)
         assert (await anext(others)).data == b"1"
-        (subscriber,) = unruly._runtime.topics.start_publishing().subscribers.values()
-        number = next(
-            number for number, asked in subscriber.patterns.items() if asked.matches(b"robot/pose")
-        ).to_bytes(4)
-        subscriber.send_control(struct.pack("!BQ", Kind.MISSED, 10**15) + b"robot/pose")
+        socket = unruly._runtime.topics.publisher
+        (subscriber,) = socket.recipients.subscribers.values()
+        await until(lambda: len(subscriber.cursors) == 2)
+        number = next(number for number, asked in subscriber.patterns.items() if asked.matches(b"robot/pose"))
         for _ in range(9):
-            subscriber.send_control(bytes((Kind.COMPLETE,)) + number + b"\1" * 1000)
-        now = unruly._runtime.topics.start_publishing().now()
-        frame = HEAD.pack(Kind.MESSAGE, 1) + b"x" + STAMP.pack(now, 0) + b"stop"
-        subscriber.send_control(bytes((Kind.RECENT,)) + number + frame)
+            subscriber.send_control(bytes((Kind.COMPLETE,)) + number.to_bytes(4) + b"\1" * 1000)
+        # One topic is forbidden, and the other is not that of the subscription.
+        for topic in ("robot/pose", "x"):
+            subscriber.cursors[number].append(batch_of_one(topic, socket.log.now(), 10**15, 0, b"stop"))
+        subscriber.send()
         await unruly.publish("x", b"2")
         assert (await anext(others)).data == b"2"
         assert (heard.missed <= 1, inbox_of(heard).take_all()) == (

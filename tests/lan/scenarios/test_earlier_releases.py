@@ -5,41 +5,29 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
 from covey import Secret
-from tests.conftest import missing
 from tests.lan.behind_nat import two_sites
+from tests.lan.releases import source_of
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.waiting import until
 
 pytestmark = [pytest.mark.lan, pytest.mark.slow, pytest.mark.xdist_group("earlier releases")]
 
-ROOT = Path(__file__).parents[3]
 PROGRAM = Path(__file__).parents[1] / "programs" / "any_release.py"
 COMMITS = ("c992b84", "4ec92f87")
 RELEASES = ("current", *COMMITS)
 LAST_WITH_CHECKPOINTS = "0498adc7"
-PARTS = ("src", "discovery", "mesh", "messaging", "security", "tools", "transports")
 
 
 @pytest.fixture(scope="module")
 def sources(tmp_path_factory):
     """Return the folder from which each member imports covey."""
-    found = {"current": ROOT / "src"}
-    for commit in (*COMMITS, LAST_WITH_CHECKPOINTS):
-        command = ["git", "-c", "safe.directory=*", "archive", commit, *PARTS]
-        archive = subprocess.run(command, cwd=ROOT, capture_output=True)
-        if archive.returncode:
-            missing(f"needs the commit {commit}; `git fetch --unshallow` gets it")
-        folder = tmp_path_factory.mktemp(commit)
-        subprocess.run(["tar", "-x", "--no-same-owner", "-C", folder], input=archive.stdout, check=True)
-        found[commit] = folder / "src"
-    return found
+    return {release: source_of(release, tmp_path_factory) for release in (*RELEASES, LAST_WITH_CHECKPOINTS)}
 
 
 def enroll(names, mode, folder):

@@ -10,15 +10,15 @@ from uuid import UUID
 import pytest
 
 import covey.mesh.topics.inbox as inbox_module
-import covey.mesh.topics.publishing.draining as draining
 import covey.mesh.topics.subscribing.backpressure as backpressure
-import covey.mesh.topics.subscribing.source as source
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.latest import LatestSubscription
+from covey.mesh.topics.log import cursor
 from covey.mesh.topics.message import message_of
 from covey.mesh.topics.properties import WAITED
-from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.publishing import closing, publication, recipient
+from tests.mesh.topics.ends import Publisher, protocol_of, use_old_protocol
 from tests.waiting import until
 
 PEER = Peer(UUID(int=1), "a", "")
@@ -37,7 +37,7 @@ async def subscribe(reader, publisher):
     async def open_one(pattern, kind=Inbox):
         heard = aiter(kind(pattern, reader.open, reader.remove))
         await reader.wait_complete(heard)
-        await publisher.flush(bool)
+        await publisher.flush()
         return heard
 
     return open_one
@@ -45,7 +45,7 @@ async def subscribe(reader, publisher):
 
 def link_of(reader):
     """Return the reader's connection. Pausing it has the effect of a stopped process or a saturated network."""
-    return reader._sources[PEER.uuid]._requests.link
+    return protocol_of(reader, PEER.uuid).link
 
 
 def numbers(messages):
@@ -54,8 +54,16 @@ def numbers(messages):
 
 def publish_numbers(publisher, topic, count, size=4, flags=0, **options):
     for number in range(count):
-        publisher.table.publish(topic, number.to_bytes(4).ljust(size), flags, **options)
-    publisher.table.flush()
+        publisher.batcher.publish(topic, number.to_bytes(4).ljust(size), flags, **options)
+    publisher.log.flush()
+
+
+def overfill(publisher, monkeypatch):
+    """Publish until the subscriber's cursor drops messages, and return their number."""
+    monkeypatch.setattr(cursor, "MAX_QUEUED_BATCHES", 100)
+    while not publisher.dropped:
+        publisher.publish("t", bytes(20_000))
+    return publisher.batcher.published
 
 
 async def is_blocked(awaitable):
@@ -73,7 +81,7 @@ async def test_an_unread_subscription_does_not_stall_other_topics(subscribe, pub
     log, alarms = await subscribe("log"), await subscribe("alarm")
     publisher.publish("log", bytes(4), WAITED)
     publish_numbers(publisher, "log", 1000, flags=flags)
-    await publisher.flush(bool)
+    await publisher.flush()
     await publisher.wait_for_room("alarm")
     publisher.publish("alarm", b"fire", WAITED)
     assert (await anext(alarms)).data == b"fire"
@@ -81,38 +89,26 @@ async def test_an_unread_subscription_does_not_stall_other_topics(subscribe, pub
     assert log.dropped == (0 if flags else 960)
 
 
-async def test_a_message_with_wait_reports_the_messages_that_were_dropped_before_it(subscribe, publisher):
-    heard = await subscribe("t")
-    while publisher.publish("t", bytes(20_000)):
-        pass
-    publisher.publish("t", b"end", WAITED)
-    reported = 0
-    async for message in heard:
-        reported += message.missed
-        if message.data == b"end":
-            break
-    assert reported == 1 + heard.dropped
-
-
-@pytest.mark.parametrize("has_numbers", [True, False])
-async def test_a_subscriber_learns_of_dropped_messages_after_a_reconnect(
-    subscribe, publisher, request, has_numbers
+async def test_a_message_with_wait_is_not_dropped_with_the_messages_around_it(
+    subscribe, publisher, monkeypatch
 ):
-    if not has_numbers:
-        request.getfixturevalue("without_numbers")
-    heard, published = await subscribe("t"), 1
-    while publisher.publish("t", bytes(20_000)):
-        published += 1
-    publisher.publish("t", b"", WAITED)
-    (pipe,) = publisher.table.subscribers
-    publisher.pipe_refused(pipe, "cut by the test")
-    received = []
+    heard = await subscribe("t")
+    overfill(publisher, monkeypatch)
+    publisher.publish("t", b"urgent", WAITED)
+    publish_numbers(publisher, "t", 300, 20_000)
+    await publisher.flush()
+    found = heard.take_all()
+    assert b"urgent" in [message.data for message in found]
+    assert sum(1 + message.missed for message in found) == publisher.batcher.published
+    assert heard.missed == publisher.dropped
 
-    def count_accounted():
-        received.extend(heard.take_all())
-        return len(received) + heard.missed + heard.dropped
 
-    await until(lambda: count_accounted() == published + 1)
+async def test_a_subscriber_learns_of_dropped_messages_after_a_reconnect(subscribe, publisher, monkeypatch):
+    heard = await subscribe("t")
+    published = overfill(publisher, monkeypatch)
+    publisher.cut()
+    await publisher.flush()
+    assert len(heard.take_all()) + heard.missed == published
 
 
 @pytest.mark.usefixtures("short_queues")
@@ -123,7 +119,7 @@ async def test_a_publisher_waits_until_the_slow_subscription_is_read_or_closed(
     heard = await subscribe("t")
     for relieve in (heard.next_many, heard.aclose):
         publish_numbers(publisher, "t", 20, flags=WAITED)
-        await publisher.flush(bool)
+        await publisher.flush()
         waiting = await is_blocked(publisher.wait_for_room("t"))
         await relieve()
         await waiting
@@ -139,9 +135,9 @@ async def test_an_idle_subscription_takes_more_than_its_size_before_the_publishe
     while heard.has_spare_room:
         await publisher.wait_for_room("t")
         publisher.publish("t", count.to_bytes(4).ljust(size), WAITED)
-        await publisher.flush(bool)
+        await publisher.flush()
         count += 1
-    await publisher.flush(bool)
+    await publisher.flush()
     waiting = await is_blocked(publisher.wait_for_room("t"))
     assert count * size > 1.25 * heard.max_bytes
     assert numbers(heard.take_all()) == [*range(count)]
@@ -170,7 +166,7 @@ async def test_the_connection_pauses_at_the_hard_limit_instead_of_dropping(subsc
     publish_numbers(publisher, "t", 500, flags=WAITED)
     await until(lambda: heard.is_full)
     publish_numbers(publisher, "t", 500, flags=WAITED)
-    flushing = await is_blocked(publisher.flush(bool))
+    flushing = await is_blocked(publisher.flush())
     while len(found) < 1000:
         found += await heard.next_many()
     await flushing
@@ -182,7 +178,7 @@ async def test_flush_returns_when_the_subscription_has_everything(subscribe, rea
     heard = await subscribe("t")
     link_of(reader).pause_reading()
     publish_numbers(publisher, "t", 100, size)
-    flushing = await is_blocked(publisher.flush(bool))
+    flushing = await is_blocked(publisher.flush())
     link_of(reader).resume_reading()
     await flushing
     assert numbers(heard.take_all()) == [*range(100)]
@@ -192,17 +188,17 @@ async def test_flush_does_not_wait_for_a_stalled_subscriber_of_other_topics(subs
     await subscribe("other")
     link_of(reader).pause_reading()
     publisher.publish("t", b"")
-    await publisher.flush(bool)
+    await publisher.flush()
     publisher.publish("other", b"")
-    (await is_blocked(publisher.flush(bool))).cancel()
+    (await is_blocked(publisher.flush())).cancel()
 
 
 async def test_a_subscriber_that_is_lost_before_it_confirms_is_logged(subscribe, reader, publisher, caplog):
     await subscribe("t")
     link_of(reader).pause_reading()
     publisher.publish("t", b"", WAITED)
-    waiting = await is_blocked(publisher.flush(bool))
-    publisher.peer_lost(reader.host.uuid)
+    waiting = await is_blocked(publisher.flush())
+    publisher.lose(reader)
     await waiting
     assert "may lack the last messages" in caplog.text
 
@@ -211,30 +207,30 @@ async def test_large_messages_with_wait_queue_up_only_a_few_megabytes(subscribe,
     await subscribe("t")
     link_of(reader).pause_reading()
     data, count = bytes(4 << 20), 0
-    while not publisher._is_congested(publisher.table.topic("t")):
+    while not publisher._is_congested("t"):
         publisher.publish("t", data, WAITED)
         count += 1
     assert 4 <= count < 16
 
 
 async def test_a_frozen_reader_gets_the_whole_queue(subscribe, reader, publisher, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.publisher.FROZEN_AFTER", 0.02)
+    monkeypatch.setattr(recipient, "FROZEN_AFTER", 0.02)
     heard = await subscribe("t")
     link_of(reader).pause_reading()
     for number in range(40):
         await publisher.wait_for_room("t")
         publisher.publish("t", number.to_bytes(4).ljust(2 << 20), WAITED)
     link_of(reader).resume_reading()
-    await publisher.flush(bool)
+    await publisher.flush()
     assert numbers(heard.take_all()) == [*range(40)]
 
 
 async def test_flush_works_with_a_subscriber_that_does_not_acknowledge(subscribe, publisher, monkeypatch):
-    monkeypatch.setattr(source, "ACKS_PROPERTY", "X-Unknown")
+    use_old_protocol(monkeypatch)
     heard, found = await subscribe("t"), []
     publish_numbers(publisher, "t", 100, 100_000, WAITED)
-    await publisher.flush(bool)
-    await publisher.close(0)
+    await publisher.flush()
+    await publisher.socket.close(0)
     while len(found) < 100:
         found += await heard.next_many()
     assert numbers(found) == [*range(100)]
@@ -243,12 +239,12 @@ async def test_flush_works_with_a_subscriber_that_does_not_acknowledge(subscribe
 async def test_draining_gives_up_on_a_subscriber_that_makes_no_progress(
     subscribe, reader, publisher, monkeypatch
 ):
-    monkeypatch.setattr("covey.mesh.topics.publishing.publisher.STALL_TIMEOUT", 0.02)
+    monkeypatch.setattr(publication, "STALL_TIMEOUT", 0.02)
     await subscribe("t")
     link_of(reader).pause_reading()
     publish_numbers(publisher, "t", 200, 100_000, WAITED)
-    await publisher.drain(bool)
-    assert next(iter(publisher.table.subscribers)).unsent
+    await publisher.drain()
+    assert publisher.lost_receivers == 1
 
 
 @pytest.mark.parametrize("is_frozen", [False, True])
@@ -257,27 +253,25 @@ async def test_draining_counts_a_subscriber_that_does_not_confirm_what_its_kerne
 ):
     await subscribe("t")
     if is_frozen:
-        monkeypatch.setattr("covey.mesh.topics.publishing.publisher.STALL_TIMEOUT", 0.02)
+        monkeypatch.setattr(publication, "STALL_TIMEOUT", 0.02)
         link_of(reader).pause_reading()
     publish_numbers(publisher, "t", 3, 100, WAITED)
-    await publisher.drain(bool)
+    await publisher.drain()
     assert publisher.lost_receivers == is_frozen
-    (subscriber,) = publisher.table.subscribers.values()
-    publisher.peer_lost(subscriber.uuid)
+    publisher.lose(reader)
     assert publisher.lost_receivers == is_frozen, "a death after the drain changes nothing"
 
 
 async def test_a_subscriber_that_fails_to_reconnect_and_then_dies_is_lost_once(
     subscribe, reader, publisher, monkeypatch
 ):
-    monkeypatch.setattr("covey.mesh.topics.publishing.publisher.STALL_TIMEOUT", 0.02)
+    monkeypatch.setattr(publication, "STALL_TIMEOUT", 0.02)
     await subscribe("t")
-    (subscriber,) = publisher.table.subscribers.values()
     publish_numbers(publisher, "t", 3, 100, WAITED)
     await reader.close()
-    await until(lambda: publisher.table.away)
-    await publisher.drain(lambda: 1)
-    publisher.peer_lost(subscriber.uuid)
+    await until(lambda: not publisher.subscribers)
+    await publisher.drain()
+    publisher.lose(reader)
     assert publisher.lost_receivers == 1
 
 
@@ -285,16 +279,16 @@ async def test_a_subscriber_that_fails_to_reconnect_and_then_dies_is_lost_once(
 async def test_messages_that_a_closing_publisher_cannot_send_are_counted_on_both_sides(
     subscribe, reader, publisher, monkeypatch, size
 ):
-    monkeypatch.setattr(draining, "_REPORT_STALL_TIMEOUT", 60)
+    monkeypatch.setattr(closing, "_REPORT_STALL_TIMEOUT", 60)
     heard, count, link = await subscribe("t"), 30_000_000 // size, link_of(reader)
     link.pause_reading()
     publish_numbers(publisher, "t", count, size)
-    closing = asyncio.create_task(publisher.close(10))
-    await until(lambda: publisher.statistics().dropped)
+    leaving = asyncio.create_task(publisher.socket.close(10))
+    await until(lambda: publisher.dropped)
     link.resume_reading()
-    await closing
+    await leaving
     await until(lambda: reader.received() + heard.missed == count)
-    assert 0 < heard.missed == publisher.statistics().dropped
+    assert 0 < heard.missed == publisher.dropped
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux can reserve part of a send buffer")
@@ -313,26 +307,26 @@ async def test_a_frozen_reader_finds_the_loss_report_with_the_usual_socket_buffe
     heard, count, link = await subscribe("t"), 20_000_000 // size, link_of(reader)
     link.pause_reading()
     publish_numbers(publisher, "t", count, size)
-    await publisher.drain(bool)
+    await publisher.drain()
     if is_declared_dead:
-        publisher.peer_lost(reader.host.uuid)
-    await publisher.close(10)
+        publisher.lose(reader)
+    await publisher.socket.close(10)
     link.resume_reading()
     await until(lambda: reader.received() + heard.missed == count)
-    assert 0 < heard.missed == publisher.statistics().dropped
+    assert 0 < heard.missed == publisher.dropped
 
 
 async def test_a_reader_that_is_both_slow_and_cut_off_loses_no_message_twice(
     subscribe, reader, publisher, monkeypatch
 ):
     monkeypatch.setattr("covey.transports.stream_sender.is_retransmitting", lambda _: True)
-    monkeypatch.setattr("covey.mesh.topics.publishing.draining.delivered_by", lambda _: 0)
+    monkeypatch.setattr("covey.mesh.topics.publishing.closing.delivered_by", lambda _: 0)
     reader.peer_entered(PEER, await publisher.bind("tcp://127.0.0.1:*"))
     await subscribe("t")
     link_of(reader).pause_reading()
     publish_numbers(publisher, "t", 200, 100_000)
-    await publisher.close(10)
-    assert publisher.statistics().dropped == 200
+    await publisher.socket.close(10)
+    assert publisher.dropped == 200
 
 
 async def test_large_messages_between_small_ones_can_still_be_replaced_by_the_loss_report(
@@ -340,33 +334,28 @@ async def test_large_messages_between_small_ones_can_still_be_replaced_by_the_lo
 ):
     await subscribe("t")
     link_of(reader).pause_reading()
-    (subscriber,) = publisher.table.subscribers.values()
-    subscriber.pipe.flushes_immediately = False
-    subscriber.request_ack()
-    topic = publisher.table.topic("t")
-    for number in range(40):
-        subscriber.send_message(topic.frame(number, 0, bytes(1 << 20)))
-    subscriber.request_ack()
-    subscriber.pipe.flush()
-    await publisher.close(10)
-    assert publisher.statistics().dropped > 20
+    for _ in range(40):
+        publisher.batcher.publish("t", b"small")
+        publisher.batcher.publish("t", bytes(1 << 20))
+    await publisher.socket.close(10)
+    assert publisher.dropped > 40
 
 
-@pytest.mark.parametrize("has_lanes", [False, True])
+@pytest.mark.parametrize("takes_turns", [False, True])
 async def test_a_message_that_a_leaving_publisher_cut_short_counts_as_missed(
-    subscribe, reader, publisher, has_lanes
+    subscribe, reader, publisher, takes_turns
 ):
     heard, link = await subscribe("t"), link_of(reader)
-    others = [await subscribe("other")] if has_lanes else []
+    others = [await subscribe("other")] if takes_turns else []
     publisher.publish("t", b"")
-    await anext(heard)
+    await publisher.flush()
     link.pause_reading()
     publisher.publish("t", bytes(30 << 20))
-    await publisher.close(10)
+    await publisher.socket.close(10)
     reader.peer_exited(PEER.uuid)
     link.resume_reading()
     await until(lambda: heard.missed)
-    assert (heard.missed, publisher.statistics().dropped) == (1, 1)
+    assert (heard.missed, publisher.dropped) == (1, 1)
     assert not any(other.missed for other in others)
 
 
@@ -379,8 +368,8 @@ async def test_a_subscriber_without_the_final_report_logs_that_its_loss_is_unkno
     publisher.publish("t", b"")
     await anext(heard)
     if is_cut_off:
-        publisher.peer_lost(reader.host.uuid)
-    await publisher.close(0 if is_cut_off else 1000)
+        publisher.lose(reader)
+    await publisher.socket.close(0 if is_cut_off else 1000)
     await until(lambda: reader._sources[PEER.uuid].is_broken)
     reader.peer_exited(PEER.uuid, has_died=has_died)
     await until(lambda: not reader._running)
@@ -398,23 +387,26 @@ async def test_a_publisher_sends_only_the_newest_messages_to_a_slow_latest_subsc
             publisher.publish(topic, number.to_bytes(4).ljust(size))
     link_of(reader).resume_reading()
     await until(lambda: reader.received() and frames.skipped == 2 * count - 2)
-    await publisher.flush(bool)
+    await publisher.flush()
     assert numbers(frames.take_all()) == [count - 1] * 2
-    assert link_of(reader).received < 250_000 + 3 * size
-    assert (frames.missed, publisher.statistics().dropped) == (0, 0)
+    assert link_of(reader).received < 2_500_000 + 3 * size  # This is the window on a fast path.
+    assert (frames.missed, publisher.dropped) == (0, 0)
 
 
-async def test_a_second_subscription_to_the_topic_turns_conflation_off_and_on(subscribe, publisher, reader):
+async def test_a_subscription_without_latest_gets_everything_next_to_one_with_it(
+    subscribe, publisher, reader
+):
     frames, everything = await subscribe("t", LatestSubscription), await subscribe("t")
-    publish_numbers(publisher, "t", 1000)
-    await publisher.flush(bool)
-    assert numbers(everything.take_all()) == [*range(1000)]
+    publish_numbers(publisher, "t", 100, 100_000)
+    await publisher.flush()
+    assert numbers(everything.take_all()) == [*range(100)]
     await everything.aclose()
-    await until(lambda: publisher.table.topic("t").conflated)
-    publish_numbers(publisher, "t", 1000)
-    await publisher.flush(bool)
-    assert (numbers(frames.take_all()), frames.skipped) == ([999], 1999)
-    assert reader.received() < 1100
+    await until(lambda: len(publisher.log.topic("t").cursors) == 1)
+    received = reader.received()
+    publish_numbers(publisher, "t", 100, 100_000)
+    await publisher.flush()
+    assert (numbers(frames.take_all()), frames.skipped) == ([99], 199)
+    assert reader.received() - received < 100
 
 
 async def test_the_catch_up_of_a_latest_subscription_has_one_message_per_topic(reader, publisher):
@@ -426,20 +418,15 @@ async def test_the_catch_up_of_a_latest_subscription_has_one_message_per_topic(r
         assert link_of(reader).received < 20_000
 
 
-async def test_a_kept_value_that_was_held_back_arrives_after_a_reconnect(subscribe, publisher, monkeypatch):
-    # As on one machine, where the conflator holds it back instead of a lane.
-    monkeypatch.setattr("covey.mesh.topics.publishing.request_handler._needs_turns", lambda *_: False)
-    states, others = await subscribe("state", LatestSubscription), await subscribe("other")
-    (subscriber,) = publisher.table.subscribers.values()
-    subscriber.conflator.handle_ack = lambda _token: None
-    publish_numbers(publisher, "state", 3, 100_000, keep=1)
-    publisher.publish("other", b"overtakes")
-    await anext(others)
-    assert numbers(states.take_all()) == [0]
-    for expected in ([2], []):
-        publisher.refuse_peers(lambda _peer: True, "a test")
-        await publisher.wait_for_subscribers("other", 1)
-        await publisher.flush(bool)
+async def test_a_kept_value_that_was_held_back_arrives_once_after_a_reconnect(subscribe, publisher, reader):
+    states = await subscribe("state", LatestSubscription)
+    link_of(reader).pause_reading()
+    publish_numbers(publisher, "state", 30, 1_000_000, keep=1)
+    for expected in ([29], []):
+        publisher.cut()
+        link_of(reader).resume_reading()
+        await publisher.wait_subscribed("state", 1)
+        await publisher.flush()
         assert numbers(states.take_all()) == expected
 
 
@@ -452,28 +439,28 @@ async def test_latest_and_full_subscriptions_stay_ordered_across_random_disconne
     frames, everything = await subscribe("cam/", LatestSubscription), await subscribe("log")
     for number in range(600):
         topic = random.choice(["cam/a", "cam/b", "cam/c", "log"])
-        publisher.table.publish(topic, number.to_bytes(4).ljust(random.choice([4, 40_000])), keep=1)
+        publisher.batcher.publish(topic, number.to_bytes(4).ljust(random.choice([4, 40_000])), keep=1)
         newest[topic] = number
         if random.random() < 0.1:
             await asyncio.sleep(0)
             seen += frames.take_all()
         if random.random() < 0.005:
-            publisher.refuse_peers(lambda _peer: True, "a test")
-            await publisher.wait_for_subscribers("log", 1)
-    await publisher.flush(bool)
+            publisher.cut()
+            await publisher.wait_subscribed("log", 1)
+    await publisher.flush()
     seen += frames.take_all() + everything.take_all()
     for topic, last in newest.items():
         found = numbers(message for message in seen if message.topic == topic)
         assert (found, found[-1]) == (sorted(set(found)), last)
     assert (
         sum(message.topic == "log" for message in seen) + everything.missed
-        == publisher.table.topic("log").messages
+        == publisher.log.topic("log").messages
     )
 
 
 async def test_a_publisher_without_subscribers_flushes_and_closes_at_once():
-    async with TopicPublisher() as publisher:
+    async with Publisher() as publisher:
         publisher.publish("t", b"", WAITED)
-        await publisher.flush(bool)
-        await publisher.drain(bool)
-        assert await publisher.close(1000) == 0
+        await publisher.flush()
+        await publisher.drain()
+        assert await publisher.socket.close(1000) == 0

@@ -17,9 +17,9 @@ from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.ledger import Ledger
 from covey.mesh.topics.message import StoredMessage, TopicMessage
-from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.storage.ingest import Ingest
 from covey.mesh.topics.stored_frames import as_message
+from tests.mesh.topics.ends import Publisher
 from tests.waiting import until
 
 ROBOT, RESTARTED, KEEPER, THIRD = (Peer(UUID(int=n), f"node {n}", "") for n in range(1, 5))
@@ -53,7 +53,7 @@ class Store:
 
 
 def stored(publisher, peer, topic):
-    published, encoding, _, data = publisher.table.topic(topic).last
+    published, encoding, _, data = publisher.log.topic(topic).last
     return StoredMessage(topic, peer.uuid, peer.name, published, published, encoding, data)
 
 
@@ -142,7 +142,7 @@ async def test_a_latest_subscription_prefers_a_returning_value_to_last_words():
 
 
 async def test_a_publisher_does_not_replay_what_a_keeper_has_overtaken(reader, publisher):
-    async with TopicPublisher(linger=0) as keeper, Inbox("t", reader.open, reader.remove) as heard:
+    async with Publisher() as keeper, Inbox("t", reader.open, reader.remove) as heard:
         endpoint = await connect(reader, ROBOT, publisher)
         await connect(reader, KEEPER, keeper)
         await reader.wait_complete(heard)
@@ -167,29 +167,29 @@ async def test_the_message_after_a_keepers_reports_only_the_gap_since_then(
 ):
     def publish(numbers):
         for number in numbers:
-            publisher.table.publish("t", bytes([number]), keep=int(keep_every and number % keep_every == 0))
-        publisher.table.flush()
+            publisher.batcher.publish("t", bytes([number]), keep=int(keep_every and number % keep_every == 0))
+        publisher.log.flush()
 
     keeping = Inbox("t", reader.open, reader.remove)
     keeping.forgotten = lambda *_: None
-    async with TopicPublisher(linger=0) as keeper, Inbox("t", reader.open, reader.remove) as heard:
+    async with Publisher() as keeper, Inbox("t", reader.open, reader.remove) as heard:
         endpoint = await connect(reader, ROBOT, publisher)
         await connect(reader, KEEPER, keeper)
         async with keeping:
             await reader.wait_complete(keeping)
         publish([0])
-        await publisher.flush(bool)
+        await publisher.flush()
         reader.peer_exited(ROBOT.uuid, at_once=True, has_died=True)
         publish(range(1, 6))
         keeper.stored.broadcast([stored(publisher, ROBOT, "t")])
         got = [await anext(heard), await anext(heard)]
         publish(range(6, 10))
-        while len(publisher.table.recent.frames) > replayable:
-            publisher.table.recent.frames.popleft()
+        while len(publisher.batcher.recent.frames) > replayable:
+            publisher.batcher.recent.frames.popleft()
         reader.peer_entered(ROBOT, endpoint)
         await reader.wait_complete(heard)
         publish([10])
-        await publisher.flush(bool)
+        await publisher.flush()
         got += heard.take_all()
     assert [message.data[0] for message in (*got[:2], got[-1])] == [0, 5, 10]
     assert all(
@@ -210,12 +210,12 @@ async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_
     store = Store()
     publisher.stored.add(store)
     publisher.publish("state", b"well", keep=1)
-    async with TopicPublisher(linger=0) as third, Inbox("", reader.open, reader.remove) as heard:
-        third.pipe_received = lambda *_: []  # It never answers.
+    async with Publisher() as third, Inbox("", reader.open, reader.remove) as heard:
+        third.socket.pipe_received = lambda *_: []  # It never answers.
         third.publish("last", b"stored")
         await connect(reader, ROBOT, publisher)
         await connect(reader, THIRD, third)
-        await until(lambda: reader._sources[ROBOT.uuid].session.cursor(heard).is_complete)
+        await until(lambda: reader._sources[ROBOT.uuid].session.stream(heard).is_complete)
         store.messages.append(stored(third, THIRD, "last"))
         reader.peer_exited(THIRD.uuid, has_died=True)
         for data in (b"0", b"1", b"2"):
@@ -228,15 +228,15 @@ async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_
 async def test_last_words_of_a_former_run_do_not_replace_the_restarted_programs_value(
     reader, publisher, is_live
 ):
-    async with TopicPublisher(linger=0) as restarted, Inbox("", reader.open, reader.remove) as heard:
+    async with Publisher() as restarted, Inbox("", reader.open, reader.remove) as heard:
         for peer, run in ((ROBOT, publisher), (RESTARTED, restarted)):
-            run.notices.set_will("state", 0, b"offline")
+            run.set_will("state", 0, b"offline")
             await connect(reader, peer, run)
             if is_live:
                 await reader.wait_complete(heard)
             run.publish("state", b"online", keep=1)
             await reader.wait_complete(heard)
-            await run.flush(bool)
+            await run.flush()
         # A busy node reads old datagrams late, so the dead run seems to have been alive until now.
         reader.peer_exited(ROBOT.uuid, has_died=True, last_seen=time.time())
         assert values(heard) == [b"online", b"online"]
@@ -248,13 +248,13 @@ async def test_last_words_of_a_former_run_do_not_replace_the_restarted_programs_
 async def test_a_returning_publisher_undoes_its_last_words(reader, publisher, kind, from_keeper, will_first):
     steps = [
         lambda: publisher.publish("t", b"online", keep=1),
-        lambda: publisher.notices.set_will("t", 0, b"offline"),
+        lambda: publisher.set_will("t", 0, b"offline"),
     ]
     for step in steps[::-1] if will_first else steps:
         step()
     async with kind("t", reader.open, reader.remove) as heard:
         if from_keeper:
-            at = publisher.table.topic("t").last_time_in(publisher.notices.wills["t"])
+            at = publisher.log.topic("t").last_time_in(publisher.notices.wills["t"])
             will = StoredMessage("t", ROBOT.uuid, ROBOT.name, at, at + 5 * SECOND, 0, b"offline")
             heard.put_stored(as_message(will))
         else:
@@ -272,7 +272,7 @@ async def test_a_kept_value_that_comes_again_after_an_exit_is_marked_as_kept(rea
         publisher.publish("t", b"value", keep=1)
         endpoint = await connect(reader, ROBOT, publisher)
         await reader.wait_complete(heard)
-        await publisher.flush(bool)
+        await publisher.flush()
         reader.peer_exited(ROBOT.uuid, at_once=True, has_died=True)
         await asyncio.sleep(0)
         reader.peer_entered(ROBOT, endpoint)

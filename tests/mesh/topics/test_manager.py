@@ -17,6 +17,7 @@ from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.subscription import Subscription, inbox_of
 from tests.mesh.paths import firewall, pair, path
+from tests.mesh.topics.ends import protocol_of
 from tests.waiting import until
 
 __all__ = ["firewall", "pair", "path"]
@@ -70,7 +71,7 @@ async def test_leaving_waits_for_messages_that_were_published_with_wait(enter):
     async with reader.subscribe("t") as heard:
         await publisher.wait_subscribed("t", timeout=60)
         await publisher.flush()
-        link = reader._runtime.topics._reader._sources[publisher.uuid]._requests.link
+        link = protocol_of(reader._runtime.topics._reader, publisher.uuid).link
         link.pause_reading()
         await publisher.publish_many("t", [bytes(1000)] * 30_000, wait=True)
         with pytest.raises(TimeoutError, match="too slow"):

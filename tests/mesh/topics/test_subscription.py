@@ -16,7 +16,7 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import MESSAGES_LIMIT, Inbox
 from covey.mesh.topics.message import MessageBlock, TopicMessage
 from covey.mesh.topics.subscription import Subscription
-from covey.mesh.topics.wire import BLOCK, encode_times, read_block
+from covey.mesh.topics.wire import BLOCK, read_block
 from covey.mesh.values.codec import Encoding
 from tests.waiting import until
 
@@ -93,7 +93,7 @@ async def test_the_oldest_messages_are_dropped_and_are_counted_on_their_own_topi
 
 def block_of(topic: str, numbers: range) -> MessageBlock:
     contents = b"".join(number.to_bytes(4) for number in numbers)
-    frame = BLOCK.pack(0, 1000, 4) + encode_times([*numbers]) + contents
+    frame = BLOCK.pack(0, 1000, 4) + b"".join(number.to_bytes(8) for number in numbers) + contents
     return MessageBlock(topic, SENDER, 0, read_block(frame, 0))
 
 

@@ -25,6 +25,7 @@ from tests.conftest import missing
 from tests.interop.test_mqtt import accepts
 from tests.lan import Program
 from tests.lan.host import environment
+from tests.mesh.topics.ends import use_old_protocol
 from tests.mqtt.helpers import Client, meet
 from tests.ports import free_port
 from tests.waiting import until
@@ -202,7 +203,7 @@ async def test_only_kept_values_are_retained_even_if_their_publisher_sends_no_fl
     mosquitto, bridges, robot, monkeypatch, is_legacy
 ):
     if is_legacy:  # A publisher omits the flags for a subscriber that does not ask for them.
-        monkeypatch.setattr("covey.mesh.topics.subscribing.source.FLAGS_PROPERTY", "X-Other")
+        use_old_protocol(monkeypatch, has_flags=False)
     await robot.publish("robot/early", 1, keep=True)
     await bridges(mosquitto)
     await robot.wait_subscribed("robot/late", timeout=60)

@@ -11,12 +11,13 @@ from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
 import covey
-from covey.mesh.topics.publishing.request_handler import RequestHandler
+from covey.mesh.topics.publishing.session import Session
 from covey.mqtt.cluster import wire
 from covey.mqtt.protocol.packets import RESPONSE_TOPIC, field, packet
 from covey.mqtt.sessions.access import Guest, OpenAccess
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import UNRESTRICTED
+from tests.mesh.topics.ends import protocol_of
 from tests.mqtt.helpers import meet
 from tests.waiting import until
 
@@ -218,15 +219,15 @@ async def test_a_session_moves_with_the_messages_of_a_publisher_that_hears_of_it
         await program.wait_subscribed("orders")
         await until(lambda: all(len(node.peers()) == 2 for node in nodes))
         await nodes[1].get("nothing")
-        answer, unread = RequestHandler.answer, []
+        answer, unread = Session.receive, []
 
         def stalled(*arguments):
-            if arguments[0] in vars(program._running.topics.publisher).values():
+            if arguments[0] in program._running.topics.publisher.recipients:
                 unread.append(arguments)
             else:
                 answer(*arguments)
 
-        monkeypatch.setattr(RequestHandler, "answer", stalled)
+        monkeypatch.setattr(Session, "receive", stalled)
         if is_too_late:
             monkeypatch.setattr("covey.mqtt.exchange.feed._SYNC_TIMEOUT", 0.05)
         moving = asyncio.create_task(connect(second, "mover", clean=False))
@@ -234,7 +235,7 @@ async def test_a_session_moves_with_the_messages_of_a_publisher_that_hears_of_it
         await asyncio.wait([moving], timeout=None if is_too_late else 0.3)
         await program.publish("orders", b"1")
         await until(lambda: unread)
-        monkeypatch.setattr(RequestHandler, "answer", answer)
+        monkeypatch.setattr(Session, "receive", answer)
         for arguments in unread:
             answer(*arguments)
         if is_too_late:
@@ -253,9 +254,8 @@ async def test_a_broker_warns_if_a_session_arrives_while_a_publisher_does_not_an
     await (await connect(first, "mover", clean=False)).subscribe("orders", qos=1)
     async with covey.Node("program", interface=loopback) as program:
         await program.wait_subscribed("orders")
-        sources = nodes[1]._running.topics._reader._sources
-        await until(lambda: program.uuid in sources and sources[program.uuid]._requests.link)
-        sources[program.uuid]._requests.mute()
+        protocol = await until(lambda: protocol_of(nodes[1]._running.topics._reader, program.uuid))
+        protocol.is_muted = True
         await connect(second, "mover", clean=False)
         assert "an unknown number of MQTT messages may be lost" in caplog.text
 

@@ -1,41 +1,42 @@
-"""Nodes with the delivery core of `topics/log`: among themselves, with the core with queues, and with plain sockets."""
+"""Topics between nodes, in both their protocols, and with plain sockets."""
 
 import asyncio
 
 import pytest
 
 import covey
-from covey.mesh import config
 from covey.mesh.connections.publishers import topics_endpoint
 from covey.mesh.topics.log import cursor
 from tests.mesh.timings import with_small_mesh
+from tests.mesh.topics.ends import use_old_protocol
 from tests.simulation import TCP, simulated
 from tests.simulation.fan_out import Scenario, Stream, Subscriber, compare, run
 from tests.simulation.scenarios.test_multicast import Studio
-from tests.topic_cores import with_core
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 
-PAIRS = pytest.mark.parametrize(
-    ("publishes_with_cursors", "subscribes_with_cursors"),
-    [(True, True), (True, False), (False, True)],
-    ids=["both new", "new publisher", "new subscriber"],
-)
 SIZES = pytest.mark.parametrize("small_mesh", [0, 16], ids=["by interest", "small"])
 
 
-async def start(world, lan, name, *, has_cursors=True, small_mesh=16, **options):
+@pytest.fixture(params=[False, True], ids=["cursors", "old protocol"])
+def is_old(request, monkeypatch):
+    if request.param:
+        use_old_protocol(monkeypatch)
+    return request.param
+
+
+async def start(world, lan, name, *, small_mesh=16, **options):
     process = world.host(name, lan).process(name)
     node = process.call(covey.Node, name, discover="beacon", **options)
-    process.node = await process.enter(with_small_mesh(with_core(node, has_cursors=has_cursors), small_mesh))
+    process.node = await process.enter(with_small_mesh(node, small_mesh))
     return process
 
 
-async def start_pair(world, publishes_with_cursors=True, subscribes_with_cursors=True, **options):
+async def start_pair(world, **options):
     lan = world.link()
-    publisher = await start(world, lan, "publisher", has_cursors=publishes_with_cursors, **options)
-    subscriber = await start(world, lan, "subscriber", has_cursors=subscribes_with_cursors, **options)
+    publisher = await start(world, lan, "publisher", **options)
+    subscriber = await start(world, lan, "subscriber", **options)
     await asyncio.sleep(4)
     return publisher, subscriber
 
@@ -59,18 +60,13 @@ def values_of(messages):
     return [message.value for message in messages]
 
 
-# Between releases
+# In both protocols
 
 
-@PAIRS
 @SIZES
 @simulated
-async def test_kept_first_and_live_messages_arrive_in_order(
-    world, caplog, publishes_with_cursors, subscribes_with_cursors, small_mesh
-):
-    publisher, subscriber = await start_pair(
-        world, publishes_with_cursors, subscribes_with_cursors, small_mesh=small_mesh
-    )
+async def test_kept_first_and_live_messages_arrive_in_order(world, caplog, is_old, small_mesh):
+    publisher, subscriber = await start_pair(world, small_mesh=small_mesh)
     await publish(publisher, "t/state", ["old", "current"], keep=True, properties={"unit": "m"})
     await publish(publisher, "t/past", [0])
     await asyncio.sleep(1)
@@ -83,17 +79,13 @@ async def test_kept_first_and_live_messages_arrive_in_order(
     assert values_of(received) == ["current", *live]
     assert [message.kept for message in received[:2]] == [True, False]
     assert (received[0].properties, subscription.missed) == ({"unit": "m"}, 0)
-    is_mixed = publishes_with_cursors != subscribes_with_cursors
-    assert caplog.text.count("runs an earlier release") == is_mixed
+    assert caplog.text.count("runs an earlier release") == 2 * is_old
 
 
-@PAIRS
 @pytest.mark.parametrize("end", ["killed", "leaves", "withdraws", "forgets"])
 @simulated
-async def test_last_words_arrive_once_unless_they_were_deleted(
-    world, publishes_with_cursors, subscribes_with_cursors, end
-):
-    publisher, subscriber = await start_pair(world, publishes_with_cursors, subscribes_with_cursors)
+async def test_last_words_arrive_once_unless_they_were_deleted(world, is_old, end):
+    publisher, subscriber = await start_pair(world)
     _, received = await listen(subscriber, "status")
     await publisher.run(publisher.node.last_words("status", "offline", always=True))
     await publish(publisher, "status", ["online"], keep=True)
@@ -111,12 +103,9 @@ async def test_last_words_arrive_once_unless_they_were_deleted(
     assert values_of(received) == (["online", "offline"] if end in ("killed", "leaves") else ["online"])
 
 
-@PAIRS
 @simulated
-async def test_a_keeper_stores_serves_and_forgets(
-    world, tmp_path, publishes_with_cursors, subscribes_with_cursors
-):
-    publisher, keeper = await start_pair(world, publishes_with_cursors, subscribes_with_cursors)
+async def test_a_keeper_stores_serves_and_forgets(world, tmp_path, is_old):
+    publisher, keeper = await start_pair(world)
     await keeper.enter(keeper.call(keeper.node.keeper, "t/", tmp_path / "kept.db"))
     await publish(publisher, "t/stays", [1, 2], keep=True, wait=True)
     await publish(publisher, "t/goes", [3], keep=True, wait=True)
@@ -124,19 +113,16 @@ async def test_a_keeper_stores_serves_and_forgets(
     await publisher.run(publisher.node.forget("t/goes"))
     await asyncio.sleep(1)
     await publisher.exit()
-    reader = await start(world, keeper.host.interface.link, "reader", has_cursors=publishes_with_cursors)
+    reader = await start(world, keeper.host.interface.link, "reader")
     await asyncio.sleep(3)
 
     assert values_of(await reader.run(reader.node.get("t/"))) == [2]
     assert values_of(await reader.run(reader.node.get("t/", since=1))) == [1, 2]
 
 
-@PAIRS
 @simulated
-async def test_a_short_outage_is_replayed_without_repetition(
-    world, publishes_with_cursors, subscribes_with_cursors
-):
-    publisher, subscriber = await start_pair(world, publishes_with_cursors, subscribes_with_cursors)
+async def test_a_short_outage_is_replayed_without_repetition(world, is_old):
+    publisher, subscriber = await start_pair(world)
     _, received = await listen(subscriber, "t")
     for number in range(20):
         await publish(publisher, "t", [number], keep=number % 3 == 0)
@@ -147,12 +133,9 @@ async def test_a_short_outage_is_replayed_without_repetition(
     assert values_of(received) == [*range(20)]
 
 
-@PAIRS
 @simulated
-async def test_a_publisher_with_wait_outlasts_a_slow_link(
-    world, publishes_with_cursors, subscribes_with_cursors
-):
-    publisher, subscriber = await start_pair(world, publishes_with_cursors, subscribes_with_cursors)
+async def test_a_publisher_with_wait_outlasts_a_slow_link(world, is_old):
+    publisher, subscriber = await start_pair(world)
     subscription, received = await listen(subscriber, "t")
     await publisher.run(publisher.node.wait_subscribed("t"))
     subscriber.host.interface.bandwidth = 1e6
@@ -256,24 +239,21 @@ async def test_a_publisher_that_leaves_a_slow_subscriber_behind_tells_it_the_cou
 
 
 @pytest.mark.parametrize("odd", [Subscriber(), Subscriber(cut=(1, 5))], ids=["all fast", "one is cut off"])
-def test_subscriptions_with_the_same_topics_share_a_feed(monkeypatch, odd):
-    monkeypatch.setattr(config, "USES_CURSORS", True)
+def test_subscriptions_with_the_same_topics_share_a_feed(odd):
     tested, faults = compare(Scenario((Stream(count=40),), (odd, *[Subscriber()] * 4)))
     assert not faults
     assert tested.members >= 4
     assert tested.copies < 2.2
 
 
-def test_a_feed_starts_behind_a_large_message_that_is_partly_sent(monkeypatch):
-    monkeypatch.setattr(config, "USES_CURSORS", True)
+def test_a_feed_starts_behind_a_large_message_that_is_partly_sent():
     stream = Stream(size=1_000_000, interval=0.1, count=4)
     tested = run(Scenario((stream,), (Subscriber(),) * 4, 1000), multicast=True)
     assert [outcome.received for outcome in tested.outcomes] == [4] * 4
 
 
 @simulated
-async def test_a_feed_that_ends_during_an_outage_leaves_a_count_or_a_warning(world, monkeypatch, caplog):
-    monkeypatch.setattr(config, "USES_CURSORS", True)
+async def test_a_feed_that_ends_during_an_outage_leaves_a_count_or_a_warning(world, caplog):
     studio = await Studio().start(world)
     publisher = studio.publisher
     source = publisher.host.address, publisher.node.topics_port

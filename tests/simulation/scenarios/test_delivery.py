@@ -11,13 +11,13 @@ import pytest
 from msgspec.structs import replace
 
 import covey
-from covey.mesh.topics.subscribing.requests import Requests
-from covey.mesh.topics.subscribing.source import _CLOCK_INTERVAL
+from covey.mesh.topics.subscribing.connection import CLOCK_INTERVAL
+from covey.mesh.topics.subscribing.old_nodes import OldProtocol
+from tests.mesh.topics.ends import connected_subscribers, use_old_protocol
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
 from tests.simulation.meshes import HELLO, HELLO_SIZE, is_hello, watch_hellos
 from tests.simulation.world.tcp import RESET
-from tests.topic_cores import connected_subscribers
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -187,18 +187,19 @@ async def test_the_late_hello_of_a_replaced_connection_does_not_take_the_session
 @simulated
 async def test_a_session_survives_a_second_hello_on_one_connection(world, monkeypatch, caplog):
     """Older releases send the requests that a broken connection has left queued, and then start over."""
-    pair, begin = await Pair.start(world), Requests.begin
+    use_old_protocol(monkeypatch)
+    pair, begin = await Pair.start(world), OldProtocol.begin
 
     def begin_twice(*arguments, **options):
-        monkeypatch.setattr(Requests, "begin", begin)
+        monkeypatch.setattr(OldProtocol, "begin", begin)
         begin(*arguments, **options)
         begin(*arguments, **options)
 
     pair.subscribe()
     await asyncio.sleep(3)
-    monkeypatch.setattr(Requests, "begin", begin_twice)
+    monkeypatch.setattr(OldProtocol, "begin", begin_twice)
     pair.publisher.host.reset_connections()
-    await until(lambda: Requests.begin is begin, interval=0.1)
+    await until(lambda: OldProtocol.begin is begin, interval=0.1)
     assert await pair.check() == 0
     assert "unexpected" not in caplog.text
 
@@ -492,12 +493,11 @@ async def test_subscriptions_that_wait_for_their_replay_share_one_copy_of_the_bu
 
 
 @pytest.mark.parametrize("multicast", [False, True])
-@pytest.mark.parametrize(("size", "count", "fitting"), [(8, 3, 3), (8, 1010, 1000), (30_000, 6, 4)])
+@pytest.mark.parametrize(("size", "count"), [(8, 3), (8, 1010), (30_000, 6)])
 @simulated
-async def test_a_queue_that_a_burst_has_filled_has_a_limited_reserve_for_kept_values(
-    world, monkeypatch, multicast, size, count, fitting
+async def test_a_queue_that_a_burst_has_filled_never_drops_the_current_kept_value(
+    world, monkeypatch, multicast, size, count
 ):
-    monkeypatch.setattr("covey.mesh.topics.publishing.reserve._MAX_BYTES", 100_000)
     monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_BYTES", 100_000)
     monkeypatch.setattr("covey.mesh.topics.multicast.tuning.KERNEL_BYTES", 2_000_000)
     lan, streams = world.link(), [[], [], []]
@@ -508,19 +508,21 @@ async def test_a_queue_that_a_burst_has_filled_has_a_limited_reserve_for_kept_va
                 if message.topic == "state":
                     states.append((message.value[0], message.missed))
 
+    async def flood(node):
+        dropped = node.statistics().publish_dropped
+        while node.statistics().publish_dropped < dropped + 1000:
+            await node.publish("t", bytes(20_000))
+
     async def publish(node):
         for _ in range(100):
             await node.publish("t", bytes(2000))
             await asyncio.sleep(0.01)
         assert node.statistics().multicast_subscribers == len(streams) * multicast
-        dropped = node.statistics().publish_dropped
-        while node.statistics().publish_dropped < dropped + 100:
-            await node.publish("t", bytes(20_000))
+        await flood(node)
         for number in range(count):
             await node.publish("state", [number, bytes(size)], keep=True)
+        await flood(node)
         await asyncio.sleep(5)
-        await node.publish("state", [count], keep=True)
-        await asyncio.sleep(1)
 
     with limits(world, tight=True):
         publisher = await world.host("publisher", lan).start_node(multicast=multicast)
@@ -529,25 +531,24 @@ async def test_a_queue_that_a_burst_has_filled_has_a_limited_reserve_for_kept_va
             subscriber = await world.host(f"subscriber{number}", lan).start_node()
             subscriber.run(read(subscriber.node, states))
         await asyncio.sleep(4)
-        for _ in range(2):  # The second burst needs a refilled reserve.
-            await publisher.run(publish(publisher.node))
-    expected = [*((number, 0) for number in range(fitting)), (count, count - fitting)]
-    assert streams == [expected * 2] * len(streams)
+        await publisher.run(publish(publisher.node))
+    for states in streams:
+        assert states[-1][0] == count - 1
+        assert sum(1 + missed for _, missed in states) == count
 
 
 @simulated
-async def test_the_reserve_is_refilled_during_a_flood_that_follows_a_catch_up(world, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.reserve._MAX_MESSAGES", 20)
+async def test_kept_values_survive_a_flood_that_follows_a_catch_up(world):
     with limits(world, tight=True):
         pair = await Pair.start(world, size=20_000, interval=0.01)
         pair.subscriber.host.interface.bandwidth = 1e6
         stream = pair.subscribe()
         await asyncio.sleep(3)
         for number in range(100):
-            await pair.publisher.run(pair.publisher.node.publish("t/state", [number], keep=True))
+            await pair.publisher.run(pair.publisher.node.publish(f"t/state/{number}", [number], keep=True))
             await asyncio.sleep(0.1)
         assert await pair.check()
-    assert [message.value[0] for message in stream if message.topic == "t/state"] == [*range(100)]
+    assert [message.value[0] for message in stream if message.keep] == [*range(100)]
 
 
 @pytest.mark.parametrize("multicast", [False, True])
@@ -591,12 +592,12 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(
     assert publisher.node.statistics().publish_dropped == sum(one.missed for one in streams)
 
 
-@pytest.mark.parametrize("has_numbers", [True, False])
+@pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize("frames", [5, 50])
 @simulated
-async def test_each_subscription_gets_last_words_once_on_a_slow_link(world, monkeypatch, frames, has_numbers):
-    for module in () if has_numbers else ("source", "requests"):
-        monkeypatch.setattr(f"covey.mesh.topics.subscribing.{module}.NUMBERS_PROPERTY", "X-Unknown")
+async def test_each_subscription_gets_last_words_once_on_a_slow_link(world, monkeypatch, frames, is_old):
+    if is_old:
+        use_old_protocol(monkeypatch)
     lan = world.link()
     robot = await world.host("robot", lan).start_node()
     dashboard = await world.host("dashboard", lan).start_node()
@@ -854,19 +855,19 @@ async def test_a_subscriber_that_reconnects_to_a_leaving_publisher_gets_everythi
 
 
 @pytest.mark.parametrize(
-    ("start", "has_lanes"),
-    [(0, False), (1, True), *((_CLOCK_INTERVAL + shift, False) for shift in (-1.48, -0.1, 0.02))],
+    ("start", "takes_turns"),
+    [(0, False), (1, True), *((CLOCK_INTERVAL + shift, False) for shift in (-1.48, -0.1, 0.02))],
 )
 @simulated
 async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_publisher_that_left(
-    world, start, has_lanes
+    world, start, takes_turns
 ):
     """A receipt or a request for the clock would do so, and the kernel would discard what it has not sent."""
     lan = world.link(latency=0.001)
     hellos = watch_hellos(world)
     subscriber = await world.host("subscriber", lan).start_node()
     subscription, received = await listen(subscriber, "t")
-    if has_lanes:
+    if takes_turns:
         await listen(subscriber, "other")
     publisher = await world.host("publisher", lan).start_node()
 
@@ -957,7 +958,8 @@ async def test_messages_before_a_delayed_first_connection_arrive_or_are_counted(
 
 @simulated
 async def test_a_delayed_first_connection_counts_the_losses_of_a_topic_without_a_replay(world, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MAX_FRAMES", 3)
+    for limit in ("log.log.MAX_HISTORY_BYTES", "publishing.batching.MAX_EXPANDED_BYTES"):
+        monkeypatch.setattr(f"covey.mesh.topics.{limit}", 700)  # This holds three batches.
     publisher, reader, _, received = await start_unconnected(world, "alarm")
 
     with world.drop(lambda packet, _: packet.protocol is TCP):

@@ -20,8 +20,8 @@ from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.mesh.timings import with_small_mesh
+from tests.mesh.topics.ends import connected_subscribers
 from tests.simulation import TCP, UDP, simulated
-from tests.topic_cores import connected_subscribers, count_listeners
 
 pytestmark = pytest.mark.integration
 MIB = bytes(1 << 20)
@@ -250,7 +250,7 @@ async def test_a_node_that_knows_no_invitations_connects_and_is_connected_to(wor
 
 @simulated
 async def test_after_evicting_topics_a_publisher_invites_only_for_what_it_still_has(world, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.table._MAX_TOPICS", 5)
+    monkeypatch.setattr("covey.mesh.topics.log.log._MAX_TOPICS", 5)
     a, b, c = await mesh(world, 3)
     await a.run(a.node.last_words("will", "gone"))
     with world.cut(a.host, b.host):
@@ -326,7 +326,6 @@ async def test_other_topics_do_not_displace_the_queue_of_a_suspended_subscriber(
 
 @simulated
 async def test_what_exceeds_the_queue_is_counted_at_both_ends(world, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.invitation.MAX_QUEUED_BYTES", 4 << 20)
     monkeypatch.setattr("covey.mesh.topics.log.cursor.MAX_QUEUED_BYTES", 4 << 20)
     a, b = await mesh(world)
     with world.cut(a.host, b.host, protocol=TCP):
@@ -337,12 +336,12 @@ async def test_what_exceeds_the_queue_is_counted_at_both_ends(world, monkeypatch
 
 
 @simulated
-async def test_a_subscriber_that_cannot_connect_is_not_counted_for_ever(world):
+async def test_a_subscriber_that_cannot_connect_is_counted_and_served_for_as_long_as_it_is_a_peer(world):
     a, b = await mesh(world)
     with world.cut(a.host, b.host, protocol=TCP):
         assert await publish(a, "to/n1/x", 1) == 1
         await asyncio.sleep(15)
-        assert await publish(a, "to/n1/x", 2) == 0
+        assert await publish(a, "to/n1/x", 2) == 1
     await asyncio.sleep(20)
     assert b.values == [1, 2]
 
@@ -467,7 +466,7 @@ async def test_a_plain_socket_does_not_stand_for_an_invited_subscriber(world, wa
     await outsider.run(plain.connect(topics_endpoint(peer)))
     outsider.call(plain.subscribe, b"other")
     await asyncio.sleep(1)
-    assert count_listeners(a.node) == 1
+    assert len(connected_subscribers(a.node)) == 1
     world.delay(0.05, lambda *_: True)
     if way == "flush":
         await publish(a, "to/n1/x")

@@ -2,12 +2,13 @@
 
 import asyncio
 import time
+from unittest.mock import Mock
 
 import pytest
-from msgspec.structs import replace
 
 from covey.mesh.events import Whisper
-from covey.mesh.topics.subscribing import legacy
+from covey.mesh.topics.subscribing import old_nodes
+from tests.mesh.topics.ends import use_old_protocol
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.meshes import SEED, Mesh
 
@@ -311,10 +312,10 @@ async def test_a_program_that_has_run_for_seconds_reports_a_silent_subscriber(wo
 
 def subscribe_like_an_earlier_release(monkeypatch):
     """Make subscribers state the highest age of a first request instead of their true age."""
-    for module in ("source", "requests"):
-        monkeypatch.setattr(f"covey.mesh.topics.subscribing.{module}.NUMBERS_PROPERTY", "X-Unknown")
-    frames = legacy.subscribe_frames
-    monkeypatch.setattr(legacy, "subscribe_frames", lambda request: frames(replace(request, age=10_000)))
+    use_old_protocol(monkeypatch)
+    fields = old_nodes.SUBSCRIBE
+    capped = Mock(pack=lambda number, flags, since, _age: fields.pack(number, flags, since, 10_000))
+    monkeypatch.setattr(old_nodes, "SUBSCRIBE", capped)
 
 
 @simulated

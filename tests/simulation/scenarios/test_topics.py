@@ -113,3 +113,29 @@ async def test_a_reader_that_stops_reading_blocks_the_publisher(world, secret):
     assert published == before
     assert not feeding.done()
     assert messages.dropped == 0
+
+
+@simulated
+async def test_only_first_subscriptions_get_what_was_published_shortly_before(world):
+    """Those that open within two seconds after their node entered, from two seconds before it entered."""
+    lan = world.link()
+    old, publisher = [await world.host(name, lan).start_node() for name in ("old", "publisher")]
+    await asyncio.sleep(10)
+    await publisher.run(publisher.node.publish("t", "too old"))
+    await asyncio.sleep(3)
+    await publisher.run(publisher.node.publish("t", "fleeting"))
+    await publisher.run(publisher.node.publish("t", "kept", keep=True))
+    await asyncio.sleep(0.1)
+    new, at_old, at_new = await world.host("new", lan).start_node(), [], []
+    for process, received in ((old, at_old), (new, at_new)):
+        subscription = process.call(process.node.subscribe, "t")
+        await process.enter(process.call(subscription.on_message, received.append))
+    await asyncio.sleep(3)
+    await publisher.run(publisher.node.publish("t", "new"))
+    await asyncio.sleep(1)
+    assert [message.value for message in at_old] == ["kept", "new"]
+    assert [(message.value, message.kept) for message in at_new] == [
+        ("fleeting", False),
+        ("kept", True),
+        ("new", False),
+    ]

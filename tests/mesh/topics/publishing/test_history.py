@@ -14,11 +14,10 @@ from covey.mesh import Node
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.pattern import TopicPattern
-from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
-from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.security.secret import Secret
 from tests.mesh.key_helpers import CertificateAuthority
+from tests.mesh.topics.ends import Publisher, new_reader
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -87,9 +86,9 @@ class FakeKeeper:
 
 async def test_a_slow_subscriber_gets_everything_and_the_keeper_reads_no_faster() -> None:
     keeper = FakeKeeper()
-    async with TopicPublisher(linger=0) as publisher, asyncio.timeout(60), asyncio.TaskGroup() as tasks:
+    async with Publisher() as publisher, asyncio.timeout(60), asyncio.TaskGroup() as tasks:
         publisher.stored.add(keeper)
-        reader = TopicReader(tasks)
+        reader = new_reader(tasks)
         reader.peer_entered(Peer(UUID(int=2), "b", ""), await publisher.bind("tcp://127.0.0.1:*"))
         async with Inbox("", reader.open, reader.remove) as heard:
             heard.max_bytes = PAGES * PAGE * SIZE // 2

@@ -19,7 +19,7 @@ import pytest
 from covey.errors import OptionError, ResourceError, StateError
 from covey.mesh.topics.storage.keeper import Keeper
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
-from covey.mesh.topics.subscribing.source import TopicSource
+from covey.mesh.topics.subscribing.connection import Connection
 from covey.mesh.topics.subscription import inbox_of
 from tests.lan.host import environment
 from tests.waiting import until
@@ -168,7 +168,7 @@ async def test_keepers_stand_in_for_a_killed_publisher_and_store_its_last_words(
     enter: Factory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, shows_at_once: bool
 ) -> None:
     if not shows_at_once:  # as if its machine had lost power
-        monkeypatch.setattr(TopicSource, "is_broken", False)
+        monkeypatch.setattr(Connection, "is_broken", False)
     nodes = [await enter(name, secret=None) for name in ("one", "two")]
     async with (
         nodes[0].keeper("**", tmp_path / "1.db") as one,
@@ -417,7 +417,7 @@ async def test_a_message_that_arrives_while_a_keeper_closes_is_stored(enter, tmp
     node = await enter("keeper", settle=0)
     async with node.keeper("t", tmp_path / "kept") as keeper:
         (reading,) = keeper._tasks - {keeper._cleaning}
-        reading.add_done_callback(lambda _: node._runtime.topics.publisher.publish("t", b"late"))
+        reading.add_done_callback(lambda _: node._runtime.topics.start_publishing().publish("t", b"late"))
     assert (keeper.stored, keeper.missed) == (1, 0)
 
 

@@ -5,22 +5,21 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from struct import Struct
 from typing import Any
 from uuid import UUID
 
 import pytest
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.host import AccessPolicy, TopicHost
+from covey.mesh.topics.host import AccessPolicy
 from covey.mesh.topics.inbox import Inbox
-from covey.mesh.topics.numbers import Reason, numbers_frames
-from covey.mesh.topics.publishing.publisher import TopicPublisher
+from covey.mesh.topics.log import cursor, frames
+from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.subscribing.local import LocalDelivery
 from covey.mesh.topics.subscribing.reader import TopicReader
-from covey.mesh.topics.tombstones import TombstoneLog
-from covey.mesh.topics.wire import STAMP, WANTS_COUNTERS, Kind
+from covey.mesh.topics.wire import WANTS_COUNTERS
 from covey.messaging import Sub, XPub
+from tests.mesh.topics.ends import Publisher, new_reader, protocol_of
 from tests.waiting import until
 
 PEER = Peer(UUID(int=1), "a", "tcp://127.0.0.1:1")
@@ -34,27 +33,26 @@ async def take(source: Inbox[Any], count: int) -> list[bytes]:
     return [(await anext(source)).data for _ in range(count)]
 
 
-def publish_each(publisher: TopicPublisher, topics: str, data: bytes = b"") -> None:
+def publish_each(publisher: Publisher, topics: str, data: bytes = b"") -> None:
     for topic in topics:
         publisher.publish(topic, data)
 
 
-async def meet(reader: TopicReader, publisher: TopicPublisher | XPub) -> str:
+async def meet(reader: TopicReader, publisher: Publisher | XPub) -> str:
     endpoint = await publisher.bind("tcp://127.0.0.1:*")
     reader.peer_entered(PEER, endpoint)
     return endpoint
 
 
-async def test_messages_go_to_the_subscriptions_that_match(
-    reader: TopicReader, publisher: TopicPublisher
-) -> None:
+@pytest.mark.usefixtures("any_protocol")
+async def test_messages_go_to_the_subscriptions_that_match(reader: TopicReader, publisher: Publisher) -> None:
     async with (
         subscription(reader, "a") as first,
         subscription(reader, "ab/*/x") as second,
         subscription(reader, "q"),
     ):
         await meet(reader, publisher)
-        await publisher.wait_for_subscribers("qq", 1)
+        await publisher.wait_subscribed("qq", 1)
         assert publisher.publish("ab/1/x", b"1") == 1
         assert publisher.publish("ac", b"2") == 1
         assert publisher.publish("z", b"3") == 0
@@ -65,19 +63,19 @@ async def test_messages_go_to_the_subscriptions_that_match(
     assert reader.received() == 2
 
 
+@pytest.mark.usefixtures("any_protocol")
 async def test_nothing_is_sent_to_a_subscription_that_was_closed(
-    reader: TopicReader, publisher: TopicPublisher
+    reader: TopicReader, publisher: Publisher
 ) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "a"):
-        await publisher.wait_for_subscribers("a", 1)
+        await publisher.wait_subscribed("a", 1)
     await until(lambda: not (publisher.publish("a", b"")))
 
 
+@pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize("size", [1, 100_000])
-async def test_kept_values_come_first_and_once(
-    reader: TopicReader, publisher: TopicPublisher, size: int
-) -> None:
+async def test_kept_values_come_first_and_once(reader: TopicReader, publisher: Publisher, size: int) -> None:
     for number in range(5):
         publisher.publish("kept", bytes((number,)) * size, keep=3)
     publisher.publish("fleeting", b"x")
@@ -98,8 +96,9 @@ async def test_kept_values_come_first_and_once(
             assert third.take_all() == []
 
 
+@pytest.mark.usefixtures("any_protocol")
 async def test_a_new_subscriber_gets_messages_published_while_it_connects(
-    reader: TopicReader, publisher: TopicPublisher
+    reader: TopicReader, publisher: Publisher
 ) -> None:
     publisher.publish("t", b"too old", keep=1)
     publisher.publish("t", b"before", keep=1)
@@ -119,7 +118,8 @@ async def test_a_new_subscriber_gets_messages_published_while_it_connects(
         ]
 
 
-async def test_a_subscription_can_look_back(reader: TopicReader, publisher: TopicPublisher) -> None:
+@pytest.mark.usefixtures("any_protocol")
+async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Publisher) -> None:
     publisher.publish("t", b"early")
     publisher.publish("t", b"replaced", keep=1)
     publisher.publish("t", b"kept", keep=1)
@@ -137,51 +137,52 @@ async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Topi
             assert await take(third, 3) == [b"early", b"kept", b"new"]
             await reader.wait_complete(third)
             assert third.take_all() == []
-        publisher.refuse_peers(lambda peer: True, "a test")
-        await publisher.wait_for_subscribers("t", 1)
+        publisher.cut()
+        await publisher.wait_subscribed("t", 1)
         publisher.publish("t", b"end")
         assert await take(new, 1) == [b"end"]
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("held", [10, 3])
-async def test_a_reconnect_replays_buffered_messages_and_counts_the_rest(
-    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch, held: int
+@pytest.mark.parametrize(("held", "lost"), [(10, 0), (5, 3)])
+async def test_a_reconnect_replays_queued_messages_and_counts_the_rest(
+    reader: TopicReader, publisher: Publisher, monkeypatch: pytest.MonkeyPatch, held: int, lost: int
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MAX_FRAMES", held)
+    monkeypatch.setattr(cursor, "MAX_QUEUED_BATCHES", held)
     async with subscription(reader, "t") as heard, subscription(reader, "**") as everything:
         await meet(reader, publisher)
-        await publisher.wait_for_subscribers("t", 1)
+        await reader.wait_complete(everything)
         publisher.publish("t", b"kept", keep=1)
         assert await take(heard, 1) == [b"kept"]
-        for turn in range(3):
-            publisher.refuse_peers(lambda peer: True, "a test")
+        for outage in range(3):
+            await publisher.flush()
+            publisher.cut()
             for number in range(5):
                 publisher.publish("t", b"%d" % number)
             publisher.publish("t", b"current", keep=1)
-            await publisher.wait_for_subscribers("t", 1)
+            await publisher.flush()
             publisher.publish("t", b"next")
             expected = [b"0", b"1", b"2", b"3", b"4", b"current", b"next"]
-            lost = max(0, 6 - held)
             first = await anext(heard)
             assert (first.data, first.kept, first.missed) == (expected[lost], False, lost)
             assert await take(heard, 6 - lost) == expected[lost + 1 :]
-            assert heard.missed == everything.missed == lost * (turn + 1)
-        assert len(everything.take_all()) + everything.missed == publisher.table.published
+            assert heard.missed == everything.missed == lost * (outage + 1)
+        await publisher.flush()
+        assert len(everything.take_all()) + everything.missed == publisher.batcher.published
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_returning_peer_replays_missed_messages(
-    reader: TopicReader, publisher: TopicPublisher, is_replaced: bool
+    reader: TopicReader, publisher: Publisher, is_replaced: bool
 ) -> None:
     async with subscription(reader, "t") as heard:
         endpoint = await meet(reader, publisher)
-        await publisher.wait_for_subscribers("t", 1)
+        await publisher.wait_subscribed("t", 1)
         publisher.publish("t", b"kept", keep=1)
         publisher.publish("t", b"1")
         assert await take(heard, 2) == [b"kept", b"1"]
         reader.peer_exited(PEER.uuid, at_once=True, has_died=True)
-        await until(lambda: not (publisher.connected_count()))
+        await until(lambda: not publisher.subscribers)
         for _ in range(5):
             publisher.publish("t", b"lost")
         if is_replaced:
@@ -191,17 +192,15 @@ async def test_a_returning_peer_replays_missed_messages(
         publisher.publish("t", b"back")
         found = [(message.data, message.kept) for message in [await anext(heard) for _ in range(7)]]
         lost = [(b"lost", False)] * 5
-        assert found[:-1] == ([*lost, (b"other", False)] if is_replaced else [(b"kept", True), *lost])
+        assert found[:-1] == ([*lost, (b"other", False)] if is_replaced else [*lost, (b"kept", True)])
         assert (found[-1], heard.missed) == ((b"back", False), 0)
 
 
 @pytest.mark.parametrize("is_gone", [False, True])
-@pytest.mark.parametrize("has_numbers", [True, False])
+@pytest.mark.usefixtures("any_protocol")
 async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
-    reader: TopicReader, publisher: TopicPublisher, request, is_gone: bool, has_numbers: bool
+    reader: TopicReader, publisher: Publisher, is_gone: bool
 ) -> None:
-    if not has_numbers:
-        request.getfixturevalue("without_numbers")
     async with subscription(reader, "**") as everything, subscription(reader, "b") as one:
         endpoint = await meet(reader, publisher)
         await reader.wait_complete(everything)
@@ -211,152 +210,144 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
         publish_each(publisher, "aabbbb")  # most of these are in flight when the connection breaks
         if is_gone:
             reader.peer_exited(PEER.uuid, at_once=True, has_died=True)
-        publisher.refuse_peers(lambda peer: True, "a test")
+        publisher.cut()
         publish_each(publisher, "abbbc")
         if is_gone:
             reader.peer_entered(PEER, endpoint)
-        await publisher.wait_for_subscribers("a", 1)
+        await publisher.wait_subscribed("a", 1)
         publish_each(publisher, "abc", b"end")
         while sum(message.data == b"end" for message in found) < 3:
             found.append(await anext(everything))
         accounted = Counter[str]()
         for message in found:
             accounted[message.topic] += 1 + message.missed
-        assert accounted.total() == publisher.table.published
-        assert len(found) + everything.missed == publisher.table.published
+        assert accounted.total() == publisher.batcher.published
+        assert len(found) + everything.missed == publisher.batcher.published
         assert accounted == {"a": 7, "b": 9, "c": 2}
-        assert len(one.take_all()) + one.missed == 9
+        of_one = [await anext(one)]
+        while of_one[-1].data != b"end":
+            of_one.append(await anext(one))
+        assert len(of_one) + one.missed == 9
 
 
-async def test_batched_messages_are_counted_for_absent_subscribers_until_they_say_goodbye(
-    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
+async def test_batched_messages_are_counted_for_a_subscriber_that_was_declared_dead(
+    reader: TopicReader, publisher: Publisher
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.publishing.replay_buffer._MAX_FRAMES", 0)
-    async with asyncio.TaskGroup() as tasks:
-        other = TopicReader(tasks, TopicHost(UUID(bytes=b"x" * 16)))
-        async with subscription(reader, "t"), subscription(other, "t") as heard:
-            endpoint = await meet(reader, publisher)
-            other.peer_entered(PEER, endpoint)
-            await publisher.wait_for_subscribers("t", 2)
-            await other.wait_complete(heard)
-            other.peer_exited(PEER.uuid, at_once=True, has_died=True)
-            await until(lambda: publisher.connected_count() <= 1)
-            for _ in range(1000):
-                publisher.table.publish("t", b"lost")
-            other.peer_entered(PEER, endpoint)
-            await other.wait_complete(heard)
-            assert heard.missed == 1000
-            publisher.table.forget_sessions(UUID(bytes=b"x" * 16))
-        await other.close()
-        await until(lambda: not (publisher.connected_count()))
-        assert [away.uuid for away in publisher.table.away.values()] == [reader.host.uuid]
+    async with subscription(reader, "t") as heard:
+        endpoint = await meet(reader, publisher)
+        await reader.wait_complete(heard)
+        reader.peer_exited(PEER.uuid, at_once=True, has_died=True)
+        publisher.lose(reader)
+        assert not publisher.socket.recipients.sessions
+        for _ in range(1000):
+            publisher.batcher.publish("t", b"lost")
+        publisher.log.flush()
+        publisher.release_recent()
+        reader.peer_entered(PEER, endpoint)
+        await reader.wait_complete(heard)
+        assert heard.missed == 1000
 
 
-async def test_losses_are_reported_to_a_slow_subscriber(reader: TopicReader) -> None:
-    async with TopicPublisher(linger=0, sndhwm=2) as publisher, subscription(reader, "t") as heard:
+@pytest.mark.usefixtures("any_protocol")
+async def test_losses_are_reported_to_a_slow_subscriber(
+    reader: TopicReader, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cursor, "MAX_QUEUED_BATCHES", 4)
+    async with subscription(reader, "t") as heard:
         await meet(reader, publisher)
-        await publisher.wait_for_subscribers("t", 1)
-        large, sent = bytes(4 << 20), 0
-        for _ in range(20):
-            sent += publisher.publish("t", large)
-        assert sent < 20
-        for _ in range(sent):
-            await anext(heard)
-        await publisher.wait_for_room("t")
-        publisher.publish("t", b"end")
-        message = await anext(heard)
-        assert (message.data, message.missed) == (b"end", 20 - sent)
-        assert publisher.statistics().dropped == 20 - sent
+        await reader.wait_complete(heard)
+        for number in range(20):
+            publisher.publish("t", bytes([number]) * (4 << 20))
+        number = -1
+        while number < 19:
+            message = await anext(heard)
+            number += 1 + message.missed
+            assert message.data[0] == number
+        assert 0 < heard.missed == publisher.dropped
 
 
-async def test_nobody_waits_for_a_subscriber_that_is_gone(
-    reader: TopicReader, publisher: TopicPublisher
-) -> None:
+async def test_nobody_waits_for_a_subscriber_that_is_gone(reader: TopicReader, publisher: Publisher) -> None:
     async with subscription(reader, "t"):
         await meet(reader, publisher)
-        await publisher.wait_for_subscribers("t", 1)
-        (source,) = reader._sources.values()
-        assert source._requests.pipe is not None
-        assert source._requests.pipe.link is not None
-        source._requests.pipe.link.pause_reading()  # like a stopped process
-        while not next(iter(publisher.table.subscribers)).full:
-            publisher.publish("t", bytes(4 << 20))
-        await publisher.wait_for_room("t")  # Even a full queue has credit for one such message.
+        await publisher.wait_subscribed("t", 1)
+        protocol_of(reader, PEER.uuid).link.pause_reading()  # like a stopped process
+        large = bytes(4 << 20)
+        for _ in range(80):
+            publisher.publish("t", large, WAITED)
         waiting = asyncio.create_task(publisher.wait_for_room("t"))
-        await asyncio.sleep(0)
+        await asyncio.sleep(0.05)
         assert not waiting.done()
-        publisher.peer_lost(reader.host.uuid)
+        publisher.lose(reader)
         await waiting
 
 
+@pytest.mark.usefixtures("any_protocol")
 async def test_last_words_are_delivered_when_a_peer_dies_and_not_when_it_leaves(
-    reader: TopicReader, publisher: TopicPublisher
+    reader: TopicReader, publisher: Publisher
 ) -> None:
     endpoint = await meet(reader, publisher)
     async with subscription(reader, "state/*") as states:
-        publisher.notices.set_will("state/a", 1, b"offline")
-        publisher.notices.set_will("other", 1, b"unheard")
+        publisher.set_will("state/a", 1, b"offline")
+        publisher.set_will("other", 1, b"unheard")
         await reader.wait_complete(states)
         reader.peer_exited(PEER.uuid)
         reader.peer_entered(PEER, endpoint)
-        await publisher.wait_for_subscribers("state/a", 1)
+        await publisher.wait_subscribed("state/a", 1)
         await reader.wait_complete(states)
         reader.peer_exited(PEER.uuid, has_died=True)
         assert [(one.topic, one.value) for one in await states.next_many()] == [("state/a", "offline")]
 
 
-async def test_a_peer_with_oversized_last_words_is_refused(
-    reader: TopicReader, publisher: TopicPublisher
-) -> None:
+async def test_a_peer_with_oversized_last_words_is_refused(reader: TopicReader, publisher: Publisher) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "t") as heard:
         await reader.wait_complete(heard)
-        (subscriber,) = publisher.table.subscribers.values()
-        topic = publisher.table.topic("t")
-        subscriber.send_control(bytes((Kind.WILL,)) + topic.head + STAMP.pack(0, 0) + bytes(65_537))
-        await until(lambda: not (publisher.connected_count()))
+        ((pipe, subscriber),) = publisher.subscribers.items()
+        subscriber.send_control(frames.encode(frames.Will("t", 0, 0, bytes(65_537))))
+        await until(lambda: pipe not in publisher.subscribers)
 
 
+@pytest.mark.usefixtures("any_protocol")
 async def test_a_peer_can_report_no_more_losses_than_it_can_have_published(
-    reader: TopicReader, publisher: TopicPublisher
+    reader: TopicReader, publisher: Publisher
 ) -> None:
     reader.access = AccessPolicy()
-    reader.access.may_publish = lambda peer, prefix: prefix == b"t"
+    reader.access.may_receive = lambda peer, topic: topic.startswith(b"t")
     began = time.monotonic()
     async with subscription(reader, "t") as heard, subscription(reader, "other") as other:
         await meet(reader, publisher)
         await reader.wait_complete(heard)
-        (subscriber,) = publisher.table.subscribers.values()
-        for topic in (b"", b"t", b"t/2") * 10:
-            subscriber.send_control(Struct("!BQ").pack(Kind.MISSED, 10**18) + topic)
-            subscriber.send_control(next(numbers_frames(heard.number, Reason.MISSED, {topic: 2**62})))
-        publisher.publish("t", b"end")
-        assert await take(heard, 1) == [b"end"]
-        assert heard.missed < 10_000_000 * (time.monotonic() - began)
+        await reader.wait_complete(other)
+        for name in ("other", "t", "t/2") * 10:
+            publisher.log.topic(name).number += 10**17
+            publisher.publish(name, b"")
+        await take(heard, 20)
+        # It may have published for a minute before, and there are two subscriptions.
+        assert 0 < heard.missed < 2 * 10_000_000 * (time.monotonic() - began + 60)
         assert other.missed == 0
 
 
-@pytest.mark.parametrize("theirs", [2**63, 2**64 - 1])
+@pytest.mark.parametrize("theirs", [2**63 - 1, 2**63, 2**64 - 1])
 async def test_a_peer_whose_clock_is_impossible_is_refused(
-    reader: TopicReader, publisher: TopicPublisher, theirs: int
+    reader: TopicReader, publisher: Publisher, theirs: int
 ) -> None:
     async with subscription(reader, "t") as heard:
         await meet(reader, publisher)
         await reader.wait_complete(heard)
-        (subscriber,) = publisher.table.subscribers.values()
-        subscriber.send_control(Struct("!BQQ").pack(Kind.CLOCK, time.time_ns(), theirs))
-        await until(lambda: subscriber.pipe is None)
+        ((pipe, subscriber),) = publisher.subscribers.items()
+        subscriber.send_control(frames.encode(frames.Clock(time.time_ns(), theirs)))
+        await until(lambda: pipe not in publisher.subscribers)
         async with subscription(reader, "t") as another:
             await reader.wait_complete(another)
 
 
 async def test_the_state_of_departed_peers_is_bounded(
-    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
+    reader: TopicReader, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     endpoint = await meet(reader, publisher)
     async with subscription(reader, "") as everything:
         for number in range(20):
-            publisher.notices.set_will(f"t/{number}", 0, bytes(10_000))
+            publisher.set_will(f"t/{number}", 0, bytes(10_000))
         await reader.wait_complete(everything)
         for number in range(20):
             publisher.publish(f"t/{number}", b"")
@@ -376,42 +367,45 @@ async def test_the_state_of_departed_peers_is_bounded(
 
 
 async def test_names_of_topics_are_cached_up_to_a_limit(
-    reader: TopicReader, publisher: TopicPublisher, monkeypatch: pytest.MonkeyPatch
+    reader: TopicReader, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.subscribing.live._MAX_ROUTE_BYTES", 1 << 20)
+    monkeypatch.setattr("covey.mesh.topics.subscribing.delivery._MAX_PLAIN_TOPICS", 10)
     await meet(reader, publisher)
     async with subscription(reader, "t") as heard:
-        await publisher.wait_for_subscribers("t", 1)
+        await publisher.wait_subscribed("t", 1)
         for number in range(100):
-            publisher.publish(f"t/{number}/" + "x" * 60_000, b"")
+            publisher.publish(f"t/{number}/" + "x" * (number % 2 * 60_000), b"")
         assert len(await take(heard, 100)) == 100
         (source,) = reader._sources.values()
-        assert sum(map(len, source._live._routes)) < 1 << 20
+        assert sum(map(len, source.session.stream(heard).plain_topics)) < 100
 
 
 @pytest.mark.integration
+@pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize(
-    ("patterns", "flags", "count"),
-    [("a*/" * 1000, 0, 1000), ("x" * 65_000, 0, 1000), ("t", WANTS_COUNTERS, 200)],
+    ("pattern", "flags", "count"),
+    [("a*/" * 1000, 0, 1000), ("x" * 65_000, 0, 1100), ("t", WANTS_COUNTERS, 200)],
+    ids=["wildcards", "long", "watches"],
 )
 async def test_a_subscriber_that_asks_for_too_much_is_refused(
-    reader: TopicReader, publisher: TopicPublisher, patterns: str, flags: int, count: int
+    reader: TopicReader, publisher: Publisher, pattern: str, flags: int, count: int
 ) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "t") as heard:
         await reader.wait_complete(heard)
-        (source,) = reader._sources.values()
-        request = Struct("!BIBQI")
-        assert source._requests.pipe is not None
+        (pipe,) = publisher.subscribers
+        greedy = subscription(reader, pattern)
+        greedy.wants = flags
+        protocol = protocol_of(reader, PEER.uuid)
         for number in range(count):
-            source._requests.pipe.write(
-                request.pack(Kind.SUBSCRIBE, number + 10_000, flags, 0, 0) + patterns.encode()
-            )
-        await until(lambda: not (publisher.connected_count()))
+            greedy.number = 10**9 + number
+            protocol.subscribe(greedy)
+        await until(lambda: pipe not in publisher.subscribers)
 
 
+@pytest.mark.usefixtures("any_protocol")
 async def test_subscribers_learn_what_was_forgotten_and_until_when(
-    reader: TopicReader, publisher: TopicPublisher
+    reader: TopicReader, publisher: Publisher
 ) -> None:
     reported: list[tuple[str, UUID, int]] = []
 
@@ -419,7 +413,7 @@ async def test_subscribers_learn_what_was_forgotten_and_until_when(
         if order not in reported:  # it arrives as a notice and as a tombstone
             reported.append(order)
 
-    publisher.notices.tombstones = TombstoneLog(PEER.uuid)
+    publisher.socket.content.tombstones.uuid = PEER.uuid
     heard = subscription(reader, "t")
     heard.forgotten = tell
     publisher.forget("t/before")
@@ -435,7 +429,7 @@ async def test_subscribers_learn_what_was_forgotten_and_until_when(
         found = [await anext(heard) for _ in range(4)]
         assert reported[1:] == [("t", PEER.uuid, reported[1][2])]
         assert found[2].published < reported[1][2] < found[3].published
-        publisher.refuse_peers(lambda peer: True, "a test")
+        publisher.cut()
         publisher.forget("t/while away")
         publisher.publish("t", b"after", keep=1)
         assert (await anext(heard)).data == b"after"
@@ -472,26 +466,27 @@ async def test_what_a_plain_publisher_sent_before_it_left_is_known(reader: Topic
         await until(lambda: arrived <= reader.position_of(PEER.uuid, heard) < arrived + 10**9)
 
 
-async def test_a_plain_subscriber_gets_two_frames_and_kept_values(publisher: TopicPublisher) -> None:
+async def test_a_plain_subscriber_gets_two_frames_and_kept_values(publisher: Publisher) -> None:
     publisher.publish("temp/a", b"kept", keep=1)
     publisher.publish("temp/b", bytes(100_000), keep=1)
     async with Sub() as sub, asyncio.timeout(60):
         await sub.connect(await publisher.bind("tcp://127.0.0.1:*"))
         sub.subscribe(b"temp/")
-        await publisher.wait_for_subscribers("temp/a", 1)
+        await publisher.wait_subscribed("temp/a", 1)
         publisher.publish("temp/a", b"new")
         found = [await sub.recv_multipart() for _ in range(3)]
         assert found == [[b"temp/a", b"kept"], [b"temp/b", bytes(100_000)], [b"temp/a", b"new"]]
 
 
+@pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize("size", [0, 1, 33, 5000])
 async def test_messages_of_one_loop_iteration_arrive_in_order(
-    reader: TopicReader, publisher: TopicPublisher, size: int
+    reader: TopicReader, publisher: Publisher, size: int
 ) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "") as heard:
-        await publisher.wait_for_subscribers("t", 1)
-        publish, sent = publisher.table.publish, []
+        await publisher.wait_subscribed("t", 1)
+        publish, sent = publisher.batcher.publish, []
         for number in range(1000):
             data = number.to_bytes(2) * size
             publish("t" if number % 300 else "u", data)
@@ -500,49 +495,49 @@ async def test_messages_of_one_loop_iteration_arrive_in_order(
         found = [await anext(heard) for _ in range(1001)]
         assert [message.data for message in found] == [*sent, b"end"]
         assert [message.published for message in found] == sorted({message.published for message in found})
-        assert publisher.table.published == reader.received() == 1001
+        assert publisher.batcher.published == reader.received() == 1001
 
 
 async def test_a_reader_without_subscriptions_does_not_connect(
-    reader: TopicReader, publisher: TopicPublisher
+    reader: TopicReader, publisher: Publisher
 ) -> None:
     await meet(reader, publisher)
     await asyncio.sleep(0.05)
-    assert publisher.connected_count() == 0
+    assert len(publisher.subscribers) == 0
     async with subscription(reader, "a"):
-        await publisher.wait_for_subscribers("a", 1)
+        await publisher.wait_subscribed("a", 1)
 
 
 async def test_the_last_messages_of_a_leaving_peer_are_still_read(reader: TopicReader) -> None:
-    publisher = TopicPublisher()
+    publisher = Publisher()
     await meet(reader, publisher)
     async with subscription(reader, "") as everything:
-        await publisher.wait_for_subscribers("t", 1)
+        await publisher.wait_subscribed("t", 1)
         for number in range(1000):
             publisher.publish("t", str(number).encode())
         reader.peer_exited(PEER.uuid)
-        await publisher.close()
+        await publisher.socket.close(60_000)
         assert await take(everything, 1000) == [str(number).encode() for number in range(1000)]
 
 
 async def test_connections_from_a_lost_address_are_replaced() -> None:
-    one, other = TopicPublisher(linger=0), TopicPublisher(linger=0)
+    one, other = Publisher(), Publisher()
     async with one, other, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         origins = {await publisher.bind("tcp://127.0.0.1:*"): "10.0.0.1" for publisher in (one, other)}
-        reader = TopicReader(tasks)
+        reader = new_reader(tasks)
         reader.host.local_address = lambda endpoint: origins[endpoint]
         for number, endpoint in enumerate(origins):
             reader.peer_entered(Peer(UUID(int=number), "", endpoint), endpoint)
         async with subscription(reader, "t") as heard:
-            await one.wait_for_subscribers("t", 1)
-            await other.wait_for_subscribers("t", 1)
+            await one.wait_subscribed("t", 1)
+            await other.wait_subscribed("t", 1)
             one.publish("t", b"kept", keep=1)
             assert await take(heard, 1) == [b"kept"]
-            (former,) = one.table.subscribers
+            (former,) = one.subscribers
             origins[next(iter(origins))] = "10.0.0.2"
             reader.relocated()
             sent, found = 0, heard.take_all()
-            while former in one.table.subscribers or not found:
+            while former in one.subscribers or not found:
                 one.publish("t", b"new")
                 sent += 1
                 await asyncio.sleep(0.01)
@@ -550,18 +545,18 @@ async def test_connections_from_a_lost_address_are_replaced() -> None:
             # Kept values are not repeated, and messages lost meanwhile are counted.
             assert {message.data for message in found} == {b"new"}
             assert sum(1 + message.missed for message in found) == sent
-            assert other.connected_count() == 1
+            assert len(other.subscribers) == 1
         await reader.close()
 
 
 async def test_a_second_address_change_before_reconnecting_repeats_and_hides_nothing() -> None:
     origins = {"now": "10.0.0.1"}
     async with (
-        TopicPublisher(linger=0) as publisher,
+        Publisher() as publisher,
         asyncio.TaskGroup() as tasks,
         asyncio.timeout(60),
     ):
-        reader = TopicReader(tasks)
+        reader = new_reader(tasks)
         reader.host.local_address = lambda endpoint: origins["now"]
         async with subscription(reader, "t") as heard:
             await meet(reader, publisher)
@@ -582,9 +577,9 @@ async def test_a_second_address_change_before_reconnecting_repeats_and_hides_not
 
 
 async def test_own_messages_reach_only_subscriptions_with_own(
-    reader: TopicReader, publisher: TopicPublisher
+    reader: TopicReader, publisher: Publisher
 ) -> None:
-    local = LocalDelivery(publisher.table, reader.wills, reader.host)
+    local = LocalDelivery(publisher.batcher, reader.wills, reader.host)
     for data in (b"replaced", b"kept", bytes(100_000)):
         publisher.publish("topic", data, keep=2)
     async with (
@@ -600,7 +595,7 @@ async def test_own_messages_reach_only_subscriptions_with_own(
             (b"x", False),
         ]
         assert [*own.take_all(), *others.take_all()] == []
-    assert publisher.table.local_sink is None
+    assert publisher.batcher.local_sink is None
 
 
 async def test_a_closed_reader_ends_subscriptions_old_and_new(reader: TopicReader) -> None:
@@ -612,9 +607,10 @@ async def test_a_closed_reader_ends_subscriptions_old_and_new(reader: TopicReade
     assert reader.dropped() == 0
 
 
+@pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize("size", [10, 1000])
 async def test_an_application_may_close_a_subscription_in_the_middle_of_a_batch(
-    reader: TopicReader, publisher: TopicPublisher, size: int
+    reader: TopicReader, publisher: Publisher, size: int
 ) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "t") as whole:
@@ -625,7 +621,7 @@ async def test_an_application_may_close_a_subscription_in_the_middle_of_a_batch(
                 return (await anext(part)).data
 
         first = asyncio.create_task(take_one())
-        await publisher.wait_for_subscribers("t", 1)
+        await publisher.wait_subscribed("t", 1)
         for opened in (whole, part):
             await reader.wait_complete(opened)
         for number in range(300):

@@ -125,7 +125,8 @@ def test_a_new_topic_has_a_rate_in_its_first_report() -> None:
 
 
 @pytest.mark.integration
-async def test_publishers_report_which_subscribers_lose_messages(enter: Factory) -> None:
+async def test_publishers_report_which_subscribers_lose_messages(enter: Factory, monkeypatch) -> None:
+    monkeypatch.setattr("covey.mesh.topics.log.cursor.MAX_QUEUED_BYTES", 10 << 20)
     watching, publisher, slow = [await enter(name) for name in ("watching", "publisher", "slow")]
     async with watching.traffic() as traffic, slow.subscribe("t"), asyncio.timeout(60):
         await publisher.wait_subscribed("t")

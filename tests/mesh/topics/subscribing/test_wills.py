@@ -16,10 +16,10 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.pattern import TopicPattern
-from covey.mesh.topics.publishing.publisher import TopicPublisher
 from covey.mesh.topics.subscribing.reader import TopicReader
 from covey.mesh.topics.subscribing.wills import WillRegistry
 from covey.mesh.topics.wire import MAX_TOTAL_WILL_BYTES
+from tests.mesh.topics.ends import Publisher
 from tests.waiting import until
 
 FORMER, PRESENT = (Peer(UUID(int=number), "robot", "tcp://127.0.0.1:1") for number in (1, 2))
@@ -91,13 +91,14 @@ async def test_keepers_restore_the_value_of_a_node_wrongly_declared_dead(
         assert [message.value for message in await home.get("state")] == ["online"]
 
 
+@pytest.mark.usefixtures("any_protocol")
 async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(
-    reader: TopicReader, publisher: TopicPublisher
+    reader: TopicReader, publisher: Publisher
 ) -> None:
     publisher.forget("state")
     publisher.publish("state", b"online", keep=1)
     for topic in ("state", "other"):
-        publisher.notices.set_will(topic, 0, b"offline")
+        publisher.set_will(topic, 0, b"offline")
     reader.peer_entered(FORMER, await publisher.bind("tcp://127.0.0.1:*"))
     async with Inbox("", reader.open, reader.remove) as heard:
         forgotten: list[str] = []
@@ -105,25 +106,24 @@ async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(
         assert (await anext(heard)).data == b"online"
         await reader.wait_complete(heard)
         forgotten.clear()
-        publisher.notices.withdraw_will("state")
+        publisher.withdraw_will("state")
         publisher.publish("end", b"")
         await anext(heard)
         reader.peer_exited(FORMER.uuid, at_once=True, has_died=True)
         assert [(message.topic, message.data) for message in heard.take_all()] == [("other", b"offline")]
         assert not forgotten
-    assert [data for _, data, _, _ in publisher.table.kept(TopicPattern("state"))] == [b"online"]
+    assert [data for _, data, _, _ in publisher.batcher.kept(TopicPattern("state"))] == [b"online"]
 
 
 async def test_a_returning_subscriber_learns_that_last_words_were_withdrawn(
-    reader: TopicReader, publisher: TopicPublisher
+    reader: TopicReader, publisher: Publisher
 ) -> None:
-    publisher.notices.set_will("state", 0, b"offline")
+    publisher.set_will("state", 0, b"offline")
     endpoint = await publisher.bind("tcp://127.0.0.1:*")
     reader.peer_entered(FORMER, endpoint)
     async with Inbox("", reader.open, reader.remove) as heard:
         await reader.wait_complete(heard)
         await until(lambda: reader.wills.covers("state"))
-        (pipe,) = publisher.table.subscribers
-        publisher.pipe_refused(pipe, "a test")
-        publisher.notices.withdraw_will("state")
+        publisher.cut()
+        publisher.withdraw_will("state")
         await until(lambda: not reader.wills.covers("state"))

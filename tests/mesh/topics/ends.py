@@ -1,0 +1,102 @@
+"""The two ends of topics without a node around them, and the stand-in for nodes of earlier releases."""
+
+from __future__ import annotations
+
+import asyncio
+from uuid import uuid4
+
+from covey.mesh.topics.host import AccessPolicy, TopicHost
+from covey.mesh.topics.publishing.publication import Publication
+from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.tombstones import TombstoneLog
+
+
+class _Host(TopicHost):
+    """Takes every node for a peer, until `Publisher.lose` declares it dead."""
+
+    def __init__(self):
+        super().__init__(uuid4())
+        self.dead = set()
+
+    def may_subscribe(self, uuid):
+        return uuid not in self.dead
+
+
+class Publisher(Publication):
+    """A publication that sends each message at once, and owns its socket."""
+
+    def __init__(self, tombstones=None):
+        host = _Host()
+        super().__init__(
+            asyncio.get_running_loop(),
+            host,
+            AccessPolicy(),
+            tombstones or TombstoneLog(),
+            host.node_counters,
+            start_multicast=lambda *_: None,
+            linger=0,
+        )
+        self.log = self.socket.log
+        self.bind = self.socket.bind
+        self.subscribers = self.socket.recipients.subscribers
+
+    async def __aenter__(self):
+        return self
+
+    async def __aexit__(self, *_):
+        self.close()
+        await self.socket.close()
+
+    @property
+    def dropped(self):
+        return self.socket.statistics().dropped
+
+    def publish(self, name, data, flags=0, keep=0):
+        count = self.batcher.publish(name, data, flags, keep)
+        self.log.flush()
+        return count
+
+    def set_will(self, name, encoding, data, *, always=False):
+        super().set_will(name, encoding, data, always=always)
+
+    async def wait_for_room(self, name, size=0, count=1):
+        await super().wait_for_room(name, size, count)
+
+    def cut(self):
+        """Break all connections. The cursors stay."""
+        self.socket.refuse_peers(lambda _peer: True, "a test")
+
+    def lose(self, reader):
+        """Declare a reader's node dead, which deletes its cursors."""
+        self._host.dead.add(reader.host.uuid)
+        self.handle_exited(reader.host.uuid, has_died=True)
+
+    def release_recent(self):
+        """Leave nothing to replay for a subscription without a cursor."""
+        self.log.release(self.log.now())
+
+
+def new_reader(tasks, **options):
+    """Return a reader with an identity of its own."""
+    return TopicReader(tasks, TopicHost(uuid4()), **options)
+
+
+def protocol_of(reader, publisher):
+    """Return a reader's end of its connection to the node with this UUID, or None before the first."""
+    source = reader._sources.get(publisher)
+    return None if source is None else source._protocol
+
+
+def connected_subscribers(node):
+    """Return the connections that subscribers have to a running node."""
+    return [*node._running.topics.publisher.recipients.subscribers]
+
+
+def use_old_protocol(monkeypatch, *, has_flags=True):
+    """Make both ends take each other for an earlier release, so that their adapters talk to each other.
+
+    `test_old_nodes.py` checks each adapter against the real releases.
+    """
+    monkeypatch.setattr("covey.mesh.topics.subscribing.connection.CURSORS_PROPERTY", "X-Unknown")
+    if not has_flags:
+        monkeypatch.setattr("covey.mesh.topics.subscribing.connection.FLAGS_PROPERTY", "X-Other")

@@ -1,0 +1,35 @@
+"""When a leaving publisher stops waiting for its subscribers."""
+
+import asyncio
+from itertools import count
+from unittest.mock import Mock
+
+import pytest
+
+from covey.mesh.topics.publishing import closing
+
+
+@pytest.fixture(autouse=True)
+def connections_always_progress(monkeypatch):
+    delivered = count()
+    monkeypatch.setattr(closing, "delivered_by", lambda pipe: next(delivered))
+    monkeypatch.setattr(closing, "has_unsent", lambda pipe: True)
+
+
+async def test_a_subscriber_that_keeps_reconnecting_is_not_waited_for_indefinitely():
+    subscriber, connections = Mock(cursors={}), count()
+
+    def reconnect():
+        next(connections)
+        subscriber.pipe = Mock(created_at=asyncio.get_running_loop().time())
+        return [subscriber]
+
+    async with asyncio.timeout(60):
+        await closing.wait_while_progressing(reconnect, 0.05)
+    assert next(connections) > 0
+
+
+async def test_a_subscriber_that_makes_progress_is_waited_for_beyond_the_stall_timeout():
+    polls = iter([[Mock(cursors={}, pipe=Mock(created_at=0))]] * 200 + [[]])
+    await closing.wait_while_progressing(lambda: next(polls), 0.5)
+    assert list(polls) == []
