@@ -47,6 +47,8 @@ class Barrier:
         self._recipients = recipients
         self._is_awaited = is_awaited
         self._targets: dict[Cursor, int] = {}
+        self._lacking: dict[Recipient, list[Cursor]] = {}
+        """The cursors of each subscriber that were behind when it last had any."""
         self._answer_after = recipients.now() if needs_answer else 0
 
     def poll(self) -> list[Recipient]:
@@ -57,10 +59,19 @@ class Barrier:
             lacking = [cursor for cursor in recipient.cursors.values() if self._is_behind(recipient, cursor)]
             if lacking:
                 behind.append(recipient)
+                self._lacking[recipient] = lacking
             sent = [one for one in lacking if one.outlet is not None and one.position >= self._targets[one]]
             if sent:
                 recipient.confirm(sent)
         return behind
+
+    def warn_of_abandoned(self) -> None:
+        """Name the subscribers that were cut off before they had confirmed everything."""
+        for recipient, cursors in self._lacking.items():
+            if recipient.was_cut_off and any(one.acknowledged < self._targets[one] for one in cursors):
+                _log.warning(
+                    "subscriber %s stopped answering, and may lack the last messages", recipient.uuid.hex
+                )
 
     def _is_behind(self, recipient: Recipient, cursor: Cursor) -> bool:
         target = self._targets.setdefault(cursor, cursor.messages_until)

@@ -139,6 +139,7 @@ class Publication:
         """Wait until all subscribers have what was published so far, including those that are connecting."""
         barrier = Barrier(self._recipients, lambda recipient, _: self._may_answer(recipient))
         await self.socket.wait_while(lambda: bool(barrier.poll()) or self.count_unflushed() > 0)
+        barrier.warn_of_abandoned()
 
     def _may_answer(self, recipient: Recipient) -> bool:
         if recipient.pipe is not None:

@@ -470,9 +470,10 @@ class PublisherSocket(Socket):
             if session.pipe is None:
                 is_cut_off = session.invited_at > 0 or session.was_cut_off or self._host.may_subscribe(uuid)
             else:
-                is_cut_off = isinstance(link, StreamLink) and (
+                is_silent = isinstance(link, StreamLink) and (
                     link.is_retransmitting or link.is_unacknowledged
                 )
+                is_cut_off = is_silent or session.pipe.unsent > 0  # The final numbers have not left then.
             if not is_cut_off:
                 continue
             dropped_before = self._connections.dropped

@@ -161,9 +161,9 @@ async def test_a_publisher_does_not_replay_what_a_keeper_has_overtaken(reader, p
 
 
 @pytest.mark.parametrize("keep_every", [0, 1, 5], ids=["plain", "kept", "mixed"])
-@pytest.mark.parametrize("replayable", [0, 1, 6, 100])
-async def test_the_message_after_a_keepers_reports_only_the_gap_since_then(
-    reader, publisher, keep_every, replayable
+@pytest.mark.parametrize("replayed_from", [None, 6, 9])
+async def test_the_messages_after_a_keepers_follow_it_in_order_and_report_at_least_their_gaps(
+    reader, publisher, keep_every, replayed_from
 ):
     def publish(numbers):
         for number in numbers:
@@ -180,21 +180,22 @@ async def test_the_message_after_a_keepers_reports_only_the_gap_since_then(
         publish([0])
         await publisher.flush()
         reader.peer_exited(ROBOT.uuid, at_once=True, has_died=True)
+        publisher.lose(reader)
         publish(range(1, 6))
         keeper.stored.broadcast([stored(publisher, ROBOT, "t")])
         got = [await anext(heard), await anext(heard)]
-        publish(range(6, 10))
-        while len(publisher.batcher.recent.frames) > replayable:
-            publisher.batcher.recent.frames.popleft()
+        for number in range(6, 10):
+            if number == replayed_from:
+                publisher.release_recent()
+            publish([number])
         reader.peer_entered(ROBOT, endpoint)
         await reader.wait_complete(heard)
         publish([10])
         await publisher.flush()
         got += heard.take_all()
     assert [message.data[0] for message in (*got[:2], got[-1])] == [0, 5, 10]
-    assert all(
-        message.missed == message.data[0] - before.data[0] - 1 for before, message in pairwise(got[1:])
-    )
+    for before, message in pairwise(got[1:]):
+        assert 0 <= message.data[0] - before.data[0] - 1 <= message.missed
 
 
 async def test_a_keeper_takes_a_value_from_its_publisher_although_another_keeper_has_it(reader, publisher):
@@ -254,7 +255,7 @@ async def test_a_returning_publisher_undoes_its_last_words(reader, publisher, ki
         step()
     async with kind("t", reader.open, reader.remove) as heard:
         if from_keeper:
-            at = publisher.log.topic("t").last_time_in(publisher.notices.wills["t"])
+            at = publisher.socket.content.wills.due(has_failed=True)[0].time
             will = StoredMessage("t", ROBOT.uuid, ROBOT.name, at, at + 5 * SECOND, 0, b"offline")
             heard.put_stored(as_message(will))
         else:
