@@ -1,6 +1,6 @@
 """Limits, and the frames that begin with a byte for their kind. `docs/wire/topics.md` specifies them.
 
-The frames that deliver messages are in `log/frames.py`, and those of multicast in `multicast/wire.py`.
+The frames that deliver messages are in `log/frames.py`.
 
 ::
 
@@ -34,7 +34,6 @@ from uuid import UUID
 
 import msgspec
 
-from covey.transports.zmtp.frames import Message
 from covey.transports.zmtp.runs import split_bodies
 
 PROPERTY: Final = "X-Covey-Topics"
@@ -43,9 +42,8 @@ NODE_PROPERTY: Final = "X-Covey-Node"
 """Handshake property with a subscriber's UUID, 16 bytes."""
 FLAGS_PROPERTY: Final = "X-Covey-Topic-Flags"
 """Handshake property of subscribers that understand the flags in the encoding byte (`properties.py`)."""
-MULTICAST_PROPERTY: Final = "X-Covey-Multicast"
-"""Handshake property of subscribers that accept the offer of a multicast feed. "2" adds MOVE. Any higher
-value would make some earlier publishers send keys that this node cannot use."""
+FEEDS_PROPERTY: Final = "X-Covey-Topic-Feeds"
+"""Handshake property of subscribers that may be asked to join a multicast feed."""
 MAX_SUBSCRIPTIONS: Final = 10_000
 MAX_WATCHES: Final = 100
 MAX_TOTAL_PATTERN_BYTES: Final = 64 << 20
@@ -90,28 +88,12 @@ class Kind(enum.IntEnum):
     LEAVING = 42
     EXACT = 46
     SYNCHRONIZED = 47
-    OFFER = 48
-    REPORT = 49
-    KEY = 50
-    REPAIR = 51
-    POLL = 52
-    AFTER = 53
-    GO = 54
-    FENCE = 55
-    REST = 56
-    STOP = 57
-    MUTE = 58
-    MOVE = 59
-    PART = 60
-    BYPASS = 73
     ANSWER = 81
     CONFIRM = 82
     CONFIRMED = 83
     HELD_VALUES = 84
     INTEREST = 85
 
-
-MULTICAST_KINDS: Final = range(48, 64)
 
 HEAD = Struct("!BH")
 """Kind and length of the topic."""
@@ -199,23 +181,6 @@ def read_block(frame: bytes | memoryview, end: int) -> Block:
     if not count or surplus:
         raise ValueError(f"a block of {len(frame)} bytes does not match messages of {size}")
     return Block(frame, encoding, begin, size, count, times_at, times_at + _TIME_SIZE * count)
-
-
-def published_in(frame: Message) -> tuple[bytes, int]:
-    """Return the topic of a MESSAGE or BLOCK frame and its number of messages."""
-    is_in_pieces = isinstance(frame, list) and not frame[0]  # See `Batch.block`.
-    head_index = 1 if is_in_pieces else 0
-    head = frame if isinstance(frame, bytes) else frame[head_index]
-    kind = head[0]
-    if kind not in (Kind.MESSAGE, Kind.BLOCK):
-        return b"", 0
-    end = HEAD.size + HEAD.unpack_from(head)[1]
-    topic = head[HEAD.size : end]
-    if is_in_pieces:
-        return topic, len(frame) - 2  # The empty marker and the head are not messages.
-    if kind == Kind.MESSAGE:
-        return topic, 1
-    return topic, read_block(head, end).count
 
 
 WANTS_KEPT: Final = 1

@@ -90,11 +90,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.LEAVING: None,  # It only makes subscribers discard messages of its own sender.
     Kind.WAITING: None,
     Kind.ANSWER: None,
-    # Multicast: the frames that a feed carries are checked like those of the connection.
-    **dict.fromkeys((Kind.OFFER, Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE, Kind.REST, Kind.STOP)),
-    **dict.fromkeys((Kind.AFTER, Kind.GO, Kind.FENCE, Kind.MOVE, Kind.PART, Kind.BYPASS)),
     # Topics, from subscribers
-    Kind.REPORT: None,
     Kind.SUBSCRIBE: Action.SUBSCRIBE,
     Kind.HELLO: None,
     Kind.INTEREST: None,  # Only permitted topics count for the answer.

@@ -21,7 +21,7 @@ CORES = (
     *(name for name in modules() if name.startswith("covey.mesh.peers.") and not name.endswith("directory")),
     *(
         f"covey.mesh.topics.multicast.{name}"
-        for name in ("grouping", "member", "merger", "receiver", "sealing", "send_queue", "sender")
+        for name in ("member", "receiver", "sealing", "send_queue", "sender")
     ),
 )
 """Packages and modules that use no I/O, clock or randomness."""

@@ -287,6 +287,8 @@ class _Play:
     async def _sample_members(self, publisher):
         while True:
             await asyncio.sleep(_SAMPLE_INTERVAL)
+            if not self.result.published:  # Looking earlier would start the node's topics.
+                continue
             for node in feed_members(publisher.node):
                 self._by_node[node].in_feed.append(self._now)
 

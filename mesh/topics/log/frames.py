@@ -6,6 +6,7 @@ frames of keepers, traffic reports and interests.
 
 from __future__ import annotations
 
+import enum
 from typing import Final
 
 from msgspec import Struct, msgpack
@@ -157,13 +158,6 @@ class End(Frame, tag=9):
     subscriptions: list[Number]
 
 
-class Join(Frame, tag=12):
-    """From now on, the `Data` frames of a multicast feed, which name that feed, are for this subscription."""
-
-    feed: Number
-    id: Number
-
-
 # -- from both
 
 
@@ -180,8 +174,79 @@ class Memory(Frame, tag=11):
     descriptor: Number
 
 
-Request = Hello | Open | Close | Ack | Clock | Memory
-Reply = Opened | Data | Poll | Will | End | Join | Clock | Memory
+# -- for a multicast feed, which carries `Data` frames; see `docs/wire/multicast-topics.md`
+
+
+class Join(Frame, tag=12):
+    """Asks a subscriber to listen to a multicast group, and to report. A member gets it again if the group changes.
+
+    Attributes:
+        member: identifies this membership.
+        id: the subscription that the feed's frames are for.
+        feed: the identifier in its datagrams.
+        group: selects the multicast group.
+        datagram_size: the bytes in a full datagram.
+    """
+
+    member: Number
+    id: Number
+    feed: Number
+    group: Number
+    datagram_size: Number
+
+
+class Key(Frame, tag=13):
+    """Starts an epoch at the datagram `first`. `keys` is empty in an open mesh.
+
+    A member's first one follows all `Data` that the connection has for its subscription. The member opens no record
+    without it, so the feed cannot overtake those frames.
+    """
+
+    epoch: bytes
+    first: Number
+    keys: bytes
+
+
+class Repair(Frame, tag=14):
+    """Consecutive datagrams of one record that a member has reported as lost."""
+
+    datagrams: bytes
+
+
+class Leave(Frame, tag=15):
+    """Ends a membership. The subscription continues on the connection, from what it has reported."""
+
+
+class Status(enum.IntEnum):
+    """Why a member sends a report. With any status but OK and POLLED, it has stopped listening."""
+
+    OK = 0
+    POLLED = 1
+    """A `Poll` has named its subscription, and it has read its socket since."""
+    CANNOT_JOIN = 2
+    FORGED = 3
+
+
+class Report(Frame, tag=16):
+    """A member's progress.
+
+    Attributes:
+        received: it has verified all datagrams before this one; 0 before its first `Key`.
+        heard: the number after the highest one that multicast has brought; 0 before the first probe.
+        window: the number of datagrams that fit into its socket buffer.
+        gaps: the first number and the length of each new run of missing datagrams.
+    """
+
+    member: Number
+    status: Status
+    received: Number = 0
+    heard: Number = 0
+    window: Number = 0
+    gaps: list[tuple[Number, Number]] = []
+
+
+Request = Hello | Open | Close | Ack | Clock | Memory | Report
+Reply = Opened | Data | Poll | Will | End | Clock | Memory | Join | Key | Repair | Leave
 
 encode = msgpack.Encoder().encode
 read_request = msgpack.Decoder(Request).decode

@@ -153,13 +153,15 @@ class Link:
         in_flight = window.in_flight + self._unpolled_bytes
         if in_flight < window.size:
             return True
-        if not window.has_seen_queue:
-            self._look_for_queue(in_flight)
+        self._look_for_queue(in_flight)
         # Only the kernel goes on sending if the program blocks its event loop next, so a fast path gets more.
         return not (window.has_seen_queue or self.is_paced) and in_flight < window.max_unmeasured
 
     def _look_for_queue(self, in_flight: int) -> None:
-        """Tell the window if the path is still carrying overdue bytes. That shows a queue long before an answer."""
+        """Tell the window if the path is still carrying overdue bytes. That shows a queue long before an answer.
+
+        On a slow path, answers also come in bursts, which the window would otherwise take for a blocked event loop.
+        """
         overdue = self.window.overdue(self._now() / 1e9)
         # One piece allows for framing and for a delayed acknowledgement.
         if overdue and self._carrier.is_still_sending(in_flight - overdue + self._piece_size()):

@@ -23,9 +23,9 @@ from ..log.log import Log
 from ..publishing.batching import CountedTopic
 from ..publishing.progress import delivered_by
 from ..publishing.session import Session
-from ..wire import MULTICAST_PROPERTY
+from ..wire import FEEDS_PROPERTY
 from . import network, tuning
-from .carrier import Feed, Seat
+from .feed import Feed, Seat
 from .member import Failure
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
@@ -51,7 +51,7 @@ class _Candidate:
     """
 
     def __init__(self) -> None:
-        self.link: Interface | None = None
+        self.interface: Interface | None = None
         self.retry_at = -inf
         self.retry_delay = 0.0
         self.keeps_up = True
@@ -168,12 +168,12 @@ class Choice:
         """Give each group a feed: the one that most of its subscriptions are in already, if any."""
         unused = self._feeds.copy()
         plans = []
-        for link, cursors in self._groups():
+        for interface, cursors in self._groups():
             present = Counter(
                 feed for feed in unused for seat in feed.seats.values() if seat.cursor in cursors
             )
             feed = max(present, key=present.__getitem__, default=None)
-            plans.append((link, cursors, feed))
+            plans.append((interface, cursors, feed))
             if feed is not None:
                 unused.remove(feed)
                 for seat in [seat for seat in feed.seats.values() if seat.cursor not in cursors]:
@@ -181,9 +181,9 @@ class Choice:
         # Offers come last, because a node must have left its former feed.
         for feed in unused:
             self._close(feed)
-        for link, cursors, existing in plans:
+        for interface, cursors, existing in plans:
             newcomers = {cursor: session for cursor, session in cursors.items() if session.seat is None}
-            feed = existing or self._open(link, newcomers.values())
+            feed = existing or self._open(interface, newcomers.values())
             for cursor, session in newcomers.items():
                 if feed is not None and session.pipe is not None:
                     feed.offer(session, cursor, next(self._member_ids))
@@ -197,31 +197,31 @@ class Choice:
         sessions = {
             cursor: session for cursor, session in sessions.items() if self._may_share(cursor, session)
         }
-        links = self._eligible(dict.fromkeys(sessions.values()))
+        interfaces = self._eligible(dict.fromkeys(sessions.values()))
 
         topics: dict[Hashable, Hashable] = {}
         alike: defaultdict[tuple[Interface, bool, Hashable], dict[Session, Cursor]] = defaultdict(dict)
         for cursor, session in sessions.items():
-            if session in links:
+            if session in interfaces:
                 (pattern,) = cursor.patterns
                 key = pattern.text, pattern.is_exact, id(session.permitted)
                 if key not in topics:
                     topics[key] = frozenset(self._log.matching(session, pattern))
-                alike[links[session], cursor.latest, topics[key]].setdefault(session, cursor)
+                alike[interfaces[session], cursor.latest, topics[key]].setdefault(session, cursor)
 
         def weight(members: dict[Session, Cursor]) -> float:
             # Each regrouping resends frames, so a present group counts for more.
             return sum(loads[one] * (tuning.HYSTERESIS if _is_seated(one) else 1) for one in members.values())
 
         groups: list[tuple[Interface, dict[Cursor, Session]]] = []
-        free = set(links)
-        for (link, *_), members in sorted(alike.items(), key=lambda item: -weight(item[1])):
+        free = set(interfaces)
+        for (interface, *_), members in sorted(alike.items(), key=lambda item: -weight(item[1])):
             group = {cursor: session for session, cursor in members.items() if session in free}
             is_worthwhile = (
                 len(group) >= self._min_members or sum(map(_is_seated, group)) >= tuning.MIN_REMAINING
             )
             if is_worthwhile and len(groups) < tuning.MAX_FEEDS:
-                groups.append((link, group))
+                groups.append((interface, group))
                 free.difference_update(group.values())
         for session in free:
             self._explain(
@@ -240,9 +240,11 @@ class Choice:
             return False
         return True
 
-    def _open(self, link: Interface, sessions: Iterable[Session]) -> Feed | None:
+    def _open(self, interface: Interface, sessions: Iterable[Session]) -> Feed | None:
         try:
-            feed = Feed(self._log, link, is_protected=self._host.is_protected, on_change=self._handle_change)
+            feed = Feed(
+                self._log, interface, is_protected=self._host.is_protected, on_change=self._handle_change
+            )
         except ResourceError as error:
             for session in sessions:
                 self._record_failure(session, f"this node cannot send multicast: {error}")
@@ -262,18 +264,20 @@ class Choice:
         One whose connection does not keep up gets no offer, because the feed would flood its port. But if most do not
         keep up, the publisher's link is the cause, and only a feed can relieve it.
         """
-        links = self._permitted(sessions)
+        interfaces = self._permitted(sessions)
         behind = {
             seat.session
             for feed in self._feeds
             if feed.age > tuning.REVIEW_INTERVAL
             for seat in feed.admitted
         }
-        slow = {session for session in links if session in behind or not self._candidates[session].keeps_up}
-        on_link = Counter(links.values())
-        slow_on_link = Counter(links[session] for session in slow)
+        slow = {
+            session for session in interfaces if session in behind or not self._candidates[session].keeps_up
+        }
+        on_link = Counter(interfaces.values())
+        slow_on_link = Counter(interfaces[session] for session in slow)
         eligible = {}
-        for session, link in links.items():
+        for session, interface in interfaces.items():
             candidate = self._candidates[session]
             if self._loop.time() < candidate.retry_at:
                 continue
@@ -281,10 +285,10 @@ class Choice:
             is_admitted = isinstance(session.seat, Seat) and session.seat.is_admitted
             # A feed that floods its port delays its other subscriptions, so it gets only one such try.
             would_delay_others = len(session.patterns) > 1 and candidate.was_admitted
-            is_link_full = 2 * slow_on_link[link] > on_link[link]
+            is_link_full = 2 * slow_on_link[interface] > on_link[interface]
             may_be_slow = is_admitted or (is_link_full and not would_delay_others)
             if session not in slow or may_be_slow:
-                eligible[session] = link
+                eligible[session] = interface
             elif not candidate.retry_delay:
                 self._explain(session, Failure.SLOW.value)
         return eligible
@@ -292,45 +296,45 @@ class Choice:
     def _permitted(self, sessions: Iterable[Session]) -> dict[Session, Interface]:
         with suppress(OSError):  # The process is out of file descriptors.
             self._interfaces = [row for row in list_interfaces() if row.address]
-        links = {}
+        interfaces = {}
         objections: dict[Interface, str] = {}
         for session in sessions:
-            if (link := self._link_to(session)) is None:
+            if (interface := self._interface_to(session)) is None:
                 continue
-            if link not in objections:
-                objections[link] = "" if self._host.multicast else self._wifi_risk(link)
-            if objections[link]:
+            if interface not in objections:
+                objections[interface] = "" if self._host.multicast else self._wifi_risk(interface)
+            if objections[interface]:
                 self._explain(
-                    session, f"{objections[link]}; multicast=True or COVEY_MULTICAST=yes overrides this"
+                    session, f"{objections[interface]}; multicast=True or COVEY_MULTICAST=yes overrides this"
                 )
             else:
-                links[session] = link
-        return links
+                interfaces[session] = interface
+        return interfaces
 
-    def _link_to(self, session: Session) -> Interface | None:
+    def _interface_to(self, session: Session) -> Interface | None:
         pipe = session.pipe
         if pipe is None or pipe.properties is None:
             return None
-        if MULTICAST_PROPERTY not in pipe.properties.metadata:
+        if FEEDS_PROPERTY not in pipe.properties.metadata:
             self._explain(session, "it has multicast turned off")
             return None
         candidate = self._candidates[session]
-        if candidate.link not in self._interfaces:
-            candidate.link = network.shared_link(pipe, self._interfaces)
-        if candidate.link is None:
+        if candidate.interface not in self._interfaces:
+            candidate.interface = network.shared_link(pipe, self._interfaces)
+        if candidate.interface is None:
             self._explain(session, "it is on this machine, or not on a multicast-capable link")
-        return candidate.link
+        return candidate.interface
 
-    def _wifi_risk(self, link: Interface) -> str:
+    def _wifi_risk(self, interface: Interface) -> str:
         """Return why multicast on a link could saturate Wi-Fi; empty if nothing suggests that."""
         # A candidate's row may be older than the list, and a bridge can gain a wireless port.
-        is_wifi = is_wireless(next((row for row in self._interfaces if row == link), link))
+        is_wifi = is_wireless(next((row for row in self._interfaces if row == interface), interface))
         if is_wifi is None:
-            return f"the system does not report whether {link.name} is Wi-Fi"
+            return f"the system does not report whether {interface.name} is Wi-Fi"
         if is_wifi:
-            return f"{link.name} is Wi-Fi"
+            return f"{interface.name} is Wi-Fi"
         for name, address in self._host.wifi_members():
-            if network.is_on_link(address, link, self._interfaces):
+            if network.is_on_link(address, interface, self._interfaces):
                 return f"{name!r} at {address} may use Wi-Fi"
         return ""
 
@@ -341,7 +345,7 @@ class Choice:
             candidate.logged.clear()
             candidate.was_admitted = True
             candidate.keeps_up = True
-            _log.debug("subscriber %s enters a feed on %s", self._describe(session), seat.feed.link.name)
+            _log.debug("subscriber %s enters a feed on %s", self._describe(session), seat.feed.interface.name)
         elif seat.member.failure is not None:
             self._record_failure(session, seat.member.failure)
 

@@ -4,7 +4,7 @@
 
     offered ── reports a probe ──► admitted ── the sender reaches its first frame ──► started
 
-A member gets all frames that are written after it was admitted. It may also be admitted before it has reported a
+A member gets all frames that are queued after it was admitted. It may also be admitted before it has reported a
 probe; the feed then waits for that. Timeouts count ticks, so a publisher that stalls does not blame its members.
 """
 
@@ -13,8 +13,9 @@ from __future__ import annotations
 import enum
 from typing import Final
 
+from ..log.frames import Report, Status
 from . import tuning
-from .wire import MAX_AHEAD, MAX_WINDOW, MIN_WINDOW, Report, Status
+from .wire import MAX_AHEAD, MAX_WINDOW, MIN_WINDOW
 
 
 class Failure(enum.Enum):
@@ -31,13 +32,11 @@ class Failure(enum.Enum):
     LOSSY = "it loses too many datagrams"
     CANNOT_JOIN = "it cannot join the multicast group"
     FORGED = "it received forged datagrams"
-    OVERFLOW = "its other topics had to wait too long for multicast"
 
 
 _REQUESTED: Final = {
     Status.CANNOT_JOIN: Failure.CANNOT_JOIN,
     Status.FORGED: Failure.FORGED,
-    Status.OVERFLOW: Failure.OVERFLOW,
 }
 
 
@@ -54,10 +53,9 @@ class Member:
         first_frame: the number of its first frame; None until it is admitted.
         is_started: whether it has been sent the number of the datagram in which that frame begins.
         received, heard: the values from its latest report.
-        after: the frame count in the last AFTER frame on its connection.
         holding: ticks during which it held up the others, minus ticks during which it did not.
         awaits_backlog: set by the owner while the feed is behind, and the member's key waits behind a backlog.
-        has_lanes: set by the owner if it may have subscriptions that bypass the feed.
+        shares_port: set by the owner if its node has other subscriptions, which the feed can delay.
         failure: set when it must leave the feed.
     """
 
@@ -67,11 +65,10 @@ class Member:
         self.is_reached = False
         self.is_started = False
         self.awaits_backlog = False
-        self.has_lanes = False
+        self.shares_port = False
         self.first_frame: int | None = None
         self.received = 0
         self.heard = 0
-        self.after = 0
         self.window = 0
         self.holding = 0
         self.failure: Failure | None = None
@@ -133,7 +130,7 @@ class Member:
             self.failure = Failure.FORGED
             return []
         self.has_joined = True
-        delays_lanes = self.has_lanes and self._unheard_ticks >= tuning.LATE_REPORT_TICKS
+        delays_others = self.shares_port and self._unheard_ticks >= tuning.LATE_REPORT_TICKS
         is_newly_reached = report.heard > 0 and not self.is_reached
         if report.heard > self.heard or is_newly_reached:
             self._handle_progress(report)
@@ -154,7 +151,7 @@ class Member:
                 ranges.append((begin, end))
                 self._lost += end - begin
                 self._repaired_until = end
-        self._adjust_window(_max_window_in(report), may_grow=not delays_lanes)
+        self._adjust_window(_max_window_in(report), may_grow=not delays_others)
         return ranges
 
     def handle_complete(self, report: Report, sent: int) -> bool:
@@ -202,7 +199,7 @@ class Member:
         self._lost = 0
 
     def tick(self, ack_mark: int, *, lag: int, held_others: int, is_link_busy: bool) -> bool:
-        """Advance the timeouts, and return whether to send it POLL.
+        """Advance the timeouts, and return whether to poll it over its connection.
 
         Args:
             ack_mark: all members were asked to acknowledge the datagrams before this number.

@@ -1,43 +1,25 @@
 """A member's end of a feed. It does no I/O.
 
-The owner passes in datagrams and the frames of the connection. Then it calls `take_frames` and `take_report`.
+The owner passes in datagrams, keys and repairs. Then it calls `take_frames` and `take_report`.
 
 A record is acknowledged only once it is verified, so the publisher can still resend anything that a forged datagram has
-corrupted. Memory is bounded whatever arrives: `MAX_AHEAD` datagrams, one incomplete frame, and the limits of the
-merger.
+corrupted. Memory is bounded whatever arrives: `MAX_AHEAD` datagrams, and one incomplete frame.
 """
 
 from __future__ import annotations
 
-import struct
 import sys
 from collections import deque
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from covey.errors import ProtocolError
 from covey.transports.link import message_size
-from covey.transports.zmtp.frames import Message
+from covey.transports.zmtp.frames import FrameDecoder, Message
 
-from ..feed_frames import decode_rest, new_decoder
-from ..wire import HEAD, WITH_LONG_NUMBER, Kind, published_in
-from . import tuning, wire
-from .merger import Merger
-from .wire import (
-    ASK,
-    DATAGRAM,
-    EPOCH_SIZE,
-    FIRST,
-    HEARTBEAT,
-    LAST,
-    MAX_AHEAD,
-    MAX_NUMBER,
-    MAX_PIECES,
-    PROBE,
-    RECORD,
-    Report,
-    Status,
-)
+from ...headers import MAX_FRAME_SIZE
+from ..log.frames import Join, Key, Repair, Report, Status
+from . import wire
+from .wire import ASK, DATAGRAM, EPOCH_SIZE, FIRST, HEARTBEAT, LAST, MAX_AHEAD, MAX_NUMBER, MAX_PIECES, PROBE
 
 if TYPE_CHECKING:
     from .sealing import Opener
@@ -50,6 +32,8 @@ _REPORT_STEP: Final = MAX_AHEAD // 4
 """A member that catches up reports after this many datagrams, even if it was not asked."""
 _MAX_EPOCHS: Final = 4096
 """Maximum number of future epochs whose keys a member stores."""
+_MAX_OVERHEAD: Final = 1 << 17
+"""Room for what a frame has besides its message, such as a topic of 64 KiB, as on a connection."""
 
 
 class _Epoch(NamedTuple):
@@ -66,35 +50,25 @@ class _Epoch(NamedTuple):
 class FeedReceiver:
     """Reassembles and verifies the records of one feed.
 
-    Args:
-        offer: the OFFER frame.
-
     Attributes:
         window: the number of datagrams that fit into the socket buffer. The owner sets it.
-        status: anything but OK means that it has given up on multicast, and is waiting for the rest of the feed.
-        is_stopped: whether the membership has ended.
+        status: anything but OK means that it has stopped listening, and is waiting for `Leave`.
 
     Raises:
-        ProtocolError, struct.error, IndexError, ValueError: here and in all methods, if the publisher sent an invalid
-            frame.
+        ProtocolError, struct.error: here and in all methods, if the publisher sent an invalid frame.
     """
 
-    def __init__(self, offer: bytes) -> None:
-        self._size: int
-        _, self.member, self.feed, self._size = wire.OFFER.unpack_from(offer)
-        if not wire.MIN_DATAGRAM_SIZE <= self._size <= wire.MAX_DATAGRAM_SIZE:
-            raise ProtocolError(f"a feed with datagrams of {self._size} bytes")
+    def __init__(self, join: Join) -> None:
+        if not wire.MIN_DATAGRAM_SIZE <= join.datagram_size <= wire.MAX_DATAGRAM_SIZE:
+            raise ProtocolError(f"a feed with datagrams of {join.datagram_size} bytes")
+        self.member = join.member
+        self.feed = join.feed
         self.window = 0
         self.status = Status.OK
-        self.is_stopped = False
-        self.is_listening = True
-        """Whether it still accepts datagrams."""
-        self._topics: set[bytes] = set()
-        """Up to two of the topics that arrived by multicast."""
-        self._prefix = b"\0"
-        """The prefix of the most recent topic's frames."""
-        self._merger = Merger(self.member)
-        self._decoder = new_decoder()
+        self._size = join.datagram_size
+        self._decoder = FrameDecoder(_refuse_command, MAX_FRAME_SIZE + _MAX_OVERHEAD, skips=True)
+        self._frames: list[Message] = []
+        """The verified frames that the owner has not taken yet."""
         self._split_size = 0
         """The size of the last frame that took several records. The next one is probably similar."""
         self._epochs: deque[_Epoch] = deque()
@@ -105,9 +79,9 @@ class FeedReceiver:
         self._records: deque[tuple[int, int, bytes]] = deque()
         """Complete records that are not opened yet, each with its first number and the one after its last."""
         self._received = 0
-        """The number of the first datagram that is not verified; 0 until the first KEY."""
+        """The number of the first datagram that is not verified; 0 until the first key."""
         self._next = 0
-        """The number of the first that is not in `_pieces`; 0 until the first KEY."""
+        """The number of the first that is not in `_pieces`; 0 until the first key."""
         self._heard = 0
         """The number after the last that was seen."""
         self._gaps: list[tuple[int, int]] = []
@@ -115,10 +89,6 @@ class FeedReceiver:
         """The publisher has asked for a report of the datagrams before this number."""
         self._reported = 0
         """The value of `_received` in the last report."""
-        self._completed = 0
-        """The number of the feed's messages up to the last frame that has arrived."""
-        self._published = 0
-        """The number of its messages that are known to exist."""
         self._report_due: Status | None = Status.OK
 
     @property
@@ -146,94 +116,56 @@ class FeedReceiver:
         return self._split_size > self.window * self._size
 
     @property
-    def waiting(self) -> list[Message]:
-        """The frames that have arrived but are waiting for earlier ones."""
-        return self._merger.waiting
+    def is_listening(self) -> bool:
+        """Whether it still accepts datagrams."""
+        return self.status is Status.OK
 
-    @property
-    def sole_topic(self) -> bytes:
-        """The topic of all messages that arrived by multicast; empty if there were several topics, or none."""
-        return next(iter(self._topics)) if len(self._topics) == 1 else b""
-
-    def leave(self, status: Status) -> None:
-        """Give up on multicast, and ask for the rest of the feed."""
+    def give_up(self, status: Status) -> None:
+        """Discard all unverified data, and ask the publisher to continue on the connection."""
         if self.is_listening:
-            self.stop_listening()
             self.status = status
             self._report_due = status
-
-    def stop_listening(self) -> None:
-        """Discard all unverified data, because the publisher will send the rest of the feed."""
-        # The unverified data shows how many messages are missing, which matters if the rest never arrives.
-        if self.is_listening and self._next:
-            self._published = self._completed + self.count_missing()
-        self.is_listening = False
-        self._report_due = None
-        self._stored = {}
-        self._pieces = []
-        self._gaps = []
-        self._records.clear()
-        self._decoder = new_decoder()
+            self._stored = {}
+            self._pieces = []
+            self._gaps = []
+            self._records.clear()
 
     # -- the connection
 
-    def receive_frame(self, frame: Message) -> None:
-        """Handle a frame from the connection."""
-        head = frame if isinstance(frame, bytes) else frame[0]
-        kind = head[0]
-        if kind == Kind.REPAIR:
-            self._handle_repair(head)
-        elif kind == Kind.KEY:
-            self._handle_key(head)
-        elif kind == Kind.POLL:
-            if self.is_listening:
-                self._report_due = Status.POLLED
-        elif kind == Kind.MUTE:
-            self.stop_listening()
-        elif kind == Kind.REST:
-            self._handle_rest(frame)
-        elif kind == Kind.STOP:
-            self._handle_stop()
-        else:
-            self._merger.add_direct(frame)
-            if self._merger.direct_bytes > tuning.MAX_MERGING_BYTES:
-                self.leave(Status.OVERFLOW)
+    def handle_poll(self) -> None:
+        """Report at once. The owner must have passed in all waiting datagrams."""
+        if self.is_listening:
+            self._report_due = Status.POLLED
 
-    def _handle_stop(self) -> None:
-        self.stop_listening()
-        self.is_stopped = True
-        if self._merger.waiting:
-            raise ProtocolError("a feed ended while frames were waiting for it")
-
-    def _handle_repair(self, frame: bytes) -> None:
+    def handle_repair(self, repair: Repair) -> None:
+        """Add datagrams that multicast has lost."""
+        datagrams = repair.datagrams
         if self._next:
-            for at in range(1, len(frame), self._size):
-                _, number, _ = DATAGRAM.unpack_from(frame, at)
-                self._store(number, frame[at : at + self._size])
+            for at in range(0, len(datagrams), self._size):
+                _, number, _ = DATAGRAM.unpack_from(datagrams, at)
+                self._store(number, datagrams[at : at + self._size])
 
-    def _handle_key(self, frame: bytes) -> None:
-        (_, epoch, first, completed) = wire.KEY.unpack_from(frame)
-        keys = frame[wire.KEY.size :]
+    def handle_key(self, key: Key) -> None:
+        """Add an epoch. The first one starts the feed."""
         if not self.is_listening:
             return
-        if len(self._epochs) >= _MAX_EPOCHS or not first:
+        if len(self._epochs) >= _MAX_EPOCHS or not key.first:
             raise ProtocolError("a feed has too many keys, or an invalid one")
         opener = None
-        if keys:
+        if key.keys:
             from .sealing import Opener
 
-            opener = Opener(keys)
-        self._epochs.append(_Epoch(epoch, first, opener))
+            opener = Opener(key.keys)
+        self._epochs.append(_Epoch(key.epoch, key.first, opener))
         if not self._next:
-            self._start(first, completed)
+            self._start(key.first)
+        self._open_records()
 
-    def _start(self, first: int, completed: int) -> None:
+    def _start(self, first: int) -> None:
         """Begin at a datagram. Later ones may have overtaken the key."""
         self._received = first
         self._next = first
         self._reported = first
-        self._completed = completed
-        self._published = completed
         early = self._stored
         self._stored = {}
         if not self._heard:
@@ -245,17 +177,6 @@ class FeedReceiver:
             self._receive_datagram(early[number])
         if heard <= first + MAX_AHEAD:
             self._note_sent(heard, heard)
-
-    def _handle_rest(self, rest: Message) -> None:
-        self._open_records()
-        self.stop_listening()
-        first, frames = decode_rest(rest)
-        if first > self._merger.fed:
-            raise ProtocolError("the rest of a feed has a gap")
-        # The rest begins after the last report that the publisher has read, so some frames may have arrived already.
-        frames = frames[self._merger.fed - first :]
-        self._completed += sum(map(_messages_in, frames))
-        self._merger.add_fed(frames)
 
     # -- datagrams
 
@@ -306,7 +227,7 @@ class FeedReceiver:
         if not (_HEADER < len(datagram) <= self._size and self.is_listening):
             return
         feed, number, flags = DATAGRAM.unpack_from(datagram)
-        # Before the first KEY, it is not known how far the feed has got.
+        # Before the first key, it is not known how far the feed has got.
         max_number = self._received + MAX_AHEAD if self._next else MAX_NUMBER
         if feed != self.feed or number > max_number:
             return
@@ -324,19 +245,11 @@ class FeedReceiver:
             self._store(number, datagram)
 
     def _handle_heartbeat(self, number: int, datagram: bytes) -> None:
-        end = _HEADER + wire.HEARTBEAT_BODY.size
-        if len(datagram) < end:
+        if len(datagram) < _HEADER + wire.ACK_MARK.size:
             return
-        ack_mark, published, epoch = wire.HEARTBEAT_BODY.unpack_from(datagram, _HEADER)
+        (ack_mark,) = wire.ACK_MARK.unpack_from(datagram, _HEADER)
         self._note_sent(number, number)
         self._ask(min(ack_mark, number))
-        if not self._epochs or published <= self._published:
-            return
-        current_epoch, _, opener = self._epochs[-1]
-        if epoch != current_epoch:
-            return  # A heartbeat is proved with the keys of its own epoch.
-        if opener is None or opener.is_count_proven(published, datagram[end:]):
-            self._published = published
 
     def _note_sent(self, number: int, end: int) -> None:
         """Note that the datagrams before `end` were sent. Any that are missing before `number` count as lost."""
@@ -372,7 +285,7 @@ class FeedReceiver:
         # The publisher marks exactly the first piece of each record, and no record exceeds `MAX_PIECES`.
         expected_flag = 0 if pieces else FIRST
         if flags & FIRST != expected_flag or len(pieces) >= MAX_PIECES:
-            self.leave(Status.FORGED)
+            self.give_up(Status.FORGED)
             return
         pieces.append(datagram[_HEADER:])
         self._next += 1
@@ -384,37 +297,24 @@ class FeedReceiver:
     # -- results
 
     def take_frames(self) -> list[Message]:
-        """Return the frames of both streams that are ready, in order."""
-        self._open_records()
-        frames = self._merger.ready
-        self._merger.ready = []
+        """Return the frames that have been verified since the last call, in order."""
+        frames = self._frames
+        self._frames = []
         return frames
 
     def _open_records(self) -> None:
         records = self._records
-        while records and self._merger.fed_bytes < tuning.MAX_MERGING_BYTES:
+        while records:
             first, end, record = records[0]
             if (epoch := self._epoch_of(first, record)) is None:
-                return  # Its KEY travels on the connection, and so may arrive later.
+                return  # Its key travels on the connection, and so may arrive later.
             records.popleft()
             content = epoch.open(first, record)
             if content is None or (frames := self._decode(content)) is None:
-                self.leave(Status.FORGED)
+                self.give_up(Status.FORGED)
                 return
             self._received = end
-            if len(self._topics) < 2:
-                self._note_topics(frames)
-            self._merger.add_fed(frames)
-
-    def _note_topics(self, frames: list[Message]) -> None:
-        for frame in frames:
-            head = frame if isinstance(frame, bytes) else frame[0]
-            if head.startswith(self._prefix):
-                continue  # This saves decoding the frames of a known topic.
-            topic, count = published_in(frame)
-            if count and len(self._topics) < 2:
-                self._topics.add(topic)
-                self._prefix = head[: HEAD.size + len(topic)]
+            self._frames += frames
 
     def _epoch_of(self, first: int, record: bytes) -> _Epoch | None:
         """Discard the epochs before a record, and return the record's epoch if it has been announced."""
@@ -427,14 +327,11 @@ class FeedReceiver:
         frames: list[Message] = []
         is_continued = not self._decoder.is_between_messages
         try:
-            completed, waiting = RECORD.unpack_from(content)
-            self._decoder.feed(memoryview(content)[RECORD.size :], frames, sys.maxsize)
-        except (ProtocolError, struct.error):
+            self._decoder.feed(memoryview(content), frames, sys.maxsize)
+        except ProtocolError:
             return None
         if frames and is_continued:
             self._split_size = message_size(frames[0])
-        self._completed = completed
-        self._published = max(self._published, completed + waiting)
         return frames
 
     @property
@@ -449,53 +346,17 @@ class FeedReceiver:
         has_reached_mark = self._reported < self._ack_mark <= self._received
         return has_reached_mark or self._received - self._reported >= _REPORT_STEP
 
-    def take_report(self) -> bytes | None:
-        """Return a REPORT frame if one is due."""
+    def take_report(self) -> Report | None:
+        """Return a report if one is due."""
         if not self.has_report:
             return None
-        status = self._report_due
-        received = self._received
+        status = self._report_due or Status.OK
         gaps = self._gaps
         self._gaps = []
         self._report_due = None
-        self._reported = received
-        return Report(self.member, status or Status.OK, received, self._heard, self.window, gaps).encode()
-
-    def count_missing(self) -> int:
-        """Return how many messages are known to be published, but have not arrived. Call it once the feed is down."""
-        if self.is_stopped or not self._next:
-            return 0
-        published = self._published
-        for first, record in self._unopened_records():
-            epoch = self._epoch_of(first, record)
-            if epoch is None:
-                continue
-            with suppress(struct.error):  # A forged record has no content.
-                completed, waiting = RECORD.unpack_from(epoch.open(first, record) or b"")
-                published = max(published, completed + waiting)
-        # Datagrams that could not be verified stand for at least one message.
-        has_unverified = self.is_listening and self._heard > self._received
-        return max(published - self._completed, 1 if has_unverified else 0)
-
-    def _unopened_records(self) -> list[tuple[int, bytes]]:
-        """Return the complete records, including those behind a gap."""
-        records = [(first, record) for first, _, record in self._records]
-        first = 0
-        pieces = list[bytes]()
-        for number, datagram in sorted(self._stored.items()):
-            if datagram[_FLAGS_AT] & FIRST:
-                first = number
-                pieces = []
-            if number == first + len(pieces):
-                pieces.append(datagram[_HEADER:])
-                if datagram[_FLAGS_AT] & LAST:
-                    records.append((first, b"".join(pieces)))
-        return records
+        self._reported = self._received
+        return Report(self.member, status, self._received, self._heard, self.window, gaps)
 
 
-def _messages_in(frame: Message) -> int:
-    """Return how many messages a frame of a feed carries or reports as missed."""
-    if isinstance(frame, bytes) and frame[0] == Kind.MISSED:
-        count: int = WITH_LONG_NUMBER.unpack_from(frame)[1]
-        return count
-    return published_in(frame)[1]
+def _refuse_command(_body: bytes, _messages: list[Message]) -> None:
+    raise ProtocolError("a feed contains a ZMTP command")

@@ -32,14 +32,13 @@ _MAC_SHARE_TO_START = 0.05
 _MAC_SHARE_TO_STOP = 0.1
 """The part of an average record that the MACs of a larger feed may take. Two limits keep changes of keys rare."""
 _AVERAGED_RECORDS: Final = 128
+"""The average follows this many records, so that one large message does not change the keys."""
 _TAG_SIZE = 16
 _MAC_SIZE = 8
 _KEY_SIZE = 32
 _KEYS = Struct("!BBB32s32s")
-_NONCE = Struct("!IQ")
-_RECORD = 0
-_HEARTBEAT = 1
-"""The first field of a nonce, which keeps the two kinds apart."""
+_NONCE = Struct("!4xQ")
+"""The number of a record's first datagram, which no other record of the feed has."""
 _PURPOSE: Final = "feed record"
 
 
@@ -100,13 +99,9 @@ class Sealer:
     def seal(self, number: int, content: bytes, prefix: bytes = b"") -> bytes:
         """Seal the content of the record whose first datagram has this number, and put a plain prefix before it."""
         self._record_size += (len(content) - self._record_size) / _AVERAGED_RECORDS
-        nonce = _NONCE.pack(_RECORD, number)
+        nonce = _NONCE.pack(number)
         sealed = self._aead.encrypt(nonce, content, None)
         return b"".join((prefix, sealed, self._prove(nonce, sealed)))
-
-    def prove_count(self, published: int) -> bytes:
-        """Return the proof for the message count in a heartbeat."""
-        return self._prove(_NONCE.pack(_HEARTBEAT, published), b"")
 
     def _prove(self, nonce: bytes, data: bytes) -> bytes:
         if self._signer is None:
@@ -129,17 +124,13 @@ class Opener:
     def open(self, number: int, record: memoryview) -> bytes | None:
         """Return the content of a record, or None if the publisher did not send it."""
         end = len(record) - self._proof_size
-        nonce = _NONCE.pack(_RECORD, number)
+        nonce = _NONCE.pack(number)
         if end < _TAG_SIZE or not self._is_proven(nonce, record[:end], bytes(record[end:])):
             return None
         try:
             return self._aead.decrypt(nonce, record[:end], None)
         except tag_errors():
             return None
-
-    def is_count_proven(self, published: int, proof: bytes) -> bool:
-        """Return whether the publisher sent the message count in a heartbeat."""
-        return self._is_proven(_NONCE.pack(_HEARTBEAT, published), b"", proof)
 
     def _is_proven(self, nonce: bytes, data: bytes | memoryview, proof: bytes) -> bool:
         if self._mac_key is None:

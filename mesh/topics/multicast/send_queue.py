@@ -1,73 +1,65 @@
-"""The send queue of a feed: frames that have not been packed into records yet."""
+"""Cuts the frames that a feed's cursor has sent into records. It drops nothing that a member needs."""
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from covey.transports.link import message_size
 from covey.transports.zmtp.frames import Message, encode_messages
 
 
-class Entry:
-    """One frame of a feed.
+class FeedFrame(NamedTuple):
+    """A `Data` frame of a feed.
 
     Attributes:
-        number: its sequence number in the feed, from 0.
-        messages: the number of published messages that it carries.
+        number: counts the frames of the feed, from 0.
+        after: the position that it continues.
         queued_at: monotonic seconds.
     """
 
-    __slots__ = ("frame", "messages", "number", "queued_at", "size")
-
-    def __init__(self, number: int, frame: Message, messages: int, now: float) -> None:
-        self.number = number
-        self.frame = frame
-        self.messages = messages
-        self.queued_at = now
-        self.size = message_size(frame)
+    number: int
+    message: Message
+    size: int
+    after: int
+    queued_at: float
 
 
 class SendQueue:
-    """Turns frames into a byte stream, which is consumed in chunks of any size.
+    """Makes a byte stream of frames, which is consumed in chunks of any size.
 
     Attributes:
-        frames, published: the total number of frames and of messages added.
-        taken, completed: the number of frames and of messages that have been consumed completely.
+        added, taken: the number of frames that were added, and of those that have been consumed completely.
         size: the size in bytes of the remaining frames.
         offset: the bytes of the first one that have been consumed.
-        passed: the bytes of all frames that have left the queue.
     """
 
     def __init__(self) -> None:
-        self._entries: deque[Entry] = deque()
+        self._frames: deque[FeedFrame] = deque()
         self._buffers: deque[bytes | memoryview] = deque()
-        """The remainder of the first entry, if it was partly taken."""
-        self.frames = 0
-        self.published = 0
+        """The remainder of the first frame, if it was partly taken."""
+        self.added = 0
         self.taken = 0
-        self.completed = 0
         self.size = 0
-        self.passed = 0
         self.offset = 0
 
     def __len__(self) -> int:
-        return len(self._entries)
+        return len(self._frames)
 
-    def __iter__(self) -> Iterator[Entry]:
-        return iter(self._entries)
+    def __iter__(self) -> Iterator[FeedFrame]:
+        return iter(self._frames)
 
-    def add(self, frame: Message, messages: int, now: float) -> None:
-        """Append a frame that carries `messages` published messages."""
-        entry = Entry(self.frames, frame, messages, now)
-        self._entries.append(entry)
-        self.frames += 1
-        self.published += messages
-        self.size += entry.size
+    def add(self, message: Message, after: int, now: float) -> None:
+        """Append a frame for all admitted members. It continues the position `after`."""
+        frame = FeedFrame(self.added, message, message_size(message), after, now)
+        self._frames.append(frame)
+        self.added += 1
+        self.size += frame.size
 
     def age(self, now: float) -> float:
         """Return the seconds for which the oldest frame has waited."""
-        return now - self._entries[0].queued_at if self._entries else 0.0
+        return now - self._frames[0].queued_at if self._frames else 0.0
 
     def discard(self, end: int) -> None:
         """Drop the frames before number `end`, because they have no recipients left."""
@@ -75,24 +67,21 @@ class SendQueue:
             self._buffers.clear()
             self._pop()
 
-    def _pop(self) -> Entry:
-        entry = self._entries.popleft()
+    def _pop(self) -> FeedFrame:
+        frame = self._frames.popleft()
         self.taken += 1
-        self.completed += entry.messages
-        self.size -= entry.size
-        self.passed += entry.size
+        self.size -= frame.size
         self.offset = 0
-        return entry
+        return frame
 
-    def take(self, room: int, end: int) -> tuple[list[bytes | memoryview], list[Entry]]:
-        """Take up to `room` bytes of the frames before number `end`. Return them and the completed entries."""
-        entries = self._entries
+    def take(self, room: int, end: int) -> tuple[list[bytes | memoryview], list[FeedFrame]]:
+        """Take up to `room` bytes of the frames before number `end`. Return them and the completed frames."""
         buffers = self._buffers
         parts: list[bytes | memoryview] = []
-        completed: list[Entry] = []
+        completed: list[FeedFrame] = []
         while room and self.taken < end:
             if not buffers:
-                buffers += encode_messages((entries[0].frame,))
+                buffers += encode_messages((self._frames[0].message,))
             part = buffers.popleft()
             if len(part) > room:
                 view = memoryview(part)

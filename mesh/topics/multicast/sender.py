@@ -1,7 +1,8 @@
 """The publisher's end of a feed. It does no I/O.
 
-After each call, the owner must write `output` to the members' connections, send what `next_datagrams` returns, and
-`dismiss` the members that have a `failure`. While `needs_ticks`, it calls `tick` after `ticks_to_sleep`.
+After each call, the owner must write `output` to the members' connections, poll those in `silent`, send what
+`next_datagrams` returns, and `dismiss` the members that have a `failure`. While `needs_ticks`, it calls `tick` after
+`ticks_to_sleep`.
 
 Frames are sealed only when they are sent. So a member that was dismissed cannot read what was still queued, and one
 that was admitted cannot read what was queued before.
@@ -11,31 +12,15 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
-from covey.transports.zmtp.frames import Message
-
-from ..feed_frames import encode_rest
-from ..wire import WITH_LONG_NUMBER, Kind
+from ..log.frames import Frame, Key, Repair, Report
 from . import tuning, wire
 from .member import Member
-from .send_queue import Entry, SendQueue
-from .wire import (
-    ASK,
-    DATAGRAM,
-    EPOCH_SIZE,
-    FIRST,
-    HEARTBEAT,
-    LAST,
-    MAX_PIECES,
-    MAX_WINDOW,
-    PROBE,
-    RECORD,
-    Report,
-)
+from .send_queue import FeedFrame, SendQueue
+from .wire import ASK, DATAGRAM, EPOCH_SIZE, FIRST, HEARTBEAT, LAST, MAX_PIECES, MAX_WINDOW, PROBE
 
 if TYPE_CHECKING:
     from .sealing import Sealer
@@ -51,21 +36,11 @@ _HEADER_ENDS = [bytes((low, 0)) for low in range(256)] * 2
 """The lowest byte of the number, and the flags, of consecutive datagrams in the middle of a record."""
 
 
-class Output(NamedTuple):
-    """A frame for a member's connection. An urgent one goes ahead of queued frames, but after earlier urgent ones."""
-
-    member: Member
-    frame: Message
-    is_urgent: bool
-    messages: int = 0
-    """The number of published messages in it."""
-
-
 class _Record(NamedTuple):
     first: int
     end: int
     datagrams: bytes
-    entries: list[Entry]
+    frames: list[FeedFrame]
     """The frames that end in it."""
 
 
@@ -78,7 +53,7 @@ class FeedSender:
     """Packs frames into datagrams, and holds them until all members have acknowledged them.
 
     Args:
-        feed: a random number that identifies the feed and selects its group.
+        feed: a random number that identifies the feed.
         size: bytes in a full datagram.
         sealer: None in an open mesh.
 
@@ -86,6 +61,7 @@ class FeedSender:
         members: all members, including those that have only received an offer.
         queue: the frames that have not been sent yet.
         output: frames for the members' connections, in order.
+        silent: the members that have reported nothing new for so long that they must be polled.
         is_current: set by the owner while the queue is young and it reads reports promptly, so that fewer will do.
     """
 
@@ -95,12 +71,11 @@ class FeedSender:
         self._sealer = sealer
         self.members: list[Member] = []
         self.queue = SendQueue()
-        self.output: deque[Output] = deque()
+        self.output: deque[tuple[Member, Frame]] = deque()
+        self.silent: deque[Member] = deque()
         self._started: list[Member] = []
         self._waiting: deque[Member] = deque()
         """Members that are admitted but not started."""
-        self._fenced: dict[Member, None] = {}
-        """Members whose connections got frames after the last frame of the feed."""
         self._held: list[_Record] = []
         self._fastest: list[tuple[int, int]] = []
         """The progress of the fastest member: its values of `received`, each with the tick of its report."""
@@ -125,7 +100,6 @@ class FeedSender:
         self._limit = 0
         """The datagram number up to which all started members have room."""
         self._window = 0
-        self._announced_messages = 0
         self._ask_until = 0
         """The frame number up to which `request_reports` wants reports."""
         self._ticks = 0
@@ -142,38 +116,24 @@ class FeedSender:
 
     # -- members
 
-    def offer(self, member: Member) -> None:
-        """Ask a subscriber to join the group. It gets no frames of the feed until `admit`."""
+    def add(self, member: Member) -> None:
+        """Add a subscriber that was asked to join the group. It gets no frames of the feed until `admit`."""
         self.members.append(member)
-        self._send_urgent(member, wire.OFFER.pack(Kind.OFFER, member.id, self.feed, self.size))
 
     def admit(self, member: Member) -> None:
-        """Admit a member: it receives all frames written from now on."""
-        member.first_frame = self.queue.frames
-        member.after = self.queue.frames
+        """Admit a member: it receives all frames that are added to `queue` from now on."""
+        member.first_frame = self.queue.added
         self._waiting.append(member)
-        self._fenced[member] = None
 
-    def dismiss(self, member: Member, rest: Iterable[Entry] | None) -> None:
-        """End a membership.
-
-        Args:
-            member: the one that leaves.
-            rest: its `unacknowledged` frames or their replacements, which are sent over its connection. None if that
-                is gone.
-        """
+    def dismiss(self, member: Member) -> None:
+        """End a membership."""
         self.members.remove(member)
-        self._fenced.pop(member, None)
         self._full.discard(member)
         if member.is_started:
             self._started.remove(member)
             self._key_end = 0  # Its keys must not open what follows.
         elif member.first_frame is not None:
             self._waiting.remove(member)
-        if rest is not None:
-            self._send_urgent(member, bytes((Kind.MUTE,)))
-            self.output.extend(_rest_for(member, rest))
-            self.output.append(Output(member, bytes((Kind.STOP,)), is_urgent=False))
         # Members that have not started get only the frames from their own first one on.
         if not self._started:
             self.queue.discard(self._newcomer_frame)
@@ -183,18 +143,15 @@ class FeedSender:
     def _newcomer_frame(self) -> int:
         """The number of the next frame at which a member starts, or else the end of the queue."""
         first = self._waiting[0].first_frame if self._waiting else None
-        return self.queue.frames if first is None else first
+        return self.queue.added if first is None else first
 
-    def unacknowledged(self, member: Member) -> Iterator[Entry]:
-        """Yield the frames that a member has not reported, whether they were sent or not."""
-        if (first := member.first_frame) is not None:
-            unreported = (record.entries for record in self._held if record.end > member.received)
-            yield from (entry for entry in chain(*unreported, self.queue) if entry.number >= first)
-
-    def move(self, members: Iterable[Member], group: int) -> None:
-        """Tell members to listen to another group. What they miss meanwhile is repaired."""
-        for member in members:
-            self._send_urgent(member, wire.MOVE.pack(Kind.MOVE, group))
+    def first_unreported(self, member: Member) -> FeedFrame | None:
+        """Return the first frame that an admitted member has not reported, whether it was sent or not."""
+        assert member.first_frame is not None
+        first = member.first_frame
+        held = islice(self._held, bisect_right(self._held, member.received, key=_END_OF), None)
+        frames = chain(chain.from_iterable(record.frames for record in held), self.queue)
+        return next((frame for frame in frames if frame.number >= first), None)
 
     def handle_report(self, member: Member, report: Report) -> bool:
         """Retransmit what a member is missing, and return whether the next record was waiting only for this report.
@@ -238,7 +195,7 @@ class FeedSender:
         for record in held[first_index:end_index]:
             skipped = max(0, begin - record.first)
             missing = record.datagrams[skipped * size : (end - record.first) * size]
-            self._send_urgent(member, bytes((Kind.REPAIR,)) + missing)
+            self.output.append((member, Repair(missing)))
 
     def _release(self) -> None:
         """Drop the records that all members have, and recompute how much more they can take."""
@@ -251,36 +208,11 @@ class FeedSender:
         self._limit = min([member.limit for member in started], default=self._next + MAX_WINDOW)
         self._window = min([member.window for member in started], default=MAX_WINDOW)
 
-    def _send_urgent(self, member: Member, frame: bytes) -> None:
-        self.output.append(Output(member, frame, is_urgent=True))
-
-    # -- frames
-
-    def write(self, frame: Message, messages: int, now: float) -> None:
-        """Queue a frame with this many messages for all admitted members."""
-        # This frame must follow what these members' connections have got since the previous one.
-        if self._fenced:
-            self.output.extend(Output(member, bytes((Kind.GO,)), is_urgent=False) for member in self._fenced)
-            ids = b"".join(wire.MEMBER.pack(member.id) for member in self._fenced)
-            self.queue.add(bytes((Kind.FENCE,)) + ids, 0, now)
-            self._fenced.clear()
-        self.queue.add(frame, messages, now)
-
-    def before_direct(self, member: Member) -> None:
-        """Keep both streams in order: a frame is about to be written to a member's connection."""
-        if member.first_frame is None or member not in self.members:
-            return  # It gets no frames from the feed.
-        if member in self._fenced:
-            return  # The feed has had no frame since its previous direct one.
-        self._fenced[member] = None
-        if member.after < self.queue.frames:
-            member.after = self.queue.frames
-            after = WITH_LONG_NUMBER.pack(Kind.AFTER, member.after - member.first_frame)
-            self.output.append(Output(member, after, is_urgent=False))
+    # -- reports
 
     def request_reports(self) -> None:
-        """Have members report the frames written so far as soon as they get them."""
-        self._ask_until = self.queue.frames
+        """Have members report the frames queued so far as soon as they get them."""
+        self._ask_until = self.queue.added
         if not self.queue and self._ack_mark < self._next:
             self._ask_by_heartbeat()
 
@@ -331,9 +263,6 @@ class FeedSender:
         """Wait for the reports that make room for the datagrams before `end`, and request them if necessary."""
         self._full = self._members_without_room()
         self._wanted_end = end
-        # If this process is killed now, members know how many messages they are missing.
-        if self._announced_messages < self.queue.published:
-            self._wants_heartbeat = True
         has_unasked_datagrams = self._ack_mark < self._next
         will_answers_make_room = self._ack_mark + self._window >= end
         if has_unasked_datagrams and not will_answers_make_room:
@@ -350,7 +279,7 @@ class FeedSender:
             return self._limit
         return end
 
-    def _is_request_due(self, completed: list[Entry]) -> bool:
+    def _is_request_due(self, completed: list[FeedFrame]) -> bool:
         """Return whether the newest record, in which these frames end, must ask for reports.
 
         Asking only once per window is cheapest, but leaves the link idle meanwhile.
@@ -379,10 +308,9 @@ class FeedSender:
         self._epoch = ((int.from_bytes(self._epoch) + 1) & _MAX_EPOCH).to_bytes(EPOCH_SIZE)
         self._key_end = self._next + tuning.KEY_DATAGRAMS
         self._key_ticks = self._ticks + tuning.KEY_TICKS
-        head = wire.KEY.pack(Kind.KEY, self._epoch, self._next, self.queue.completed)
         keys = [b""] * len(started) if self._sealer is None else self._sealer.rotate(len(started))
         for member, member_keys in zip(started, keys, strict=True):
-            self._send_urgent(member, head + member_keys)
+            self.output.append((member, Key(self._epoch, self._next, member_keys)))
         self._release()
 
     def _next_record(self, pieces: int) -> bytes:
@@ -391,12 +319,12 @@ class FeedSender:
         first = self._next
         taken = self.queue.taken
         piece = self.size - DATAGRAM.size
-        room = pieces * piece - EPOCH_SIZE - RECORD.size
+        room = pieces * piece - EPOCH_SIZE
         if sealer is not None:
             room -= sealer.overhead
         # The record ends before a newcomer's first frame, which begins a new epoch.
-        parts, entries = queue.take(room, self._newcomer_frame)
-        content = b"".join((RECORD.pack(queue.completed, queue.published - queue.completed), *parts))
+        parts, completed = queue.take(room, self._newcomer_frame)
+        content = b"".join(parts)
         if sealer is None:
             record = self._epoch + content
         else:
@@ -404,31 +332,23 @@ class FeedSender:
             if sealer.wants_rotation:
                 self._key_end = 0
         self._next = first + (len(record) + piece - 1) // piece
-        self._announced_messages = queue.published
         flags = LAST
-        ends_requested_frame = taken < self._ask_until and bool(entries)
-        if ends_requested_frame or self._is_request_due(entries):
+        ends_requested_frame = taken < self._ask_until and bool(completed)
+        if ends_requested_frame or self._is_request_due(completed):
             flags |= ASK  # This needs no heartbeat, because a missing report reveals a loss at the end.
             self._announced = self._next
             self._asked = self._next
             self._marks.append(self._next)
             self._ask_at = self._ticks + tuning.REPORT_TICKS
         datagrams = _split(self.feed, first, record, piece, flags)
-        self._held.append(_Record(first, self._next, datagrams, entries))
+        self._held.append(_Record(first, self._next, datagrams, completed))
         return datagrams
 
     def _heartbeat(self) -> bytes:
-        published = self.queue.published
-        self._announced_messages = published
         self._wants_heartbeat = False
         self._announced = self._next
         self._asked = self._ack_mark
-        proof = b""
-        has_epoch = self._key_ticks > 0
-        if self._sealer is not None and has_epoch:
-            proof = self._sealer.prove_count(published)
-        head = DATAGRAM.pack(self.feed, self._next, HEARTBEAT)
-        return head + wire.HEARTBEAT_BODY.pack(self._ack_mark, published, self._epoch) + proof
+        return DATAGRAM.pack(self.feed, self._next, HEARTBEAT) + wire.ACK_MARK.pack(self._ack_mark)
 
     # -- time
 
@@ -474,7 +394,7 @@ class FeedSender:
             lag = self._lag_of(member)
             held = elapsed if member in holding else 0
             if member.tick(self._ack_mark, lag=lag, held_others=held, is_link_busy=is_link_busy):
-                self._send_urgent(member, bytes((Kind.POLL,)))
+                self.silent.append(member)
             if member.needs_probe:
                 self._wants_probe = True
             if member.is_overdue and self._ticks % 2 == 0:
@@ -530,25 +450,3 @@ def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) ->
     parts[1::3] = head[-2:], *_HEADER_ENDS[low + 1 : low + count - 1], last[-2:]
     parts[2::3] = wire.slicer(piece, count)(memoryview(record))
     return b"".join(parts)
-
-
-def _rest_for(member: Member, entries: Iterable[Entry]) -> Iterator[Output]:
-    for batch in _batches(entries):
-        preceding = batch[0].number - (member.first_frame or 0)
-        rest = encode_rest(preceding, [entry.frame for entry in batch])
-        yield Output(member, rest, is_urgent=False, messages=sum(entry.messages for entry in batch))
-
-
-def _batches(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Group small entries, so that they occupy few slots in a connection's queue."""
-    batch: list[Entry] = []
-    size = 0
-    for entry in entries:
-        if batch and size + entry.size > tuning.REST_BYTES:
-            yield batch
-            batch = []
-            size = 0
-        batch.append(entry)
-        size += entry.size
-    if batch:
-        yield batch

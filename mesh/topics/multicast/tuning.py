@@ -12,35 +12,33 @@ in `wire.py`, and those of the encryption in `sealing.py`.
 
 from __future__ import annotations
 
-# -- which topics and subscribers get a feed (`start.py`, `feeds.py`, `grouping.py`, `eligibility.py`)
+# -- which topics and subscribers get a feed (`threshold.py`, `choice.py`)
 
 MIN_MEMBERS = 4
-"""Subscribers on one link that start a feed."""
+"""Subscriptions on one link that start a feed. For fewer, the saved copies do not repay the reports and keys."""
 MIN_REMAINING = 2
-"""Members with which a feed continues, and which start one if `multicast=True`."""
+"""Members with which a feed continues, and which start one if `multicast=True`. With one, it would save nothing."""
 MAX_FEEDS = 16
-"""Only this many of the largest groups get a feed."""
+"""Only this many of the heaviest groups get a feed, because each takes a socket and a timer."""
 MAX_AUDIENCES = 64
-"""The sets of subscribers whose load is considered."""
+"""An *audience* is the cursors of a topic. Only this many of the heaviest are considered, which bounds a review."""
 REVIEW_INTERVAL = 0.5
-"""How often loads, connections and groups are looked at."""
+"""How often loads, connections and groups are looked at. A connection that keeps up delivers a burst in this time."""
 BUSY_LOAD = 20_000
 COST_OF_WRITE = 2000
-"""A topic is busy with this load per interval. Each write adds this fixed cost to its size."""
+"""An audience is busy with this load per interval; less is cheap to copy. Each write adds this cost to its size,
+because a system call takes about as long as copying that much."""
 BUSY_FOR = 10.0
-"""How long a topic stays busy after such an interval, so that its feed outlasts a pause."""
+"""How long an audience stays busy after such an interval, so that its feed outlasts a pause."""
 LOAD_DECAY = 0.8
-"""The weight of earlier intervals in a topic's load."""
-SEARCH_WIDTH = 16
-SEARCH_BREADTH = 4
-"""These bound the search for groups: the audiences that it combines, and how many it tries as the first group."""
+"""The weight of earlier intervals in an audience's load, so that one quiet interval does not reorder the groups."""
 HYSTERESIS = 1.1
-"""A group's savings count this much more if it keeps a present one together. Each regrouping resends frames."""
+"""The load of a subscription counts this much more if it is in a feed already. Each regrouping resends frames."""
 FIRST_RETRY = 1.0
 MAX_RETRY = 60.0
 """A former member gets no offer for a time that doubles between these, because each attempt delays the others."""
 
-# -- starting a feed (`feeds.py`, `feed.py`)
+# -- starting a feed (`choice.py`, `feed.py`)
 
 NEW_FOR = 0.1
 MAX_FIRST_COPIES = 4 << 20
@@ -57,6 +55,7 @@ of a former member (`slow-port`)."""
 # -- returning a member to its connection: the second promise (`member.py`, `sender.py`, `feed.py`)
 
 TICK = 0.025
+"""The unit of the timeouts below. Ticks stand still while the publisher's event loop does."""
 MAX_HOLDING_TICKS = 12
 """How long the feed may wait for one member while others have room, minus the time in which it does not (`slow-port`).
 It is well below the second for which a leaving node sends."""
@@ -71,8 +70,9 @@ CONGESTED_PATIENCE = 10
 MAX_STARVED = 1.0
 """All members leave if frames have waited this long while the link had room. That happens if all of them are slow, or
 if the publisher computes between large messages and so sends only one window each time."""
-MAX_URGENT_BYTES = 16 << 20
-"""Repairs and keys that may pile up on a member's connection."""
+MAX_REPAIR_BYTES = 16 << 20
+"""Repairs and keys that may wait for a member's connection. That is more than `MAX_AHEAD` datagrams, so a member that
+reads its repairs never gets there."""
 UNREACHED_TICKS = 40
 SLOW_PROBE_TICKS = 8
 MAX_OFFER_TICKS = 1200
@@ -87,18 +87,16 @@ LEAVING_POLL = 0.01
 
 KEY_TICKS = 4800
 KEY_DATAGRAMS = 1 << 22
-"""The longest lifetime of a key: two minutes, or 6 GB."""
+"""The longest lifetime of a key: two minutes, or 6 GB, which is far below the limits of the ciphers."""
 
-# -- queues: the first promise (`feed.py`, `merger.py`, `subscribing/feed.py`)
+# -- queues: the first promise (`feed.py`, `subscribing/feed.py`)
 
-MAX_FRAMES = 10_000
-MAX_BYTES = 256 << 20
-KERNEL_BYTES = 16 << 20
-"""A feed queues as much as a connection, plus what the kernels at both ends would hold for one."""
+LOOKAHEAD = 1 << 20
+"""The bytes that the sender takes from the feed's cursor in advance, so that it can fill records and knows that more
+will follow. They count as sent, like those in a connection's kernel buffer."""
 BLOCKED_DELAY = 0.01
-"""How long a member leaves datagrams in its socket while the application has no room for more messages."""
-MAX_MERGING_BYTES = 32 << 20
-"""A member stops opening records while this much waits for its connection, and leaves if as much waits for the feed."""
+"""How long a member leaves datagrams in its socket while the application has no room for more messages. Its window
+then closes, as a connection's would."""
 
 # -- the cost in bytes and CPU time: the third promise (`sender.py`, `member.py`, `feed.py`, `subscribing/feed.py`)
 
@@ -115,8 +113,8 @@ CONGESTION_LOSS = 0.1
 """The window is adjusted after each round of datagrams, and halves if this part was lost. A switch with a slower port
 drops the end of each burst, which would all have to be repaired."""
 LATE_REPORT_TICKS = 2
-"""The window of a member with lanes does not grow after a report that took this long. Its port is busy already, and a
-larger window would only fill the queue in which its other subscriptions wait too (`test_turns.py`)."""
+"""The window of a member with other subscriptions does not grow after a report that took this long. Its port is
+busy already, and a larger window would only fill the queue in which those wait too (`test_turns.py`)."""
 MAX_RECORDS_AT_ONCE = 16
 LARGE_RECORD = 48 << 10
 """Records that leave together wake the members only once (scenario `40`). Only large ones show that the link takes
@@ -127,8 +125,6 @@ SHORT_BLOCK = 0.0025
 LONG_BLOCK = 0.01
 """The socket's buffer doubles after it was full for a short time, and halves after a long one. On a slow link, a large
 one overflows the interface's queue, and the repairs take the link from all other traffic (`benchmarks.full_link`)."""
-REST_BYTES = 64 << 10
-"""Small frames are resent in groups of this size, so that they occupy few places in a connection's queue."""
 WIDE_WINDOW = 768
 """The datagrams for which a member makes room once a message has exceeded its window. A megabyte then needs one round
 of reports instead of four (scenario `40`)."""

@@ -27,6 +27,7 @@ from ..log.frames import (
     Memory,
     Open,
     Opened,
+    Report,
     Will,
     encode,
     read_request,
@@ -51,8 +52,8 @@ class Seat(Protocol):
 
     cursor: Cursor
 
-    def handle_report(self, frame: bytes) -> None:
-        """Handle a REPORT frame."""
+    def handle_report(self, report: Report) -> None:
+        """Handle the member's progress."""
         ...
 
     def leave(self) -> None:
@@ -195,6 +196,8 @@ class Session(Recipient):
                     self.write(encode(Clock(request.asked_at, self._log.now())))
                 case Memory():
                     self._use_memory()
+                case Report() if self.seat is not None:
+                    self.seat.handle_report(request)
                 case Hello():
                     raise ProtocolError("a subscriber sent a second HELLO on one connection")
         self.flush()
@@ -202,8 +205,6 @@ class Session(Recipient):
     def _handle_other(self, frame: bytes) -> None:
         if frame[0] == Kind.INTEREST:
             self._on_interest(self, frame[1:])
-        elif frame[0] == Kind.REPORT and self.seat is not None:
-            self.seat.handle_report(frame)
 
     def leave_feed(self, cursor: Cursor | None = None) -> None:
         """Take a subscription, or any, out of its feed, because its batches are about to differ from the feed's."""

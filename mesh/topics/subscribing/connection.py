@@ -28,7 +28,7 @@ from ...peer import Peer
 from ..inbox import Inbox
 from ..log.frames import CURSORS_PROPERTY
 from ..message import TopicMessage
-from ..wire import FLAGS_PROPERTY, LARGE, MULTICAST_PROPERTY, NODE_PROPERTY, PROPERTY, PROTOCOL, nearby_name
+from ..wire import FEEDS_PROPERTY, FLAGS_PROPERTY, LARGE, NODE_PROPERTY, PROPERTY, PROTOCOL, nearby_name
 from .native import MAX_FRAME_BYTES, NativeProtocol
 from .progress import Progress
 from .protocol import Protocol
@@ -103,7 +103,7 @@ class Connection(Socket):
             LISTENER: peer.uuid.bytes,
         }
         if reader.host.multicast is not False:
-            metadata[MULTICAST_PROPERTY] = b"2"
+            metadata[FEEDS_PROPERTY] = b"1"
         super().__init__(
             security=reader.host.client_security(peer.public_key),
             linger=0,

@@ -5,30 +5,27 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-import sys
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from covey.errors import ProtocolError, ResourceError
 from covey.messaging.pipe import Pipe
 from covey.system.interfaces import interface_addresses
 from covey.transports.link import Message
 from covey.transports.multicast.stripes import StripedReceiver
+from covey.transports.stream import StreamLink
 
-from ..feed_frames import kind_of, new_decoder
 from ..host import TopicHost
+from ..log.frames import Data, Join, Key, Leave, Poll, Repair, Status, encode, read_reply
 from ..multicast import network, tuning
 from ..multicast.receiver import FeedReceiver
-from ..multicast.wire import DATAGRAM, MAX_WINDOW, MOVE, Status
-from ..wire import Kind
+from ..multicast.wire import DATAGRAM, MAX_WINDOW
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 _MAX_FOREIGN = 512
-"""How many datagrams from other addresses are remembered."""
+"""The datagrams from other addresses that are remembered. A few are enough to report a forger."""
 _LAST_READS = 5
-"""The read steps that empty a full window."""
-_URGENT = frozenset((Kind.KEY, Kind.REPAIR, Kind.POLL, Kind.MUTE))
-"""These frames overtake queued ones, as an offer does, and so always refer to the newest feed."""
+"""The reads of the socket that empty a full window."""
 
 
 def _number_in(datagram: bytes, feed: int) -> int:
@@ -40,12 +37,12 @@ def _number_in(datagram: bytes, feed: int) -> int:
 
 
 class FeedReader:
-    """Merges the feeds of one connection into its frames. It listens to one feed at a time.
+    """Listens to one feed of a publisher at a time, and sends the reports for it.
 
     Args:
         pipe: the connection.
         host: is notified of forged datagrams.
-        deliver: called when datagrams have arrived. It must call `merge`, and handle the result.
+        deliver: called whenever anything has arrived, with the complete frames and the piece of each.
         is_blocked: returns whether the application has no room for more messages.
 
     Attributes:
@@ -53,7 +50,11 @@ class FeedReader:
     """
 
     def __init__(
-        self, pipe: Pipe, host: TopicHost, deliver: Callable[[], None], is_blocked: Callable[[], bool]
+        self,
+        pipe: Pipe,
+        host: TopicHost,
+        deliver: Callable[[list[tuple[Data, bytes]]], None],
+        is_blocked: Callable[[], bool],
     ) -> None:
         self._pipe = pipe
         self._host = host
@@ -64,117 +65,99 @@ class FeedReader:
         """The source and number of each datagram of the feed that came from another address. That may be the
         publisher's new one, so a datagram counts as forged only when a later one comes from the old address."""
         self._receiver: FeedReceiver | None = None
-        self._previous: FeedReceiver | None = None
-        """The previous feed, if the new offer arrived before its end. It gets all frames that are not urgent."""
-        self._parts = new_decoder()
+        self._subscription = 0
+        """The one that the feed is for."""
         self._socket: StripedReceiver | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.received = 0
-        self._is_connected = True
-        self._is_trickling = False
-        """Whether datagrams arrive one by one: the last read emptied the socket, and had no receive offload."""
         self._is_report_scheduled = False
         self._needs_room = False
         """Whether this publisher has sent a message that exceeded the window."""
-        self._reads_due = 0
-        """How many times `merge` must read the socket. Reading happens there, because a feed may hold invalid
-        frames."""
 
     @property
     def is_receiving(self) -> bool:
         """Whether a message has been partly received."""
         return self._receiver is not None and self._receiver.is_receiving
 
-    def merge(self, frames: list[Message]) -> list[Message]:
-        """Add frames from the connection, and return the frames of both streams that are ready for delivery.
+    # -- the connection
 
-        Raises:
-            ProtocolError, struct.error, IndexError, ValueError: a frame is invalid.
-        """
-        ready: list[Message] = []
-        while self._reads_due:
-            self._reads_due -= 1
-            self._is_trickling = self._read_socket()
-        for frame in self._join_parts(frames):
-            kind = kind_of(frame)
-            if kind == Kind.OFFER and isinstance(frame, bytes):
-                if self._receiver is not None:
-                    ready += self._take(self._receiver)
-                self._join(frame)
-            elif self._receiver is None:
-                ready.append(frame)
-            elif kind == Kind.BYPASS:
-                # It does not wait for the feed, but must not overtake the frames that are ready.
-                ready += [*self._take(self._receiver), frame]
-            elif kind == Kind.MOVE and isinstance(frame, bytes):
-                _, group = MOVE.unpack_from(frame)
-                self._move(self._receiver, group)
-            elif self._previous is not None and kind not in _URGENT:
-                self._previous.receive_frame(frame)
-                ready += self._previous.take_frames()
-                if self._previous.is_stopped:
-                    self._previous = None
-            else:
-                if kind == Kind.POLL:
-                    self._read_socket()  # The publisher treats the answer as final proof of what has arrived.
-                self._receiver.receive_frame(frame)
-                if self._receiver.is_stopped:
-                    ready += self._take(self._receiver)
-                    self._receiver = None
-        if self._receiver is not None:
-            ready += self._take(self._receiver)
-        return ready
+    def handle_frame(self, frame: Join | Key | Repair | Leave) -> None:
+        """Handle a frame that controls the feed. Raises ProtocolError, struct.error or ValueError if it is invalid."""
+        if isinstance(frame, Join):
+            self._join(frame)
+        elif self._receiver is None:
+            raise ProtocolError("a frame for multicast came outside a membership")
+        elif isinstance(frame, Key):
+            self._receiver.handle_key(frame)
+        elif isinstance(frame, Repair):
+            self._receiver.handle_repair(frame)
+        else:
+            self._leave()
+        self._pass_on()
 
-    def _join_parts(self, frames: list[Message]) -> Iterator[Message]:
-        """Yield the frames, with PART frames replaced by those that they complete."""
-        for frame in frames:
-            if isinstance(frame, bytes) or kind_of(frame) != Kind.PART:
-                yield frame
-                continue
-            completed: list[Message] = []
-            self._parts.feed(frame[1], completed, sys.maxsize)
-            yield from completed
+    def handle_poll(self, poll: Poll) -> None:
+        """Report if a poll names the feed's subscription. The publisher takes that as proof of what has arrived."""
+        if self._receiver is not None and self._subscription in poll.subscriptions:
+            self._read_socket()
+            self._receiver.handle_poll()
+            self._pass_on()
 
-    def _take(self, receiver: FeedReceiver) -> list[Message]:
-        frames = receiver.take_frames()
+    def disconnect(self) -> None:
+        """Deliver the last datagrams and close the socket, because the connection is gone."""
+        for _ in range(_LAST_READS):
+            self._read()
+        self._leave()
+
+    def _join(self, join: Join) -> None:
+        if self._receiver is None:
+            self._foreign.clear()
+            self._receiver = FeedReceiver(join)
+            self._subscription = join.id
+        elif self._receiver.member != join.member:
+            raise ProtocolError("a feed was offered before the previous one had ended")
+        self._read_socket()  # Closing the socket would discard the datagrams of the former group.
+        if self._receiver.is_listening:
+            self._close_socket()
+            self._listen(self._receiver, join.group)
+
+    def _leave(self) -> None:
+        self._close_socket()
+        self._receiver = None
+
+    def _pass_on(self) -> None:
+        """Deliver the frames that are complete, and report if that is due."""
+        receiver = self._receiver
+        if receiver is None:
+            return
         if receiver.has_report and not self._is_report_scheduled:
             self._is_report_scheduled = True
             asyncio.get_running_loop().call_soon(self._report)
-        if not receiver.is_listening and self._socket is not None:
-            self.close()
-            if receiver.status is Status.FORGED:
-                self._host.on_forged_datagram(self._source)
-        return frames
+        if receiver.status is Status.FORGED and self._socket is not None:
+            self._close_socket()
+            self._host.on_forged_datagram(self._source)
+        self._deliver([*map(self._read_data, receiver.take_frames())])
+
+    def _read_data(self, message: Message) -> tuple[Data, bytes]:
+        head, piece = (message, None) if isinstance(message, bytes) else message
+        frame = read_reply(head)
+        if not isinstance(frame, Data):
+            raise ProtocolError("a feed has a frame that is no batch")
+        (after,) = frame.after.values()
+        frame.after = {self._subscription: after}
+        return frame, frame.piece if piece is None else piece
 
     def _report(self) -> None:
         """Send a report. This is deferred so that pending data on the connection is read first.
 
         A publisher may have left while this process was stalled. Its kernel would answer a report with a reset, and
-        discard the rest of the feed. The MUTE frame that waits on the connection prevents that.
+        discard its last frames. The `Leave` that waits on the connection prevents that.
         """
         self._is_report_scheduled = False
-        if not self._is_connected or self._receiver is None:
-            return
-        if report := self._receiver.take_report():
-            self._pipe.write(report)
+        if self._receiver is not None and (report := self._receiver.take_report()) is not None:
+            self._pipe.write(encode(report))
             self._pipe.flush()
 
-    def _join(self, offer: bytes) -> None:
-        if self._previous is not None:
-            raise ProtocolError("a feed was offered before two earlier ones had ended")
-        if self._receiver is not None:
-            self._previous = self._receiver
-            self._previous.stop_listening()
-            self.close()
-        self._foreign.clear()
-        self._receiver = FeedReceiver(offer)
-        self._listen(self._receiver, self._receiver.feed)
-
-    def _move(self, receiver: FeedReceiver, group: int) -> None:
-        self._read_socket()  # Closing the socket would discard the datagrams of the old group.
-        if receiver.is_listening:
-            self.close()
-            self._listen(receiver, group)
+    # -- the socket
 
     def _listen(self, receiver: FeedReceiver, group: int) -> None:
         try:
@@ -183,7 +166,7 @@ class FeedReader:
             self._socket = network.open_receiver(link, group, self._on_readable)
         except (ResourceError, OSError) as error:
             _log.info("receiving topics from %s over TCP: %s", self._pipe.address, error)
-            receiver.leave(Status.CANNOT_JOIN)
+            receiver.give_up(Status.CANNOT_JOIN)
         else:
             self._set_window(receiver, self._socket)
 
@@ -197,17 +180,29 @@ class FeedReader:
         if self._is_blocked():
             self._pause(tuning.BLOCKED_DELAY)
             return
-        self._reads_due = 1
-        self._deliver()
+        is_trickling = self._read()
         receiver = self._receiver
-        if not self._is_trickling or receiver is None:
+        if not is_trickling or receiver is None:
             return
         # Each datagram of the record would wake this process, so they accumulate if the window has room for that.
         if receiver.is_in_record and receiver.window >= tuning.MIN_COALESCING_WINDOW:
             self._pause(tuning.COALESCE_DELAY)
 
+    def _read(self) -> bool:
+        """Deliver what `_read_socket` brings, and return its result. An invalid frame closes the connection."""
+        try:
+            is_trickling = self._read_socket()
+            self._pass_on()
+        except Exception as error:
+            self._close_socket()
+            if isinstance(self._pipe.link, StreamLink):
+                self._pipe.link.pause_reading()
+                self._pipe.link.fail_soon(error)
+            return False
+        return is_trickling
+
     def _read_socket(self) -> bool:
-        """Pass waiting datagrams to the receiver. Return whether the socket was drained without receive offload."""
+        """Pass waiting datagrams to the receiver. Return whether they arrive one by one, without receive offload."""
         if self._socket is None or (receiver := self._receiver) is None:
             return False
         arrivals, is_drained = self._socket.read()
@@ -242,17 +237,9 @@ class FeedReader:
             self._socket.pause()
             self._timer = asyncio.get_running_loop().call_later(seconds, self._socket.resume)
 
-    def close(self) -> None:
-        """Leave the multicast group."""
+    def _close_socket(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         if self._socket is not None:
             self._socket.close()
             self._socket = None
-
-    def disconnect(self) -> None:
-        """Deliver the last datagrams and close the socket, because the connection is gone."""
-        self._is_connected = False
-        self._reads_due = _LAST_READS
-        self._deliver()
-        self.close()

@@ -10,7 +10,6 @@ from itertools import count
 from math import ceil
 from typing import TYPE_CHECKING, Any
 
-from covey.bounded import BoundedTable
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 from covey.transports.shared_memory import MemoryReader
@@ -32,10 +31,13 @@ from ..log.frames import (
     Frame,
     Hello,
     Join,
+    Key,
+    Leave,
     Memory,
     Open,
     Opened,
     Poll,
+    Repair,
     Will,
     encode,
     read_reply,
@@ -43,7 +45,7 @@ from ..log.frames import (
 from ..log.reader import ALL, Gap
 from ..message import TopicMessage, message_of, messages_of
 from ..properties import KEEP, WAITED
-from ..wire import MAX_TIME, MULTICAST_KINDS, Kind
+from ..wire import MAX_TIME, Kind
 from .delivery import Messages
 from .progress import Progress, Stream
 from .protocol import Protocol
@@ -60,9 +62,6 @@ _STALL = 500_000_000
 _GOODBYE_WAIT = 0.2
 """Seconds for which the answer to such a frame waits, so that the goodbye can mute it."""
 _MARKS = EARLIER | WILL | FORGET
-
-_MAX_FEEDS = 4
-"""The feeds whose subscriptions are remembered. The last frames of one can follow the offer of the next."""
 
 _attempts = count(1)
 
@@ -81,8 +80,6 @@ class NativeProtocol(Protocol):
         self._barriers: set[int] = set()
         """Those of them that wait for the positions of others."""
         self._feed: FeedReader | None = None
-        self._fed: BoundedTable[int, int] = BoundedTable(_MAX_FEEDS)
-        """The subscription that each multicast feed is for."""
 
     @property
     def received_bytes(self) -> int:
@@ -173,6 +170,8 @@ class NativeProtocol(Protocol):
         self._send(Ack(poll, positions, [*self._paused], delays))
 
     def _answer(self, poll: Poll) -> None:
+        if self._feed is not None:
+            self._feed.handle_poll(poll)
         streams = self._streams
         positions = {
             number: streams[number].reader.position for number in poll.subscriptions if number in streams
@@ -222,9 +221,7 @@ class NativeProtocol(Protocol):
                 self._handle_control(frame)
 
     def _handle_other(self, frame: bytes) -> None:
-        if frame[0] in MULTICAST_KINDS:
-            self._take_fed(self._feed_reader().merge([frame]))
-        elif frame[0] == Kind.ANSWER:
+        if frame[0] == Kind.ANSWER:
             answer = read_answer(frame)
             if not (answer.is_invitation or self.is_retired):
                 self._reader.handle_dismissal(self._peer.uuid, answer)
@@ -233,37 +230,21 @@ class NativeProtocol(Protocol):
 
     def _feed_reader(self) -> FeedReader:
         if self.pipe is None or self._reader.host.multicast is False:
-            raise ValueError("an unexpected offer of multicast")
+            raise ValueError("an unexpected frame for multicast")
         if self._feed is None:
             from .feed import FeedReader
 
             self._feed = FeedReader(
-                self.pipe, self._reader.host, self._read_feed, lambda: self.backpressure.is_blocking
+                self.pipe, self._reader.host, self._handle_fed, lambda: self.backpressure.is_blocking
             )
         return self._feed
 
-    def _read_feed(self) -> None:
-        """Deliver the batches that have come by multicast. An error closes the connection, as it does there."""
-        if self._feed is None:
-            return
+    def _handle_fed(self, frames: list[tuple[Data, bytes]]) -> None:
+        """Handle the frames that have come by multicast, each with its piece."""
         self.received_at = time.monotonic()
         self.delays.tick(self.received_at)
-        try:
-            self._take_fed(self._feed.merge([]))
-        except Exception as error:
-            self._feed.close()
-            if self.link is not None:
-                self.link.pause_reading()
-                self.link.fail_soon(error)
-
-    def _take_fed(self, messages: list[Message]) -> None:
-        for message in messages:
-            head, piece = (message, None) if isinstance(message, bytes) else message
-            frame = read_reply(head)
-            if not isinstance(frame, Data):
-                raise ValueError("a feed has a frame that is no batch")
-            frame.after = {self._fed[feed]: after for feed, after in frame.after.items() if feed in self._fed}
-            self.handle_data(frame, frame.piece if piece is None else piece)
+        for frame, piece in frames:
+            self.handle_data(frame, piece)
 
     def _handle_control(self, frame: Frame) -> None:
         match frame:
@@ -280,8 +261,8 @@ class NativeProtocol(Protocol):
                 self._handle_will(frame)
             case Memory():
                 self._accept_memory(frame)
-            case Join():
-                self._fed[frame.feed] = frame.id
+            case Join() | Key() | Repair() | Leave():
+                self._feed_reader().handle_frame(frame)
             case End():
                 self._reader.host.mark_leaving(self._peer.uuid)
                 # It says nothing about a subscription whose request it has crossed.

@@ -250,6 +250,9 @@ class Drills:
         size = random.choice((20_000, 200_000, 900_000))
         waits = random.random() < 0.3
         bandwidth = 500_000
+        # Until a publisher knows the patterns, only its history has the alarms, and the frames would displace them.
+        await publisher.do(publisher.publish(f"other/{publisher.member.name}", 8))
+        await self._settle()
         with self._faults.limiting(random.choice((reader, publisher)).host, bandwidth):
             filming = publisher.do(
                 programs.publish_steadily(publisher, frames, size / bandwidth / 2, size, wait=waits)

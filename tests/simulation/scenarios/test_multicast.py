@@ -1,18 +1,22 @@
 """The promises of multicast, and how feeds begin and end. `fan_out.py` runs further seeds."""
 
 import asyncio
-from unittest.mock import Mock
 
 import pytest
 
-from covey.mesh.topics.multicast.wire import Report
+from covey.mesh.topics.log.frames import Report, Status
+from covey.mesh.topics.multicast.feed import Seat
 from covey.mesh.topics.subscription import inbox_of
+from covey.mesh.topics.wire import NODE_PROPERTY
+from covey.security.trust.patterns import Patterns
+from covey.transports.multicast.group import GroupSender
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.security import SharedSecret
 from tests.simulation.fan_out import MBIT, Scenario, Stream, Subscriber, compare, generate, run
 
 pytestmark = pytest.mark.integration
 
+UNKNOWN_LOSS = "an unknown number of its last messages may be lost"
 FAST = Subscriber()
 FRAMES = Stream(size=200_000, interval=0.15, count=20)
 
@@ -58,14 +62,14 @@ def test_large_frames_do_not_begin_by_filling_the_link_with_copies():
 
 
 def test_a_megabyte_needs_about_one_report_with_small_socket_buffers(monkeypatch):
-    decode = Mock(wraps=Report.decode)
-    monkeypatch.setattr(Report, "decode", decode)
+    reports, handle = [], Seat.handle_report
+    monkeypatch.setattr(Seat, "handle_report", lambda seat, one: reports.append(one) or handle(seat, one))
     tested = run(
         Scenario((Stream(size=1_000_000, interval=0.1, count=12),), (FAST,) * 4, 1000), multicast=True
     )
     assert tested.members == 4
     assert tested.copies < 1.3
-    assert decode.call_count < 4 * 30  # With one socket, each member sends about 50.
+    assert len(reports) < 4 * 30  # With one socket, each member sends about 50.
 
 
 def test_a_feed_lasts_until_its_queue_is_empty():
@@ -121,21 +125,42 @@ def test_a_feed_gives_up_if_the_publisher_blocks_and_names_the_remedy(log):
     assert "net.core.rmem_max" in log.text
 
 
-def test_overlapping_topics_share_a_feed(log):
+def test_only_subscriptions_with_the_same_topics_share_a_feed(log):
     streams = [Stream("t/a", 11_000), Stream("t/b", 10_000)]
-    assert check(streams, [Subscriber("t/a"), *[FAST] * 5]).copies < 1.7
-    assert "goes by TCP" not in log.text
+    tested = check(streams, [Subscriber("t/a"), *[FAST] * 5])
+    assert tested.members == 5
+    assert tested.copies < 1.8
+    assert log.text.count("by TCP: fewer than 4 subscribers on its link have the same topics") == 1
 
 
-def test_the_log_names_a_topic_that_bypasses_the_feed(log):
-    check([Stream("t/a", 20_000), Stream("t/b", 500)], [Subscriber("t/a"), *[FAST] * 4])
-    assert log.text.count("topic 't/b' goes by TCP to 4 subscribers") == 1
+def test_different_patterns_share_a_feed_until_a_new_topic_sets_them_apart():
+    streams = [Stream("t/a", count=80), Stream("t/b", 100, count=10, start=2)]
+    tested = check(streams, [*[Subscriber("t/a")] * 2, *[FAST] * 2])
+    assert all(any(0.5 < at < 2 for at in outcome.in_feed) for outcome in tested.outcomes)
+    assert tested.members == 2
+
+
+def test_a_feed_starts_behind_a_large_message_that_is_partly_sent():
+    check([Stream(size=1_000_000, interval=0.1, count=4)], [FAST] * 4, uplink=1000)
+
+
+def test_the_log_says_once_that_there_are_too_few_subscribers(log):
+    check([Stream(count=10)], [FAST] * 3)
+    assert log.text.count("topics are sent over TCP until 4 subscribers share a link") == 1
 
 
 class Studio:
     """A publisher, and four processes that get its topic "t" from a feed."""
 
     published = 0
+
+    @property
+    def socket(self):
+        return self.publisher.node._running.topics.publisher
+
+    @property
+    def members(self):
+        return self.publisher.node.statistics().multicast_subscribers
 
     async def start(self, world, options=lambda name: {}, members=4):
         link = world.link()
@@ -150,7 +175,7 @@ class Studio:
             viewer.run(self._read(subscription, messages))
         self.stream = self.publisher.run(self._stream())
         await asyncio.sleep(2)
-        assert self.publisher.node.statistics().multicast_subscribers == members
+        assert self.members == members
         return self
 
     async def _read(self, subscription, messages):
@@ -182,15 +207,20 @@ class Studio:
 
 @pytest.mark.parametrize("seconds", [0.5, 3])
 @simulated
-async def test_a_departing_publisher_counts_what_a_cut_off_member_lacks(world, seconds):
+async def test_a_member_that_is_cut_off_while_its_publisher_leaves_warns(world, caplog, seconds):
     studio = await Studio().start(world)
     studio.viewers[0].host.interface.loss = 1
     await asyncio.sleep(seconds)
     studio.stream.cancel()
+    is_still_peer = len(studio.publisher.node.peers()) == 4
     await studio.publisher.exit()
-    lacking = len(studio.received[1]) - len(studio.received[0])
-    # The member had not reported the messages of its last half second yet.
-    assert lacking <= studio.publisher.node.statistics().publish_dropped <= lacking + 15
+    await asyncio.sleep(15)
+    assert caplog.text.count(UNKNOWN_LOSS) == 1
+    assert is_still_peer == (seconds < 1)
+    if is_still_peer:
+        lacking = len(studio.received[1]) - len(studio.received[0])
+        # The member had not reported the messages of its last half second yet.
+        assert lacking <= studio.publisher.node.statistics().publish_dropped <= lacking + 15
 
 
 @pytest.mark.parametrize("wait", [False, True])
@@ -217,7 +247,7 @@ async def test_a_publisher_that_leaves_waits_for_connections_that_take_turns_on_
 
 
 @simulated
-async def test_a_loss_report_counts_if_tcp_delivers_it_seconds_after_the_goodbye(world):
+async def test_a_feed_that_ends_during_an_outage_leaves_a_count_or_a_warning(world, caplog):
     studio = await Studio().start(world)
     publisher, port = studio.publisher, studio.publisher.node.topics_port
     publisher.host.interface.bandwidth = 10 * MBIT
@@ -228,7 +258,10 @@ async def test_a_loss_report_counts_if_tcp_delivers_it_seconds_after_the_goodbye
         await publisher.exit()
         await asyncio.sleep(4)
     await asyncio.sleep(10)
-    assert all(studio.missed())
+    accounted = [
+        len(got) + one.missed for got, one in zip(studio.received, studio.subscriptions, strict=True)
+    ]
+    assert caplog.text.count(UNKNOWN_LOSS) == sum(count != studio.published for count in accounted)
 
 
 @simulated
@@ -243,7 +276,7 @@ async def test_a_subscriber_that_stalls_while_its_publisher_leaves_gets_or_count
 
 
 @simulated
-async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(world):
+async def test_a_killed_publisher_leaves_a_warning_and_its_last_words(world, caplog):
     studio = await Studio().start(world)
     publisher, lone = studio.publisher, studio.viewers[0].host
     await studio.burst(0, 0)
@@ -259,13 +292,16 @@ async def test_a_killed_publisher_leaves_a_count_of_the_gap_and_its_last_words(w
         await asyncio.sleep(0.01)
         publisher.kill()
     await asyncio.sleep(5)
-    assert studio.missed() == [6, 0, 0, 0]
+    assert [len(messages) - 1 for messages in studio.received] == [
+        studio.published - 6,
+        *[studio.published] * 3,
+    ]
+    assert caplog.text.count(UNKNOWN_LOSS) == 4
     assert [messages[-1].value for messages in studio.received] == ["lost"] * 4
 
 
-@pytest.mark.parametrize("takes_bundles", [True, False])
 @simulated
-async def test_small_messages_keep_their_order_in_bundles_and_next_to_other_topics(world, takes_bundles):
+async def test_small_messages_keep_their_order_next_to_other_topics(world):
     studio = await Studio().start(world)
     publisher, viewer = studio.publisher, studio.viewers[0]
     await viewer.enter(viewer.call(viewer.node.subscribe, "private"))
@@ -273,10 +309,6 @@ async def test_small_messages_keep_their_order_in_bundles_and_next_to_other_topi
     await studio.burst(0, 0)
     await asyncio.sleep(0.5)
     inbox_of(both).take_all()
-    table = publisher.node._running.topics.publisher.table
-    next(iter(table.subscribers.values())).takes_bundles = takes_bundles
-    (feed,) = table.writer.multicast._feeds
-    before = feed.sender.queue.frames
     sent = [("t" if number % 100 else "private", bytes(number % 7)) for number in range(1000)]
 
     async def publish():
@@ -285,11 +317,108 @@ async def test_small_messages_keep_their_order_in_bundles_and_next_to_other_topi
 
     await publisher.run(publish())
     await asyncio.sleep(1)
+    assert studio.members == 4
     assert [(message.topic, message.data) for message in inbox_of(both).take_all()] == sent
-    assert [message.data for message in studio.received[1][-990:]] == [
-        data for topic, data in sent if topic == "t"
-    ]
-    assert (feed.sender.queue.frames - before < 50) == takes_bundles
+    for messages in studio.received:
+        assert [(message.topic, message.data) for message in messages[-990:]] == [
+            pair for pair in sent if pair[0] == "t"
+        ]
+
+
+@simulated
+async def test_a_member_that_loses_a_permission_leaves_its_feed_at_once(world, monkeypatch):
+    studio = await Studio().start(world)
+    narrowed = studio.viewers[0].node.uuid.bytes
+
+    def permitted(_policy, subscriber):
+        return Patterns(("t/public",)) if subscriber.metadata[NODE_PROPERTY] == narrowed else None
+
+    monkeypatch.setattr(type(studio.socket.content.access), "topics_permitted_to", permitted)
+    studio.publisher.call(studio.socket.apply_permissions)
+    assert studio.members == 3
+    published = studio.published
+    await asyncio.sleep(3)
+    await studio.publisher.run(studio.publisher.node.publish("t/public", b"open"))
+    await asyncio.sleep(0.5)
+    assert studio.members == 3
+    assert [message.topic for message in studio.received[0][published:]] == ["t/public"]
+    assert not studio.subscriptions[0].missed
+
+
+@pytest.mark.parametrize("is_link_slow", [False, True])
+@simulated
+async def test_records_leave_together_only_while_the_link_takes_them_at_once(
+    world, monkeypatch, is_link_slow
+):
+    studio = await Studio().start(world)
+    studio.publisher.host.interface.bandwidth = 20 * MBIT if is_link_slow else None
+    counts, send = [], GroupSender.send
+
+    def recorded(sender, data, segment, later=(), **options):
+        counts.append(1 + len(later))
+        return send(sender, data, segment, later, **options)
+
+    monkeypatch.setattr(GroupSender, "send", recorded)
+    await studio.burst(1, 1_000_000)
+    await asyncio.sleep(2)
+    assert not any(studio.missed())
+    assert (max(counts) == 1) == is_link_slow
+
+
+@simulated
+async def test_drops_from_a_full_feed_are_counted_at_both_ends(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.log.cursor.MAX_QUEUED_BYTES", 1 << 20)
+    studio = await Studio().start(world)
+    studio.publisher.host.interface.bandwidth = 100 * MBIT
+    await studio.burst(100, 100_000)
+    await asyncio.sleep(3)
+    assert studio.members == 4
+    assert all(studio.missed())
+    assert sum(studio.missed()) == studio.publisher.node.statistics().publish_dropped
+
+
+@simulated
+async def test_repairs_that_a_member_does_not_read_end_its_membership(world, monkeypatch, log):
+    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_REPAIR_BYTES", 50_000)
+    studio = await Studio().start(world)
+    viewer = studio.viewers[0]
+    session = studio.socket.recipients.sessions[viewer.node.uuid]
+    member = session.seat.member
+    viewer.stop()
+    await studio.burst(1, 100_000)
+    await asyncio.sleep(0.01)
+    monkeypatch.setattr(session, "flush", lambda: None)  # Its kernel takes nothing more.
+    for _ in range(2):
+        report = Report(member.id, Status.OK, gaps=[(member.received, 1000)])
+        studio.publisher.call(session.seat.handle_report, report)
+    assert "by TCP: it loses too many datagrams" in log.text
+    monkeypatch.undo()
+    viewer.resume()
+    await asyncio.sleep(3)
+    assert not any(studio.missed())
+
+
+@simulated
+async def test_a_feed_ends_when_its_topics_fall_quiet(world):
+    studio = await Studio().start(world)
+    await studio.burst(0, 0)
+    await asyncio.sleep(12)
+    assert studio.members == 0
+    await studio.burst(1, 10)
+    await asyncio.sleep(0.1)
+    assert not any(studio.missed())
+
+
+@simulated
+async def test_wifi_matters_only_on_the_same_link(world, monkeypatch, log):
+    studio = await Studio().start(world)
+    elsewhere = [("robot", "192.168.7.2"), ("robot", "not an address"), ("phone", "fe80::1%wlan0")]
+    neighbour = studio.viewers[0].host.address
+    for on_wifi, members in (elsewhere, 4), ([("laptop", neighbour)], 0), ([], 4):
+        monkeypatch.setattr(type(studio.socket._host), "wifi_members", lambda _, on_wifi=on_wifi: on_wifi)
+        await asyncio.sleep(2)
+        assert studio.members == members
+    assert f"by TCP: 'laptop' at {neighbour} may use Wi-Fi" in log.text
 
 
 @simulated
@@ -303,7 +432,7 @@ async def test_a_feed_continues_while_the_secret_is_rotated(world, tmp_path):
     studio = await Studio().start(world, enroll)
     security.rotate(["publisher"], 3)
     await asyncio.sleep(6)
-    assert studio.publisher.node.statistics().multicast_subscribers == 4
+    assert studio.members == 4
     await studio.burst(1, 3000)
     await asyncio.sleep(1)
     assert not any(studio.missed())

@@ -88,17 +88,19 @@ LOADS = {
 
 
 @pytest.mark.parametrize(
-    ("load", "others"),
+    ("load", "others", "share"),
     [
-        *((load, [("cam/", {})]) for load in LOADS),
-        ("frames", [("cam/", {"latest": True})]),
-        ("frames", [("cam/", {"latest": True}), ("cam/", {})]),
-        ("frames", [("cam/", {}), ("", {})]),
-        ("small topics", [("cam/", {}), ("", {})]),
+        *((load, [("cam/", {})], 0.85) for load in LOADS),
+        ("frames", [("cam/", {"latest": True})], 0.85),
+        # These two need different frames, so each gets half of the link.
+        ("frames", [("cam/", {"latest": True}), ("cam/", {})], 0.42),
+        # Each alarm puts these out of step, and each gets a copy of a few pieces until they meet again.
+        ("frames", [("cam/", {}), ("", {})], 0.75),
+        ("small topics", [("cam/", {}), ("", {})], 0.85),
     ],
 )
 @simulated
-async def test_an_alarm_passes_what_fills_the_link(world, load, others):
+async def test_an_alarm_passes_what_fills_the_link(world, load, others, share):
     robot, station = await start_nodes(world)
     alarms = await Listener.start(station, "alarm")
     bulk = [await Listener.start(station, pattern, **options) for pattern, options in others]
@@ -110,7 +112,7 @@ async def test_an_alarm_passes_what_fills_the_link(world, load, others):
     assert max(alarms.delays[FIRST_BURST:]) < 0.12
     for listener in bulk:
         assert listener.is_in_order()
-        assert listener.size > 0.85 * RATE * (world.now - began)
+        assert listener.size > share * RATE * (world.now - began)
 
 
 @simulated
@@ -269,7 +271,7 @@ async def test_an_alarm_passes_the_history_of_a_keeper(world, tmp_path):
 
 
 @simulated
-async def test_a_ping_returns_when_all_lanes_have_delivered_what_preceded_it(world):
+async def test_a_ping_returns_when_all_subscriptions_have_delivered_what_preceded_it(world):
     robot, station = await start_nodes(world)
     frames = await Listener.start(station, "cam/")
     await Listener.start(station, "alarm")
@@ -416,7 +418,7 @@ async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_port
     alarms, recorder = [await Listener.start(stations[0], topic) for topic in ("alarm", "")]
     for station in stations:
         station.host.interface.bandwidth = RATE / 5
-    frames = await Listener.start(stations[1], "cam/")
+    other = await Listener.start(stations[1], "")
     await robot.run(robot.node.last_words("alarm", "offline", always=True))
     await asyncio.sleep(0.5)
     robot.run(film(robot.node, 100_000, frames=30))
@@ -430,7 +432,7 @@ async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_port
     await robot.exit()
     await asyncio.sleep(5)
     assert (recorder.accounted, recorder.is_in_order(), recorder.messages[-1].value) == (51, True, "offline")
-    assert (frames.accounted, alarms.accounted) == (30, 21)
+    assert (other.accounted, alarms.accounted) == (51, 21)
     assert (recorder.subscription.missed > 0) == (ending == "leaving")
 
 
@@ -454,7 +456,7 @@ async def test_an_alarm_passes_the_backlog_with_which_its_node_enters_a_feed(wor
     await asyncio.sleep(0.5)
     robot.run(film(robot.node, frames=40))
     await asyncio.sleep(1)
-    await Listener.start(second, "cam/")
+    await Listener.start(second, "")
     await robot.run(raise_alarms(robot.node))
     assert robot.node.statistics().multicast_subscribers == 2
     assert (len(alarms.messages), max(alarms.delays) < 0.3) == (20, True)
@@ -524,7 +526,9 @@ async def test_subscriptions_account_for_everything_as_they_enter_and_leave_a_fe
 
 @pytest.mark.parametrize("ending", ["reset", "leaving", "unsubscribing"])
 @simulated
-async def test_overlapping_subscriptions_account_for_everything_when_lanes_are_interrupted(world, ending):
+async def test_overlapping_subscriptions_account_for_everything_when_a_full_link_is_interrupted(
+    world, ending
+):
     robot, station = await start_nodes(world)
     alarms, frames, recorder = [await Listener.start(station, topic) for topic in ("alarm", "cam/", "")]
     await robot.run(robot.node.last_words("alarm", "offline", always=True))
@@ -544,8 +548,8 @@ async def test_overlapping_subscriptions_account_for_everything_when_lanes_are_i
 
 
 @simulated
-async def test_a_full_lane_drops_nothing_of_the_others(world, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.lanes._MAX_BYTES", 1_000_000)
+async def test_a_full_cursor_drops_nothing_of_the_others(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.log.cursor.MAX_QUEUED_BYTES", 1_000_000)
     robot, station = await start_nodes(world)
     alarms, recorder = [await Listener.start(station, topic) for topic in ("alarm", "")]
     await asyncio.sleep(0.5)
@@ -558,8 +562,8 @@ async def test_a_full_lane_drops_nothing_of_the_others(world, monkeypatch):
 
 
 @simulated
-async def test_the_limit_of_all_lanes_includes_the_overhead_of_small_messages(world, monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.publishing.lanes._MAX_BYTES", 100_000)
+async def test_the_limit_of_a_node_includes_the_overhead_of_small_messages(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.log.cursor.MAX_QUEUED_BYTES", 100_000)
     monkeypatch.setattr("covey.mesh.window._MAX_UNMEASURED_BYTES", 0)
     robot, station = await start_nodes(world)
     listeners = [await Listener.start(station, topic) for topic in "ab"]
@@ -631,8 +635,8 @@ async def test_a_replay_leaves_out_what_has_expired(world):
     await asyncio.sleep(1)
     station.host.plug()
     await asyncio.sleep(5)
-    (source,) = station.node._running.topics._reader._sources.values()
-    assert source._requests.link.received < 10_000
+    (pipe,) = robot.node._running.topics.publisher.recipients.subscribers
+    assert pipe.link.sent < 10_000
     assert (frames.subscription.expired, frames.accounted) == (11, 11)
 
 

@@ -6,72 +6,73 @@ import random
 from collections import deque
 from itertools import count
 
+from covey.mesh.topics.log.frames import Join, Key, Leave, Poll, Repair, encode
 from covey.mesh.topics.multicast.member import Member
 from covey.mesh.topics.multicast.receiver import FeedReceiver
 from covey.mesh.topics.multicast.sealing import Sealer
 from covey.mesh.topics.multicast.sender import FeedSender
 from covey.mesh.topics.multicast.tuning import TICK
-from covey.mesh.topics.multicast.wire import MAX_DATAGRAM_SIZE, Report
-from covey.mesh.topics.publishing.topic import Topic
-from covey.mesh.topics.wire import Kind
-from covey.transports.link import message_size
+from covey.mesh.topics.multicast.wire import MAX_DATAGRAM_SIZE
 
 STEP = TICK / 5
-_TOPIC = Topic("t", b"t")
+
+
+def number_of(message):
+    return int.from_bytes(message[:4])
 
 
 class Subscriber:
-    """A subscriber with its connection.
+    """A subscriber with its connection. Like a reader, it ignores the messages that it has already.
 
     Attributes:
         loss: the share of datagrams that it does not get.
         is_stalled: whether its program has stopped.
         reads_per_step: the system calls with which it reads datagrams.
         lag: the steps that frames take on its connection.
-        expected, delivered: the frames that were written for it, and those that it got.
+        delivered: the messages that it got.
     """
 
     def __init__(self, window):
         self.member = self.receiver = None
         self.window = window
         self.loss, self.is_stalled, self.reads_per_step, self.lag = 0.0, False, 1 << 20, 1
-        self.expected, self.delivered, self.failures = [], [], []
+        self.delivered, self.failures = [], []
         self.connection, self.socket = deque(), deque()
-        self.urgent_until = 0
-
-    def write(self, frame, now, *, is_urgent=False):
-        if is_urgent:
-            self.connection.insert(self.urgent_until, (now + self.lag, frame))
-            self.urgent_until += 1
-        else:
-            self.connection.append((now + self.lag, frame))
-            if frame == bytes((Kind.STOP,)):
-                self.urgent_until = len(self.connection)
 
     def run(self, now):
         """Read both streams, and return the reports."""
-        reports = []
         for _ in range(min(len(self.socket), self.reads_per_step)):
             data = self.socket.popleft()
             if self.receiver is not None:
                 self.receiver.receive_datagrams(data, MAX_DATAGRAM_SIZE)
+                self._deliver(self.receiver.take_frames())
         while self.connection and self.connection[0][0] <= now:
-            frame = self.connection.popleft()[1]
-            self.urgent_until = max(0, self.urgent_until - 1)
-            if isinstance(frame, bytes) and frame[0] == Kind.OFFER:
+            self._handle(self.connection.popleft()[1])
+        return [] if self.receiver is None else [*filter(None, [self.receiver.take_report()])]
+
+    def _handle(self, frame):
+        match frame:
+            case Join():
                 self.receiver = FeedReceiver(frame)
                 self.receiver.window = self.window
-            elif self.receiver is None:
-                self.delivered.append(frame)
-            else:
-                self.receiver.receive_frame(frame)
-                if self.receiver.is_stopped:
-                    self.delivered += self.receiver.take_frames()
-                    self.receiver = None
+            case Key():
+                self.receiver.handle_key(frame)
+            case Repair():
+                self.receiver.handle_repair(frame)
+            case Poll():
+                self.receiver.handle_poll()
+            case Leave():
+                self.receiver = None
+            case _:
+                self._deliver([frame])
         if self.receiver is not None:
-            self.delivered += self.receiver.take_frames()
-            reports += filter(None, [self.receiver.take_report()])
-        return reports
+            self._deliver(self.receiver.take_frames())
+
+    def _deliver(self, messages):
+        for message in messages:
+            assert number_of(message) <= len(self.delivered), "a message has overtaken an earlier one"
+            if number_of(message) == len(self.delivered):
+                self.delivered.append(message)
 
 
 class Simulation:
@@ -90,7 +91,7 @@ class Simulation:
         )
         self.subscribers = [Subscriber(window) for _ in range(subscribers)]
         self.reordering = 0.0
-        self.sent = []
+        self.published, self.sent = [], []
         self.now = self.wire_bytes = self._ticks = self._tick_at = 0
         self._numbers = count(1)
 
@@ -111,43 +112,44 @@ class Simulation:
 
     def offer(self, subscriber, *, admit=False):
         subscriber.member = Member(next(self._numbers))
-        self.sender.offer(subscriber.member)
+        self.sender.add(subscriber.member)
+        self._write(subscriber, Join(subscriber.member.id, 1, 7, 7, MAX_DATAGRAM_SIZE))
         if admit:
             self.sender.admit(subscriber.member)
-        self._write_output()
 
     def dismiss(self, subscriber):
-        self.sender.dismiss(subscriber.member, self.sender.unacknowledged(subscriber.member))
-        self._write_output()
+        """End a membership, and rewind as a cursor does."""
+        unreported = self.sender.first_unreported(subscriber.member) if subscriber in self.admitted else None
+        self.sender.dismiss(subscriber.member)
         subscriber.member = None
+        self._write(subscriber, Leave())
+        for message in self.published[unreported.after :] if unreported else ():
+            self._write(subscriber, message)
 
-    def message(self, size):
-        return _TOPIC.frame(next(self._numbers), 0, self.random.randbytes(min(size, 64)).ljust(size, b"."))
-
-    def publish(self, size=1024, *, only=None):
-        """Publish to all subscribers, or to `only` those."""
-        frame = self.message(size)
-        members = self.admitted if only is None else []
+    def publish(self, size=1024):
+        number = len(self.published)
+        message = (number.to_bytes(4) + self.random.randbytes(min(size, 64))).ljust(size, b".")
+        self.published.append(message)
+        members = self.admitted
         if members:
-            self.sender.write(frame, 1, self.now * STEP)
-        for member in self.subscribers if only is None else only:
-            member.expected.append(frame)
-            if member not in members:
-                if member.member is not None:
-                    self.sender.before_direct(member.member)
-                self._write_output()
-                self._write(member, frame)
+            self.sender.queue.add(message, number, self.now * STEP)
+        for subscriber in self.subscribers:
+            if subscriber not in members:
+                self._write(subscriber, message)
         self.send()
 
-    def _write(self, subscriber, frame, *, is_urgent=False):
-        self.wire_bytes += message_size(frame)
-        subscriber.write(frame, self.now, is_urgent=is_urgent)
+    def _write(self, subscriber, frame):
+        self.wire_bytes += len(frame if isinstance(frame, bytes) else encode(frame))
+        subscriber.connection.append((self.now + subscriber.lag, frame))
 
     def _write_output(self):
         by_member = {subscriber.member: subscriber for subscriber in self.subscribers}
-        while self.sender.output:
-            member, frame, is_urgent, _ = self.sender.output.popleft()
-            self._write(by_member[member], frame, is_urgent=is_urgent)
+        frames = [*self.sender.output, *((member, Poll(0, [1])) for member in self.sender.silent)]
+        self.sender.output.clear()
+        self.sender.silent.clear()
+        for member, frame in frames:
+            if member in by_member:
+                self._write(by_member[member], frame)
 
     def send(self):
         while (data := self.sender.next_datagrams()) is not None:
@@ -178,7 +180,7 @@ class Simulation:
             self.now += 1
             for subscriber in self.subscribers:
                 for report in [] if subscriber.is_stalled else subscriber.run(self.now):
-                    self._handle_report(subscriber, Report.decode(report))
+                    self._handle_report(subscriber, report)
             if self._ticks and self.now >= self._tick_at:
                 self.sender.tick(self._ticks)
                 self._ticks = 0
@@ -214,10 +216,10 @@ class Simulation:
         """Run until subscribers have everything, check that it is right, and return the seconds that it took."""
         subscribers = subscribers or self.subscribers
         seconds = self.run_until(
-            lambda: all(len(subscriber.delivered) >= len(subscriber.expected) for subscriber in subscribers)
+            lambda: all(len(subscriber.delivered) >= len(self.published) for subscriber in subscribers)
         )
         self.step(10)
-        assert all(subscriber.delivered == subscriber.expected for subscriber in subscribers)
+        assert all(subscriber.delivered == self.published for subscriber in subscribers)
         return seconds
 
 

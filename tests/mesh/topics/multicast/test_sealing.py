@@ -38,17 +38,6 @@ def test_a_member_cannot_forge_a_record_with_its_keys(members):
         assert {Opener(keys).open(5, sealed + attempt) for keys in others} == {None}
 
 
-@members
-def test_a_member_cannot_forge_the_count_in_a_heartbeat(members):
-    sealer = Sealer(os.urandom)
-    forger, other, *_ = sealer.rotate(members)
-    opener, nonce = Opener(other), (1).to_bytes(4) + (99).to_bytes(8)
-    assert opener.is_count_proven(5, sealer.prove_count(5))
-    tags = [aead_by_code(forger[0], key).encrypt(nonce, b"", None) for key in (forger[3:35], forger[35:])]
-    for attempt in (sealer.prove_count(5), b"", *tags, *(tag[:8] * members for tag in tags)):
-        assert not opener.is_count_proven(99, attempt)
-
-
 @pytest.mark.parametrize("members", [6, MAX_MACS, MAX_MACS + 1, MAX_MACS_IF_LARGE])
 def test_a_stream_of_large_messages_needs_no_digests(members, monkeypatch):
     feed = Simulation(members).start()
@@ -82,12 +71,13 @@ def test_a_dismissed_member_cannot_read_what_is_sent_afterwards():
     revoked = feed.subscribers.pop()
     revoked.run(feed.now + 1)
     before, sent = len(revoked.delivered), len(feed.sent)
-    feed.sender.dismiss(revoked.member, rest=None)
+    feed.sender.dismiss(revoked.member)
     feed.finish()
     revoked.socket += feed.sent[sent:]
     revoked.run(feed.now)
     assert len(revoked.delivered) == before < 10
-    assert not revoked.receiver._epochs[-1].open(*revoked.receiver._unopened_records()[0])
+    first, _, record = revoked.receiver._records[0]
+    assert not revoked.receiver._epochs[-1].open(first, record)
 
 
 def test_a_new_member_gets_no_key_for_what_was_queued_before():
@@ -97,8 +87,9 @@ def test_a_new_member_gets_no_key_for_what_was_queued_before():
     feed.subscribers.remove(second)
     feed.stream(10, 100_000, steps=0)
     feed.subscribers.append(second)
+    second.delivered = feed.published.copy()
     feed.offer(second, admit=True)
     feed.publish()
     feed.run_until(lambda: second.member.is_started)
-    assert feed.sender.queue.completed >= 10
+    assert feed.sender.queue.taken >= 10
     feed.finish()

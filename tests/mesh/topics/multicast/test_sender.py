@@ -2,41 +2,29 @@
 
 from __future__ import annotations
 
-import tracemalloc
 from copy import copy
 from random import Random
 
 import pytest
 
-from covey.mesh.topics.feed_frames import as_missed, rest_as_missed
+from covey.mesh.topics.log.frames import Report, Status
 from covey.mesh.topics.multicast import tuning
 from covey.mesh.topics.multicast.member import Failure, Member
 from covey.mesh.topics.multicast.sender import _split
-from covey.mesh.topics.multicast.wire import (
-    ASK,
-    DATAGRAM,
-    FIRST,
-    HEARTBEAT,
-    MAX_AHEAD,
-    MIN_WINDOW,
-    Report,
-    Status,
-)
+from covey.mesh.topics.multicast.wire import ASK, DATAGRAM, FIRST, HEARTBEAT, MAX_AHEAD, MIN_WINDOW
 from tests.mesh.topics.multicast.simulation import Simulation, split
 
 SIZES = (0, 30, 1024, 1400, 5000, 20_000, 70_000, 200_000)
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_frames_of_both_streams_keep_their_order_under_all_faults(seed):
+def test_frames_keep_their_order_under_all_faults(seed):
     feed = Simulation(4, seed=seed, is_protected=seed % 3 > 0, window=(MIN_WINDOW, 2048)[seed % 2])
     choose, chance = feed.random.choice, feed.random.random
     for _ in range(300):
         member, action = choose(feed.subscribers), chance()
-        if action < 0.45:
+        if action < 0.6:
             feed.publish(choose(SIZES))
-        elif action < 0.6:
-            feed.publish(choose(SIZES[:6]), only=[member])
         elif action < 0.75:
             if member.member is None:
                 feed.offer(member, admit=chance() < 0.3)
@@ -63,7 +51,7 @@ def test_a_request_for_reports_goes_ahead_of_data_even_just_after_a_heartbeat():
     feed.stream(2)
     feed.run_until(lambda: DATAGRAM.unpack_from(feed.sent[-1])[2] == HEARTBEAT)
     feed.sender.request_reports()
-    feed.sender.write([feed.message(100_000)], 1, 0)
+    feed.sender.queue.add(bytes(100_000), 2, 0)
     assert DATAGRAM.unpack_from(feed.sender.next_datagrams())[2] == HEARTBEAT
 
 
@@ -244,7 +232,6 @@ def test_the_fast_path_for_reports_has_the_effect_of_the_general_one(window):
     member.start(sent)
     for _ in range(1000):
         sent += choose((0, 1, 44, 176))
-        member.was_full = choose((False, True))
         member.tick(sent, lag=0, held_others=0, is_link_busy=False)
         gaps = choose([[], [], [], [(sent - 1, 1)]])
         report = Report(1, Status.OK, sent - choose((0, 0, 1)), sent, window, gaps)
@@ -275,34 +262,4 @@ def test_a_member_cannot_have_a_datagram_repaired_twice():
     greedy = Report(member.id, Status.OK, 1, 1, 2048, [(0, 60_000)] * 100)
     for _ in range(3):
         feed.sender.handle_report(member, greedy)
-    assert 50_000 < sum(len(entry.frame) for entry in feed.sender.output) < 52_000
-
-
-def test_replacing_the_rest_with_loss_reports_counts_only_what_a_member_lacks():
-    feed = Simulation(1).start()
-    (member,) = feed.subscribers
-    feed.stream(5)
-    member.loss = 1
-    feed.stream(3)
-    feed.dismiss(member)
-    for index, (due, frame) in enumerate(member.connection.copy()):
-        if isinstance(frame, list):
-            replacement, count = rest_as_missed(frame)
-            member.connection[index] = due, replacement
-            assert count > 3
-    feed.step(5)
-    assert member.delivered == member.expected[:5] + [as_missed(frame) for frame in member.expected[5:]]
-
-
-def test_members_that_return_to_their_connections_share_the_queued_messages():
-    feed = Simulation(8, is_protected=False, window=MIN_WINDOW).start()
-    feed.stream(500, 10_000, steps=0)
-    tracemalloc.start()
-    try:
-        for subscriber in feed.subscribers:
-            feed.dismiss(subscriber)
-        peak = tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
-    assert peak < 500 * 10_000 // 2
-    feed.finish()
+    assert 50_000 < sum(len(repair.datagrams) for _, repair in feed.sender.output) < 52_000

@@ -15,13 +15,10 @@ from __future__ import annotations
 import asyncio
 import enum
 import os
-from bisect import bisect_left
-from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import islice
 from math import inf
-from operator import itemgetter
 
 from covey.errors import ResourceError
 from covey.system.interface import Interface
@@ -30,7 +27,7 @@ from covey.transports.stream import StreamLink
 
 from ..log.batch import Reason, Retention
 from ..log.cursor import Cursor, Owner
-from ..log.frames import Data, Join, encode
+from ..log.frames import Data, Join, Leave, Report, encode
 from ..log.log import Log
 from ..publishing.batching import CountedTopic
 from ..publishing.progress import delivered_by, has_unsent
@@ -40,10 +37,7 @@ from . import tuning
 from .member import Failure, Member
 from .network import SendingSockets
 from .sender import FeedSender
-from .wire import MIN_DATAGRAM_SIZE, Report
-
-_LOOKAHEAD = 1 << 20
-"""The bytes that the sender gets in advance, so that it can fill records and knows that more will follow."""
+from .wire import MIN_DATAGRAM_SIZE
 
 
 class State(enum.Enum):
@@ -76,8 +70,8 @@ class Seat:
         self.member = Member(member_id)
         self.backlog_end = 0
         """The bytes that its connection must deliver before the member can take the feed's frames."""
-        self.polled_at = 0
-        """The time of a poll behind those. Until its answer, the member may hold frames that it cannot take."""
+        self.has_key = False
+        """Whether the member has read its first key, and with that all earlier frames of its connection."""
 
     @property
     def is_admitted(self) -> bool:
@@ -103,10 +97,10 @@ class Seat:
         """Return the subscription to its connection."""
         self.feed.dismiss(self)
 
-    def handle_report(self, frame: bytes) -> None:
-        """Handle a REPORT frame. Those for an earlier membership are ignored."""
-        report = Report.decode(frame)
+    def handle_report(self, report: Report) -> None:
+        """Handle the member's progress. Reports of an earlier membership are ignored."""
         if report.member == self.member.id:
+            self.has_key |= report.received > 0
             self.feed.handle_report(self, report)
 
 
@@ -123,12 +117,12 @@ class Feed:
     def __init__(
         self,
         log: Log[CountedTopic],
-        link: Interface,
+        interface: Interface,
         *,
         is_protected: bool,
         on_change: Callable[[Seat], None],
     ) -> None:
-        self.link = link
+        self.interface = interface
         self.seats: dict[Member, Seat] = {}
         self.cursor: Cursor | None = None
         """It exists while any member is admitted."""
@@ -143,14 +137,12 @@ class Feed:
 
             sealer = Sealer(os.urandom)
         feed_id = _random_id()
-        self._sockets = SendingSockets(link, feed_id, self.send)
+        self._sockets = SendingSockets(interface, feed_id, self.send)
         datagram_size = self._sockets.current.max_datagram_size
         if datagram_size < MIN_DATAGRAM_SIZE:
             self._sockets.close()
-            raise ResourceError(link.name, "its MTU is too small")
+            raise ResourceError(interface.name, "its MTU is too small")
         self.sender = FeedSender(feed_id, datagram_size, sealer)
-        self._starts: deque[tuple[int, int]] = deque()
-        """The number of each frame that a member may lack, and the position that it continues."""
         self._state_ends_at = inf
         self._must_move = False
         """Whether a subscriber has left the group. A switch may go on flooding its port until the others move."""
@@ -195,10 +187,12 @@ class Feed:
         seat = Seat(self, session, cursor, member_id)
         session.seat = seat
         self.seats[seat.member] = seat
-        self.sender.offer(seat.member)
-        if self._sockets.group != self.sender.feed:
-            self.sender.move([seat.member], self._sockets.group)
-        self._write_output()
+        self.sender.add(seat.member)
+        self._send_join(seat)
+
+    def _send_join(self, seat: Seat) -> None:
+        join = Join(seat.member.id, seat.cursor.id, self.sender.feed, self._sockets.group, self.sender.size)
+        seat.session.send_control(encode(join))
 
     def admit(self, seat: Seat) -> None:
         """Send a subscription's batches through the feed from now on, if it has all that the feed has sent."""
@@ -215,7 +209,6 @@ class Feed:
         unsent = [*link.messages_in_flight, *seat.pipe.outbox] if isinstance(link, StreamLink) else []
         seat.backlog_end = sum(map(message_size, unsent)) + (link.sent if isinstance(link, StreamLink) else 0)
         self.sender.admit(seat.member)
-        session.write(encode(Join(self.sender.feed, seat.cursor.id)))
         self._on_change(seat)
         self._send_soon()
 
@@ -247,17 +240,16 @@ class Feed:
             return
         session = seat.session
         self._acknowledge(seat)
-        self.sender.dismiss(seat.member, ())
-        self._write_output()
+        self.sender.dismiss(seat.member)
         del self.seats[seat.member]
         session.seat = None
+        session.send_control(encode(Leave()))
         self._must_move = True  # Even one that has not answered yet will read the offer, and join the group.
         if seat.cursor.outlet is seat:
             seat.cursor.attach(session.link)
         if self.cursor is not None and not self.admitted:
             cursor = self.cursor
             self.cursor = None
-            self._starts.clear()
             self._log.remove_cursor(cursor)
         self._on_change(seat)
         self._loop.call_soon(session.send)  # The caller may be in the middle of changing the session.
@@ -275,7 +267,7 @@ class Feed:
         """Handle a member's report: admit or dismiss it, repair its gaps, and send what it has made room for."""
         member = seat.member
         has_made_room = self.sender.handle_report(member, report)
-        if sum(map(message_size, seat.pipe.outbox)) > tuning.MAX_URGENT_BYTES:
+        if sum(map(message_size, seat.pipe.outbox)) > tuning.MAX_REPAIR_BYTES:
             member.fail(Failure.LOSSY)
         if member.failure is not None:
             self.dismiss(seat)
@@ -293,24 +285,26 @@ class Feed:
 
     def _acknowledge(self, seat: Seat) -> None:
         """Release the batches of the frames that a member has reported."""
-        link = seat.session.link
-        if self.cursor is None or link is None or not 0 < seat.polled_at <= link.answered:
+        if self.cursor is None or not seat.is_admitted or not seat.has_key:
             return
-        position = self.cursor.position
-        if (lacking := next(self.sender.unacknowledged(seat.member), None)) is not None:
-            _, position = self._starts[bisect_left(self._starts, lacking.number, key=itemgetter(0))]
+        unreported = self.sender.first_unreported(seat.member)
+        position = self.cursor.position if unreported is None else unreported.after
         seat.cursor.acknowledge(min(position, seat.cursor.position))
 
     def _write_output(self) -> None:
-        """Send the frames that control the feed. They go ahead of all batches."""
+        """Send the keys, repairs and polls that are due. They go ahead of all unsent batches."""
         sessions: dict[Session, None] = {}
         while self.sender.output:
-            member, frame, *_ = self.sender.output.popleft()
-            session = self.seats[member].session
-            session.write(frame)
-            sessions[session] = None
+            member, frame = self.sender.output.popleft()
+            if (seat := self.seats.get(member)) is not None:
+                seat.session.write(encode(frame))
+                sessions[seat.session] = None
         for session in sessions:
             session.flush()
+        while self.sender.silent:
+            seat = self.seats.get(self.sender.silent.popleft())
+            if seat is not None and seat.session.link is not None:
+                seat.session.link.poll([seat.cursor])
 
     # -- batches
 
@@ -326,7 +320,7 @@ class Feed:
         queue = self.sender.queue
         if cursor is None:
             return
-        lookahead = 0 if cursor.latest else _LOOKAHEAD
+        lookahead = 0 if cursor.latest else tuning.LOOKAHEAD
         while cursor.unsent and (not queue or queue.size < lookahead):
             cursor.refresh(0)
             batch = cursor.unsent[0]
@@ -335,31 +329,12 @@ class Feed:
             cursor.advance(len(content))
             cursor.acknowledge(batch.until)
             is_large = len(content) >= LARGE
-            head = encode(
-                Data(
-                    {cursor.id: after}, batch.until, 0, len(content), batch.head, b"" if is_large else content
-                )
-            )
-            self.sender.write([head, content] if is_large else head, 1, self._loop.time())
-            self._starts.append((queue.frames - 1, after))
+            piece = b"" if is_large else content
+            head = encode(Data({cursor.id: after}, batch.until, 0, len(content), batch.head, piece))
+            queue.add([head, content] if is_large else head, after, self._loop.time())
             for seat in self.seats.values():
                 if seat.is_admitted:
                     seat.cursor.skip_sent(batch.until)
-            if self.sender.output:
-                self._poll_newcomers()
-
-    def _poll_newcomers(self) -> None:
-        """Let new members pass the start of the feed, and find out when they have."""
-        self._write_output()
-        for seat in self.admitted:
-            if not seat.polled_at and seat.session.link is not None:
-                seat.polled_at = seat.session.link.poll([seat.cursor])
-
-    def _forget_starts(self) -> None:
-        lacking = [next(self.sender.unacknowledged(member), None) for member in self.seats]
-        first = min((batch.number for batch in lacking if batch is not None), default=inf)
-        while self._starts and self._starts[0][0] < first:
-            self._starts.popleft()
 
     # -- datagrams
 
@@ -450,10 +425,10 @@ class Feed:
             self._enter(State.SENDING)
         if self.state is State.SENDING and self._must_move and not self._sockets.current.is_blocked:
             self._must_move = False
-            group = _random_id()
             with suppress(ResourceError):
-                self._sockets.move(group)
-                self.sender.move(self.sender.members, group)
+                self._sockets.move(_random_id())
+                for seat in [*self.seats.values()]:
+                    self._send_join(seat)
                 self._enter(State.MOVING, tuning.JOIN_TIME)
 
     # -- the timer
@@ -486,7 +461,7 @@ class Feed:
         lagging = self.sender.lagging()
         for member in lagging:
             seat = self.seats[member]
-            member.has_lanes = len(seat.session.patterns) > 1
+            member.shares_port = len(seat.session.patterns) > 1
             member.awaits_backlog = self.age > tuning.REVIEW_INTERVAL and not seat.is_drained
         can_send = self.state is State.SENDING and not self._sockets.current.is_blocked
         is_link_busy = bool(lagging) and self._sockets.is_busy
@@ -495,7 +470,6 @@ class Feed:
                 self.dismiss(self.seats[member])
         for seat in [seat for seat in self.seats.values() if seat.member.is_reached]:
             self.admit(seat)
-        self._forget_starts()
         self.send()
 
     def stop_sending(self) -> None:
