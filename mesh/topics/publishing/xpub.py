@@ -219,16 +219,13 @@ class PublisherSocket(Socket):
             self.batcher.expect_subscriber()  # If it returns, only the recent batches have its messages.
         if (session := self.recipients.sessions.get(uuid)) is not None:
             session.may_resume = False
-            if session.pipe is None:
+            if session.pipe is None and not (has_died and self.is_leaving):
                 self._end(session)
-        for recipient in [
-            one for one in self.recipients.subscribers.values() if one.uuid == uuid and has_died
-        ]:
-            if self.is_leaving:
-                recipient.was_cut_off = (
-                    True  # If the peer is only frozen, it can still read the final numbers later.
-                )
-            else:
+        dead = [one for one in self.recipients if one.uuid == uuid and has_died]
+        for recipient in dead:
+            # A leaving node still counts what the peer lacks. If that is only frozen, it reads the numbers later.
+            recipient.was_cut_off = True
+            if not self.is_leaving:
                 self._cut_off(recipient, "the peer is gone")
         self.changed.wake_all()
 
@@ -470,8 +467,10 @@ class PublisherSocket(Socket):
             if session.pipe is None:
                 is_cut_off = session.invited_at > 0 or session.was_cut_off or self._host.may_subscribe(uuid)
             else:
-                is_silent = isinstance(link, StreamLink) and (
-                    link.is_retransmitting or link.is_unacknowledged
+                is_silent = (
+                    isinstance(link, StreamLink)
+                    and link.reports_silence
+                    and (link.is_retransmitting or link.is_unacknowledged)
                 )
                 is_cut_off = is_silent or session.pipe.unsent > 0  # The final numbers have not left then.
             if not is_cut_off:

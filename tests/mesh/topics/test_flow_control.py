@@ -18,6 +18,7 @@ from covey.mesh.topics.log import cursor
 from covey.mesh.topics.message import message_of
 from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.publishing import closing, publication, recipient
+from tests.marks import linux_only
 from tests.mesh.topics.ends import Publisher, protocol_of, use_old_protocol
 from tests.waiting import until
 
@@ -464,3 +465,18 @@ async def test_a_publisher_without_subscribers_flushes_and_closes_at_once():
         await publisher.flush()
         await publisher.drain()
         assert await publisher.socket.close(1000) == 0
+
+
+@pytest.mark.parametrize(
+    "endpoint", ["tcp://127.0.0.1:*", pytest.param("ipc://*", marks=linux_only("needs Unix sockets"))]
+)
+async def test_a_closing_publisher_counts_no_loss_for_a_subscriber_that_has_everything(
+    reader, publisher, endpoint, caplog
+):
+    reader.peer_entered(PEER, await publisher.bind(endpoint))
+    async with Inbox("t", reader.open, reader.remove) as heard:
+        await reader.wait_complete(heard)
+        publisher.publish("t", b"")
+        await anext(heard)
+        await publisher.socket.close(60_000)
+    assert (publisher.dropped, caplog.text) == (0, "")

@@ -153,3 +153,15 @@ async def test_a_value_without_a_json_form_affects_only_itself(serve, connect, p
     while (message := await client.message())[0] == "lab/odd":
         pass
     assert message == ("lab/temp", b"21.5", False)
+
+
+async def test_a_filter_tells_a_publisher_that_is_already_connected_to_keep_its_order(
+    serve, connect, program
+):
+    port, _ = await serve()
+    client = await connect(port, "c")
+    for topic in ("a", "b"):
+        await client.subscribe(topic)
+        await program.wait_subscribed(topic)
+    topics = program._running.topics.publisher.log.topics
+    assert [cursor.wants_behind for topic in ("a", "b") for cursor in topics[topic].cursors] == [True, True]

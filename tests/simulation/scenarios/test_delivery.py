@@ -888,7 +888,7 @@ async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_pub
 
 @pytest.mark.parametrize("is_keeper_late", [False, True])
 @simulated
-async def test_a_keepers_value_narrows_the_gap_of_an_interrupted_first_catch_up(
+async def test_a_subscription_counts_the_gaps_around_a_keepers_value_in_an_interrupted_first_catch_up(
     world, tmp_path, is_keeper_late
 ):
     lan = world.link()
@@ -902,7 +902,7 @@ async def test_a_keepers_value_narrows_the_gap_of_an_interrupted_first_catch_up(
     await robot.run(robot.node.publish("map", bytes(500_000), keep=True))
     await asyncio.sleep(15)
     watcher.host.interface.bandwidth = 100_000
-    _, received = await listen(watcher, "")
+    subscription, received = await listen(watcher, "")
     await until(lambda: received)
     with world.cut(robot.host, watcher.host):
         for number in range(1, 4):
@@ -916,7 +916,8 @@ async def test_a_keepers_value_narrows_the_gap_of_an_interrupted_first_catch_up(
                 await robot.run(robot.node.publish("state", number, keep=True))
             await asyncio.sleep(60)
     await asyncio.sleep(30)
-    assert [(one.value, one.missed) for one in received if one.topic == "state"] == [(0, 0), (3, 0), (6, 2)]
+    assert [one.value for one in received if one.topic == "state"] == [0, 3, 6]
+    assert subscription.missed in (4, 5)  # The value from the keeper may count too.
 
 
 @simulated
@@ -987,3 +988,22 @@ async def test_a_subscriber_that_is_cut_off_gets_a_reset(world, is_paused):
     await asyncio.sleep(0.01)
     first = next(packet for packet in packets if packet.protocol is TCP)
     assert first.header.kind == RESET
+
+
+@pytest.mark.parametrize("wait", [False, True], ids=["still connected", "disconnected"])
+@simulated
+async def test_a_leaving_publisher_counts_what_a_subscriber_that_is_cut_off_lacks(world, caplog, wait):
+    publisher, reader, _, received = await start_unconnected(world, "t")
+
+    async def publish(count):
+        for number in range(count):
+            await publisher.node.publish("t", number, wait=wait)
+            await asyncio.sleep(0.002)
+
+    await publisher.run(publish(10))
+    await publisher.run(publisher.node.flush())
+    reader.host.unplug()
+    await publisher.run(publish(50))
+    await publisher.exit()
+    assert (len(received), publisher.node.statistics().publish_dropped) == (10, 50)
+    assert "has not received 50 messages" in caplog.text

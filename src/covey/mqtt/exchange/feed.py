@@ -245,9 +245,9 @@ class BrokerFeed:
             with suppress(PermissionDenied):  # The certificate has just expired.
                 subscription = inbox_of(self._node.subscribe(pattern))
                 subscription.wants_current = False  # `Retention` compares the values of publishers.
+                subscription.behind_changed = partial(self._behind_changed, cover)
                 cover.subscription = aiter(subscription)
         if cover.subscription is not None:
-            cover.subscription.behind_changed = partial(self._behind_changed, cover)
             cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT feed")
             self._track(cover.task)
         self._open.append(cover)
