@@ -148,8 +148,8 @@ def test_the_wheel_installs_and_is_importable_from_anywhere(built: Path, tmp_pat
     venv = tmp_path / "venv"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", str(venv)], check=True)
     python = str(venv / "bin" / "python")
-    offline = ["--no-deps", "--no-index", "--disable-pip-version-check", "--quiet"]
-    pip = [sys.executable, "-m", "pip", "--python", python, "install", *offline, str(_wheel(built))]
+    options = ["--no-deps", "--no-index", "--no-compile", "--disable-pip-version-check", "--quiet"]
+    pip = [sys.executable, "-m", "pip", "--python", python, "install", *options, str(_wheel(built))]
     subprocess.run(pip, check=True)
     code = "import covey.discovery; print(covey.discovery.__file__)"
     done = subprocess.run(
