@@ -56,6 +56,7 @@ _SLOW_POLL_INTERVAL = 60.0
 _PATIENCE = 15.0
 """Seconds beyond the hold time after which a path that carries only datagrams rests for `_SLOW_POLL_INTERVAL`."""
 _MAX_CANDIDATES = 8
+"""Addresses that are tracked for one peer. Few hosts share more links with another, and each address costs probes."""
 
 
 class _Cost(NamedTuple):

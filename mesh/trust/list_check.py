@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 _LIST_TIMEOUT = 3.0
 """Seconds for which a newer list is awaited. A rumour of one is not authenticated, so it must not stop the node."""
 _POLL_INTERVAL = 0.01
+"""Seconds between checks. The node's first calls wait for the result, so this is short."""
 
 
 async def check_list(gate: Gate, discovery: Completeness, hears_newer_list: Callable[[], bool]) -> None:

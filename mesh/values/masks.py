@@ -46,6 +46,7 @@ _SECRET = "*" * 10
 _NUMBERS = frozenset({int, float})
 _MSGPACK_INTEGERS = range(-(1 << 63), 1 << 64)
 _CACHE_SIZE = 256
+"""A program uses few types, but one that creates them at run time must not keep them all alive."""
 
 
 class Serializers(NamedTuple):

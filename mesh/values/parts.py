@@ -20,6 +20,7 @@ _CONTAINER_SET = frozenset(_CONTAINERS)
 _MAX_SEARCH_DEPTH = 32
 """A value that is nested deeper may contain itself."""
 _CACHE_SIZE = 256
+"""A program uses few types, but one that creates them at run time must not keep them all alive."""
 
 
 def parts_of(value: Any) -> Iterable[Any]:

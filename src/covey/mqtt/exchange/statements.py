@@ -18,6 +18,7 @@ from ..protocol.packets import NEVER
 from .retained import Dating, RetainedMessage
 
 _MAX_TIME = 8e9
+"""The latest Unix time that is accepted. In nanoseconds, it still fits into a signed 64-bit integer."""
 UnixTime = Annotated[float, Meta(ge=0, le=_MAX_TIME)]
 Lifetime = Annotated[float, Meta(ge=0, le=NEVER)]
 
