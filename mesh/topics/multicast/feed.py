@@ -25,7 +25,7 @@ from covey.system.interface import Interface
 from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
 
-from ..log.batch import Reason, Retention
+from ..log.batch import Batch, Reason, Retention
 from ..log.cursor import Cursor, Owner
 from ..log.frames import Data, Join, Leave, Report, encode
 from ..log.log import Log
@@ -53,9 +53,13 @@ class State(enum.Enum):
 
 def is_shareable(cursor: Cursor) -> bool:
     """Return whether a cursor has nothing that only its own subscription gets, such as the rest of a catch-up."""
-    return not any(
-        one.retention is Retention.FIXED and one.reason is not Reason.EVICTED for one in cursor.unsent
-    )
+    return not any(map(_is_private, cursor.unsent))
+
+
+def _is_private(batch: Batch) -> bool:
+    if batch.reason is Reason.EARLIER:
+        return True  # Its gaps would be uncounted losses for an older subscription.
+    return batch.retention is Retention.FIXED and batch.reason is not Reason.EVICTED
 
 
 class Seat:

@@ -266,7 +266,10 @@ async def test_last_words_replace_the_kept_value_of_a_node_that_is_still_leaving
 async def start_backlog(world, seconds, *, has_lanes):
     """Return a robot with pictures for that many seconds in its queue, its watcher, and what that receives."""
     lan = world.link(bandwidth=100_000)
-    robot = await start_robot(world.host("robot", lan), "online")
+    host = world.host("robot", lan)
+    # A large segment would outlast TCP's timeout on this link, and be sent twice.
+    host.segment_sizes = (1448,)
+    robot = await start_robot(host, "online")
     watcher, values = await watch(world.host("watcher", lan))
     if has_lanes:
         await watcher.enter(watcher.call(watcher.node.subscribe, "unused"))
