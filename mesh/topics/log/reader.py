@@ -74,19 +74,24 @@ class Reader:
         self._pieces_end = 0
 
     def take(self, after: int, until: int, columns: Columns) -> Sequence[slice | Gap]:
-        """Advance over a batch if it continues the position. Return its new messages and its gaps, in order."""
+        """Advance over a batch if it continues the position. Return its new messages and its gaps, in order.
+
+        If this fails, the reader is unchanged, so that the next connection can bring the batch again.
+        """
         position = self.position
         if not after <= position < until:
             return ()
-        self.position = until
         times = columns.times
         if times and not columns.numbers and times[0] > position:
             numbers = self.numbers
             announced = sum(columns.last.values()) - sum(map(numbers.get, columns.last, repeat(0)))
             if announced == len(times) and len(numbers) < _MAX_TOPICS:
                 numbers.update(columns.last)
+                self.position = until
                 return _EVERYTHING
-        return self._take_with_gaps(position, columns)
+        steps = self._take_with_gaps(position, columns)
+        self.position = until
+        return steps
 
     def _take_with_gaps(self, position: int, columns: Columns) -> Sequence[slice | Gap]:
         reason = columns.reason
@@ -95,6 +100,7 @@ class Reader:
         steps: list[slice | Gap] = []
         names = columns.names()
         known: dict[str, int] = {}
+        reached: dict[str, int] = {}
         rows = zip(names, columns.times, columns.all_numbers(names), columns.all_flags(), strict=True)
         for at, (name, time, number, flags) in enumerate(rows):
             is_repetition = not number and flags & EARLIER
@@ -102,8 +108,8 @@ class Reader:
                 known[name] = number
                 continue
             if number:
-                steps += self._skip_to(name, number - 1, reason)
-                self.numbers[name] = number
+                steps += self._gap_up_to(name, number - 1, reached, reason)
+                reached[name] = number
             previous = steps[-1] if steps else None
             if isinstance(previous, slice) and previous.stop == at:
                 steps[-1] = slice(previous.start, at + 1)
@@ -114,20 +120,21 @@ class Reader:
         for name, number in columns.last.items():
             # After an exit, a batch may name a kept value that an earlier connection has overtaken meanwhile.
             if number and number != known.get(name):
-                steps += self._skip_to(name, number, at_end)
-            if reason is Reason.EVICTED:
-                self.numbers.pop(name, None)
-        self.has_numbers |= reason is Reason.START
+                steps += self._gap_up_to(name, number, reached, at_end)
+                reached[name] = number
         if len(self.numbers) > _MAX_TOPICS:
             raise ValueError(f"a subscription has more than {_MAX_TOPICS} topics")
+        self.numbers |= reached
+        for name in columns.last if reason is Reason.EVICTED else ():
+            self.numbers.pop(name, None)
+        self.has_numbers |= reason is Reason.START
         return steps
 
-    def _skip_to(self, name: str, number: int, reason: Reason) -> Sequence[Gap]:
-        """Account for the messages of a topic up to a number, and return the gap if that is a loss."""
-        known = self.numbers.get(name, 0)
+    def _gap_up_to(self, name: str, number: int, reached: dict[str, int], reason: Reason) -> Sequence[Gap]:
+        """Return the loss on a topic up to a number, if any. `reached` has the numbers so far in this batch."""
+        known = reached.get(name) or self.numbers.get(name, 0)
         if number < known:
             known = 0  # The publisher has evicted the topic while it had no cursor for this subscription.
-        self.numbers[name] = number
         if number == known or reason in _UNCOUNTED:
             return ()
         return (Gap(reason, name, number - known),)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import count
 from math import ceil
@@ -328,9 +328,7 @@ class NativeProtocol(Protocol):
             if columns is None:
                 columns = read_columns(frame.head, content)
                 messages = self._messages_in(columns)
-            self._take(
-                stream, stream.reader.take(after, frame.until, columns), columns, messages, at_once=at_once
-            )
+            self._take(stream, after, frame.until, columns, messages, at_once=at_once)
         if frame.caught_up:
             self._set_overtaken(frame.caught_up, overtaken=False)
         if self._catching_up:
@@ -373,16 +371,12 @@ class NativeProtocol(Protocol):
         return messages_of(columns.names(), data, self._peer, times, shift, encodings)
 
     def _take(
-        self,
-        stream: Stream,
-        steps: Sequence[slice | Gap],
-        columns: Columns,
-        messages: Messages,
-        *,
-        at_once: bool,
+        self, stream: Stream, after: int, until: int, columns: Columns, messages: Messages, *, at_once: bool
     ) -> None:
+        """Advance a subscription over a batch, and deliver its new messages and gaps."""
+        reader = stream.reader
         if columns.reason is Reason.FRAMES:
-            frames = columns.data if steps else ()
+            frames = columns.data if reader.take(after, until, columns) else ()
             for frame in frames:
                 self._handle_shared(frame)
             return
@@ -393,19 +387,31 @@ class NativeProtocol(Protocol):
             self._note_answer(stream.subscription)
         has_kept = bool(flags & KEEP)
         waits = bool(flags & WAITED)
-        for step in steps:
-            if isinstance(step, Gap):
-                self._delivery.count(stream, step)
-            elif flags & _MARKS:
-                self._take_marked(stream, messages[step], columns.all_flags()[step], waits=waits)
-            elif step is ALL:
-                self._delivery.deliver(
-                    stream, messages, columns.last, has_kept=has_kept, waits=waits, at_once=at_once
-                )
-            else:
-                part = messages[step]
-                topics = {message.topic for message in part}
-                self._delivery.deliver(stream, part, topics, has_kept=has_kept, waits=waits, at_once=False)
+
+        steps = reader.take(after, until, columns)
+        done = 0
+        try:
+            for step in steps:
+                if isinstance(step, Gap):
+                    self._delivery.count(stream, step)
+                elif flags & _MARKS:
+                    self._take_marked(stream, messages[step], columns.all_flags()[step], waits=waits)
+                elif step is ALL:
+                    self._delivery.deliver(
+                        stream, messages, columns.last, has_kept=has_kept, waits=waits, at_once=at_once
+                    )
+                else:
+                    part = messages[step]
+                    topics = {message.topic for message in part}
+                    self._delivery.deliver(
+                        stream, part, topics, has_kept=has_kept, waits=waits, at_once=False
+                    )
+                done += 1
+        except Exception:
+            # Memory may have run out. The reader has passed the batch, so no connection brings it again.
+            sizes = (step.size if isinstance(step, Gap) else len(messages[step]) for step in steps[done:])
+            stream.subscription.lose(self._progress.clamp_loss_count(sum(sizes)))
+            raise
 
     def _take_marked(self, stream: Stream, messages: Messages, flags: list[int], *, waits: bool) -> None:
         """Deliver messages among which are earlier values, last words or deletions."""

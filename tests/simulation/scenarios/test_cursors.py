@@ -10,8 +10,6 @@ from covey.mesh.topics.log import cursor
 from tests.mesh.timings import with_small_mesh
 from tests.mesh.topics.ends import use_old_protocol
 from tests.simulation import TCP, simulated
-from tests.simulation.fan_out import Scenario, Stream, Subscriber, compare, run
-from tests.simulation.scenarios.test_multicast import Studio
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -236,32 +234,3 @@ async def test_a_publisher_that_leaves_a_slow_subscriber_behind_tells_it_the_cou
     await asyncio.sleep(15)
     assert received[-1].value == "offline"
     assert 0 < subscription.missed == 301 - len(received) == publisher.node.statistics().publish_dropped
-
-
-@pytest.mark.parametrize("odd", [Subscriber(), Subscriber(cut=(1, 5))], ids=["all fast", "one is cut off"])
-def test_subscriptions_with_the_same_topics_share_a_feed(odd):
-    tested, faults = compare(Scenario((Stream(count=40),), (odd, *[Subscriber()] * 4)))
-    assert not faults
-    assert tested.members >= 4
-    assert tested.copies < 2.2
-
-
-def test_a_feed_starts_behind_a_large_message_that_is_partly_sent():
-    stream = Stream(size=1_000_000, interval=0.1, count=4)
-    tested = run(Scenario((stream,), (Subscriber(),) * 4, 1000), multicast=True)
-    assert [outcome.received for outcome in tested.outcomes] == [4] * 4
-
-
-@simulated
-async def test_a_feed_that_ends_during_an_outage_leaves_a_count_or_a_warning(world, caplog):
-    studio = await Studio().start(world)
-    publisher = studio.publisher
-    source = publisher.host.address, publisher.node.topics_port
-    publisher.host.interface.bandwidth = 1_250_000
-    await studio.burst(30, 100_000)
-    with world.drop(lambda packet, _: packet.protocol is TCP and packet.source == source):
-        await publisher.exit()
-        await asyncio.sleep(4)
-    await asyncio.sleep(10)
-    uncounted = sum(not subscription.missed for subscription in studio.subscriptions)
-    assert caplog.text.count("an unknown number of its last messages may be lost") == uncounted

@@ -14,7 +14,7 @@ SEEDS = [*range(60), 121]
 BUGS = {
     "a frame may leave a hole": ("reader:Reader.take", "after <= position < until", "position < until"),
     "an overlap is delivered again": ("reader:Reader._take_with_gaps", "time <= position and", "False and"),
-    "a gap is not counted": ("reader:Reader._skip_to", "if number == known or", "if number <= known + 1 or"),
+    "a gap is not counted": ("reader:Reader._gap_up_to", "if number == known or", "if number <= known + 1 or"),
     "compaction forgets the numbers": ("cursor:Cursor._merge", "batch.last.items() if number", "() if number"),
     "compaction drops kept values": ("cursor:Cursor._survivors", "self._is_kept(row)", "False"),
     "compaction drops deletions": ("cursor:Cursor._survivors", "if row.flags & FORGET or ", "if "),
