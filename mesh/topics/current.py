@@ -2,7 +2,8 @@
 
 The current value is the newest, by `sent`, of the topic's kept values, published last words and deletions. Last words
 do not count if their author has a successor, and a deletion spares what other running programs keep. A date in the
-future shows that a clock was set back, and ranks lowest.
+future shows that a clock was set back, and ranks lowest. Nodes that were found dead at the same time are ordered by
+when they set their last words.
 
 The marks are reserved properties, so that they pass unchanged through replays, keepers and earlier releases.
 """
@@ -10,7 +11,7 @@ The marks are reserved properties, so that they pass unchanged through replays, 
 from __future__ import annotations
 
 import time
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 
 from covey.errors import OptionError
 
+from ..peer import Peer
 from .message import TopicMessage, all_properties
 from .properties import encode_properties, join, read_properties, split
 
@@ -27,7 +29,7 @@ RESTORED: Final = "$covey/restored"
 """Marks a value that was kept without being published. It is `_UNDATED`, or else the nanoseconds by which the value's
 date is ahead of its timestamp, which cannot lie in the future."""
 LAST_WORDS: Final = "$covey/last-words"
-"""Marks last words. It holds the times of `_Author`, each as the nanoseconds before `sent`."""
+"""Marks last words. It holds the times of `_Timing`, each as the nanoseconds before `sent`."""
 PRESUMED_DEAD: Final = "$covey/presumed-dead"
 """On last words that another node keeps, the uuid of their author in hexadecimal."""
 MQTT_WILL: Final = "$covey/will"
@@ -35,20 +37,20 @@ MQTT_RETAIN: Final = "$covey/retain"
 """An MQTT broker sets these on its clients' wills, and on retained messages."""
 SAME_TIME: Final = 0.1
 """Seconds by which two receivers may disagree about the time of one message."""
+SAME_TIME_NS: Final = int(SAME_TIME * 1e9)
 
-_SAME_TIME_NS = int(SAME_TIME * 1e9)
 _UNDATED = "now"
 _MAX_DIGITS = 18
 """Any publisher can set a mark, so longer numbers are truncated to fit into 63 bits."""
 _MAX_CLOCK_ERROR = 10**9
 """A value that is dated more nanoseconds than this ahead is from the future."""
 _BELOW_ALL = 1 << 62
-"""Subtracting this gives a rank below all real times that still fits into SQLite's 64-bit integers."""
+"""Subtracting this gives a rank below all real times."""
 
 _Message = TopicMessage[Any]
 
 
-class _Author(NamedTuple):
+class _Timing(NamedTuple):
     """What last words say about their author, in nanoseconds by this machine's clock."""
 
     silent_since: int
@@ -68,6 +70,23 @@ def current_of(values: Sequence[_Message], running: Container[UUID] = ()) -> _Me
     """
     if len(values) == 1:
         return values[0]
+    candidates = _candidates(values, running)
+    newest = next(candidates, None)
+    if newest is None or not _is_presumed(newest):
+        return newest
+    # Each node notices deaths in its own order, so dates that are this close would not give all readers one result.
+    tied = [newest]
+    for value in candidates:
+        if sent_of(newest) - sent_of(value) >= SAME_TIME_NS:
+            break
+        if _is_presumed(value):
+            tied.append(value)
+    # A broker's copy wins, so that the broker need not change its retained message.
+    return max(tied, key=lambda will: (will.keep, will.published, will.publisher.uuid))
+
+
+def _candidates(values: Sequence[_Message], running: Container[UUID]) -> Iterator[_Message]:
+    """Yield the values and last words that count, newest first, and then the newest deletion."""
     ranks = [(rank(sent_of(value), arrival), arrival) for arrival, value in enumerate(values)]
     deletion = None
     for _, arrival in sorted(ranks, reverse=True):
@@ -80,8 +99,14 @@ def current_of(values: Sequence[_Message], running: Container[UUID] = ()) -> _Me
         later = (other for other in values[arrival + 1 :] if other.publisher.uuid == value.publisher.uuid)
         is_replaced = any(follows(other, value) for other in later)
         if not is_replaced and not has_successor(value, values, running):
-            return value
-    return deletion
+            yield value
+    if deletion is not None:
+        yield deletion
+
+
+def future_begins() -> int:
+    """Return the date after which a value is from the future, in nanoseconds."""
+    return time.time_ns() + _MAX_CLOCK_ERROR
 
 
 def is_newer(message: _Message, other: _Message) -> bool:
@@ -96,7 +121,7 @@ def rank(sent: int, arrival: int = 0) -> int:
         sent: the value's time by this machine's clock, in nanoseconds.
         arrival: a number that increases with each value, and orders those from the future.
     """
-    if sent > time.time_ns() + _MAX_CLOCK_ERROR:
+    if sent > future_begins():
         return arrival - _BELOW_ALL
     return sent
 
@@ -112,8 +137,8 @@ def follows(message: _Message, earlier: _Message) -> bool:
 
 def has_successor(will: _Message, values: Sequence[_Message], running: Container[UUID]) -> bool:
     """Return whether a message is last words, and another node has taken over their topic."""
-    author = _author_of(will)
-    if author is None:
+    timing = _timing_of(will)
+    if timing is None:
         return False
     presumed_dead = all_properties(will).get(PRESUMED_DEAD)
     for value in values:
@@ -124,36 +149,24 @@ def has_successor(will: _Message, values: Sequence[_Message], running: Container
         if is_running and publisher.hex == presumed_dead:
             return True
         sent = rank(sent_of(value))
-        if sent > author.silent_since and not is_backdated(value):
+        if sent > timing.silent_since and not is_backdated(value):
             return True
         # Two runs of a program may overlap. The later one has then replaced the author's value while both were alive.
-        has_replaced_value = author.value_sent is not None and sent > author.value_sent
+        has_replaced_value = timing.value_sent is not None and sent > timing.value_sent
         if has_replaced_value and is_running and not is_restored(value):
             return True
     return False
 
 
-def select_current(where: str, *, includes_plain: bool = False) -> str:
-    """Return `current_of` as a query for each topic's `topic`, `uuid`, `id`, `newest` and `plain` in a keeper's file.
+def may_have_died_later(will: _Message, other: _Message) -> bool:
+    """Return whether two messages are the last words of different nodes, and the first may be the later one.
 
-    Calling Python instead would wait for the GIL in every row.
-
-    Args:
-        where: a condition on the series.
-        includes_plain: whether messages without `keep` compete too.
+    A node has died at some time between its last sign of life and the date of its last words.
     """
-    future = time.time_ns() + _MAX_CLOCK_ERROR
-    successor = f"""SELECT 1 FROM series AS other CROSS JOIN messages AS value ON value.id = other.state
-        WHERE other.topic = series.topic AND other.silent_since IS NULL AND NOT other.is_backdated
-        AND value.sent > series.silent_since AND value.sent <= {future}"""
-    candidate = f"CASE WHEN silent_since IS NULL THEN state WHEN NOT EXISTS ({successor}) THEN state END"
-    if includes_plain:
-        candidate = f"coalesce(plain, {candidate})"
-    its_rank = f"CASE WHEN sent > {future} THEN messages.id - {_BELOW_ALL} ELSE sent END"
-    # SQLite takes the other columns from the row that has the maximum.
-    return f"""SELECT topic, uuid, messages.id AS id, newest, plain, max({its_rank}) FROM series
-        CROSS JOIN publishers ON publishers.id = publisher CROSS JOIN messages ON messages.id = {candidate}
-        WHERE {where} GROUP BY topic"""
+    other_silent_since = silent_since(other)
+    if other_silent_since is None or not is_last_words(will) or author_of(will) == author_of(other):
+        return False
+    return sent_of(will) + SAME_TIME_NS > other_silent_since
 
 
 def is_deletable(value: _Message) -> bool:
@@ -188,7 +201,7 @@ def is_same(first: _Message, second: _Message) -> bool:
     if not has_same_data or not (is_restored(first) or is_restored(second)):
         return False
     are_last_words = is_last_words(first) and is_last_words(second)  # Each receiver dates them on its own.
-    return are_last_words or abs(sent_of(first) - sent_of(second)) < _SAME_TIME_NS
+    return are_last_words or abs(sent_of(first) - sent_of(second)) < SAME_TIME_NS
 
 
 # -- what a message is
@@ -242,17 +255,28 @@ def is_backdated(message: _Message) -> bool:
 
 def silent_since(message: _Message) -> int | None:
     """Return when the author of last words was last heard, in nanoseconds; None for other messages."""
-    author = _author_of(message)
-    return None if author is None else author.silent_since
+    timing = _timing_of(message)
+    return None if timing is None else timing.silent_since
 
 
-def _author_of(message: _Message) -> _Author | None:
+def author_of(will: _Message) -> str:
+    """Return the uuid of the node whose last words these are, in hexadecimal. Another node may keep them."""
+    return all_properties(will).get(PRESUMED_DEAD) or will.publisher.uuid.hex
+
+
+def _is_presumed(message: _Message) -> bool:
+    """Return whether a message is last words that a receiver has dated, because their author fell silent."""
+    timing = _timing_of(message)
+    return timing is not None and timing.silent_since < sent_of(message)
+
+
+def _timing_of(message: _Message) -> _Timing | None:
     mark = all_properties(message).get(LAST_WORDS)
     if mark is None:
         return None
     sent = sent_of(message)
     silence, _, value_age = mark.partition(" ")
-    return _Author(sent - _number(silence), sent - _number(value_age) if value_age else None)
+    return _Timing(sent - _number(silence), sent - _number(value_age) if value_age else None)
 
 
 def _number(text: str) -> int:
@@ -279,13 +303,44 @@ def as_last_words(will: _Message, replaced: _Message | None) -> _Message:
     if replaced is not None:
         value_age = max(0, sent - sent_of(replaced))
         if silence:  # The value is a sign of life too, and its copies are dated slightly differently.
-            mark = str(max(1, min(silence, value_age - _SAME_TIME_NS)))
+            mark = str(max(1, min(silence, value_age - SAME_TIME_NS)))
         if not is_mqtt_will:  # Another broker is no successor, because its value may be that of any client.
             mark += f" {value_age}"
     try:
         return replace(will, _properties=encode_properties({**properties, LAST_WORDS: mark}))
     except OptionError:  # Their author has used up the room for reserved properties.
         return will
+
+
+def postponed(will: _Message, sent: int) -> _Message:
+    """Return last words with a later date, as if their author's death had been noticed then."""
+    timing = _timing_of(will)
+    assert timing is not None
+    mark = " ".join(str(max(0, sent - date)) for date in timing if date is not None)
+    try:
+        properties = encode_properties({**all_properties(will), LAST_WORDS: mark})
+    except OptionError:  # Their author has used up the room for reserved properties.
+        properties = will._properties
+    return replace(will, shift=sent - will.published, _properties=properties)
+
+
+def outline(
+    publisher: UUID, published: int, sent: int, silent_since: int | None, *, keep: bool, is_backdated: bool
+) -> _Message:
+    """Return a stored message with only what the rule reads, so that a keeper need not load the data.
+
+    A deletion needs no mark, because it outranks the same stored messages as a value does.
+    """
+    marks = {}
+    if silent_since is not None:
+        marks[LAST_WORDS] = str(sent - silent_since)
+    if is_backdated:
+        marks[RESTORED] = "0"
+    sender = Peer(publisher, "", "")
+    properties = encode_properties(marks)
+    return TopicMessage(
+        "", b"", sender, published, sent - published, stored=True, keep=keep, _properties=properties
+    )
 
 
 def presumed_marks(author: UUID, silence: float) -> dict[str, str]:

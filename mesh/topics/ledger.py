@@ -24,7 +24,9 @@ from covey.bounded import BoundedTable
 from ..peer import Peer
 from .current import (
     MQTT_RETAIN,
+    SAME_TIME_NS,
     as_last_words,
+    author_of,
     current_of,
     follows,
     has_successor,
@@ -37,6 +39,8 @@ from .current import (
     is_restored,
     is_same,
     is_state,
+    may_have_died_later,
+    postponed,
     rank,
     sent_of,
 )
@@ -70,16 +74,12 @@ class _State(msgspec.Struct, gc=False):
         rivals: the latest value and last words of other publishers. They count again if last words prove false.
         deletion: the newest one. It stands apart, because readers still get the older values of running publishers.
         predecessors: publishers without a value whose last words must yield to the current value.
-        substitute: the publisher and timestamp of the last message, if that came from a keeper.
-        is_gap_known: whether that publisher has reported how many later messages were lost.
     """
 
     current: _Message | None = None
     rivals: tuple[_Message, ...] = ()
     deletion: _Message | None = None
     predecessors: tuple[UUID, ...] = ()
-    substitute: tuple[UUID, int] | None = None
-    is_gap_known: bool = False
 
     @property
     def values(self) -> list[_Message]:
@@ -99,7 +99,7 @@ class Replay(NamedTuple):
     Attributes:
         fresh: the messages to deliver.
         superseded: the number of messages that were never delivered, and are now obsolete because a newer one was.
-        was_overtaken: whether one of the messages, or a newer one, arrived by another route, with no losses after it.
+        was_overtaken: whether one of the messages, or a newer one, arrived by another route.
     """
 
     fresh: list[_Message]
@@ -117,12 +117,14 @@ class Ledger:
     Attributes:
         holds_values: whether it repeats current values. Otherwise it holds only their dates, and its reader compares
             values itself: that one gets every deletion, and no stored message that is not state.
+        on_dispute: called with a topic whose last words other nodes may have in another order; see `put_last`.
     """
 
     def __init__(
         self, repeat: Callable[[_Message], None] | None = None, *, skips_outdated: bool = False
     ) -> None:
         self.holds_values = True
+        self.on_dispute: Callable[[str], None] = lambda _topic: None
         self._skips_outdated = skips_outdated
         self._states: dict[int, _State] = {}
         """By the hash of each topic that has a kept or stored value, in the order of their updates."""
@@ -167,8 +169,6 @@ class Ledger:
             if position < message.published < received_until and not message.kept:
                 superseded += 1
         was_overtaken = position < received_until and messages[0].published <= received_until
-        if was_overtaken and (state := self._states.get(hash(messages[0].topic))) is not None:
-            was_overtaken = not state.is_gap_known
 
         if fresh and fresh[-1].keep and not self.admit_kept(fresh[-1]):
             fresh.pop()
@@ -177,6 +177,8 @@ class Ledger:
     def admit_kept(self, message: _Message) -> bool:
         """Return whether to deliver a value that its publisher keeps, and record it."""
         self._present.add(message.sender.uuid)
+        if message._properties and is_last_words(message):
+            self._check_order(message)
         state = self._touch(message.topic)
         if message.kept and is_deletion(message):
             is_admitted = self._delete(state, message) or not self.holds_values
@@ -198,6 +200,7 @@ class Ledger:
         if is_last_words(message):
             # Their timestamp shows only when they were set. The keeper's date for them is the one that all readers get.
             is_due = position != inf
+            self._check_order(message)
         else:
             is_due = message.published > position and message.published != self._out_of_order.get(key)
         if not is_due:
@@ -211,8 +214,6 @@ class Ledger:
             is_admitted = is_added and not ends_nothing
         if is_admitted and not is_last_words(message):
             self._out_of_order[key] = message.published
-            state.substitute = message.publisher.uuid, message.published
-            state.is_gap_known = False
         self._apply_limits()
         return is_admitted
 
@@ -239,6 +240,7 @@ class Ledger:
         """Record the last words of a peer, and return them with their mark; None if it has a successor."""
         state = self._touch(message.topic)
         will = as_last_words(message, state.value_of(message.publisher.uuid))
+        self._check_order(will)
         is_admitted = not self._is_succeeded(state, will)
         if is_admitted and is_last_words(will):
             is_admitted = self._add(state, will)
@@ -258,16 +260,46 @@ class Ledger:
             return True
         return has_successor(message, state.values, self._present)
 
-    def substitute_times(self, publisher: UUID, position: int) -> list[int]:
-        """Return the timestamps of a publisher's current values that came from keepers and are after a position."""
-        substitutes = [state.substitute for state in self._states.values() if state.substitute is not None]
-        return [published for uuid, published in substitutes if uuid == publisher and published > position]
+    def _check_order(self, will: _Message) -> None:
+        """Report last words whose author may have died either before or after that of others on their topic."""
+        state = self._states.get(hash(will.topic))
+        values = [] if state is None else state.values
+        if any(may_have_died_later(will, value) and may_have_died_later(value, will) for value in values):
+            self.on_dispute(will.topic)
+
+    def put_last(self, will: _Message, until: int) -> None:
+        """Make the last words that `get` returns current, if this node may only have noticed other deaths later.
+
+        Args:
+            will: the current value of its topic, from a keeper or a broker.
+            until: that one has had time to notice the deaths up to this date.
+        """
+        state = self._states.get(hash(will.topic))
+        if state is None or state.current is None:
+            return
+        previous = state.current
+        # Without the values, it could not repeat its current last words after others that its reader has got later.
+        may_be_hidden = (
+            not self.holds_values and is_last_words(previous) and author_of(previous) == author_of(will)
+        )
+        if sent_of(previous) > until or not (may_be_hidden or may_have_died_later(will, previous)):
+            return
+        if state.deletion is not None and is_deleted(will, state.deletion):
+            return
+        sent = max(map(sent_of, [will, *state.values])) + SAME_TIME_NS
+        copies = (value for value in state.values if is_last_words(value))
+        known = next((value for value in copies if author_of(value) == author_of(will)), None)
+        latest = postponed(will, sent)
+        if known is not None:
+            held = postponed(known, sent)
+        else:
+            held = latest if self.holds_values else _without_data(latest)
+            self._presumed_dead[will.publisher.uuid] = None
+        self._set_values(state, [*(value for value in state.values if value is not known), held])
+        if state.current is held:
+            self._schedule_repeat(latest)
 
     # -- records
-
-    def note_kept(self, message: _Message) -> None:
-        """Record a live message that its publisher keeps."""
-        self.note_all_kept([message])
 
     def note_all_kept(self, messages: Sequence[_Message]) -> None:
         """Record one or more live messages that one publisher keeps."""
@@ -299,12 +331,6 @@ class Ledger:
         has_value = state.value_of(publisher) is not None
         if not has_value and state.current.publisher.uuid in successors and not is_restored(state.current):
             state.predecessors = (*state.predecessors, publisher)[-_MAX_RIVALS:]
-
-    def note_gap_known(self, topic: str, publisher: UUID) -> None:
-        """Record that a publisher has counted the losses that follow the message delivered by a keeper."""
-        state = self._states.get(hash(topic))
-        if state is not None and state.substitute is not None and state.substitute[0] == publisher:
-            state.is_gap_known = True
 
     def note_conflated(self, message: _Message) -> None:
         """Record a message of a `latest` subscription, for which publishers may reorder topics."""
@@ -366,9 +392,6 @@ class Ledger:
 
     def _add(self, state: _State, message: _Message) -> bool:
         """Record a value, and return whether to deliver it. If it is outdated, the current one will follow it."""
-        if not message.stored:
-            state.substitute = None
-            state.is_gap_known = False
         previous = state.current
         if previous is None and state.deletion is None and not message._properties:
             # This is the first value of its topic, as most are in a catch-up.

@@ -33,6 +33,7 @@ from .publishing.publication import Publication
 from .subscribing.local import LocalDelivery
 from .subscribing.reader import TopicReader
 from .subscribing.traffic import TrafficWatch, wants
+from .subscribing.will_order import WillOrder
 from .subscription import Subscription, inbox_of
 from .tombstones import Signatures, TombstoneLog
 from .wire import Kind
@@ -100,7 +101,9 @@ class Topics:
         self._is_publishing = False
         self._forgotten_at: float | None = None
         # Keepers must connect to a node that holds another node's tombstone, even if it publishes nothing.
-        tombstones = TombstoneLog(host.uuid, signatures, on_foreign=self.start_publishing)
+        tombstones = TombstoneLog(
+            host.uuid, signatures, on_foreign=self.start_publishing, name=lambda: host.as_peer().name
+        )
         self.publication = Publication(
             tasks,
             host,
@@ -117,6 +120,7 @@ class Topics:
         self.will_waiter = self.publication.will_waiter
         self.confirmations = Confirmations(tasks, host, self.publication.stored.keepers)
         self._reader = TopicReader(tasks, host, access, tombstones)
+        self._will_order = WillOrder(tasks, self.get)
         self._closing: dict[asyncio.Future[None], Inbox[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
         self._local = LocalDelivery(self.publication.batcher, self._reader.wills, host)
@@ -307,6 +311,7 @@ class Topics:
         return Subscription(subscription)
 
     def _open(self, subscription: Inbox[Any]) -> None:
+        self._will_order.watch(subscription)
         self._reader.open(subscription)
         if subscription.is_eager:
             self._host.watch_silent_peers(enabled=True)  # An alarm may be the first message of its node.
@@ -493,4 +498,5 @@ class Topics:
         """End all subscriptions, and disconnect from their publishers."""
         self.publication.close()
         self.confirmations.close()
+        self._will_order.close()
         await self._reader.close()

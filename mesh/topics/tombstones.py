@@ -3,15 +3,21 @@
 A node that forgets a topic sends a tombstone. Some subscribers hold it and forward it unchanged to
 keepers that connect later. Where nodes have their own keys, it is signed, so it can only delete what its author
 published.
+
+It ends with its author's name, by which a keeper knows the values of earlier runs. The name has a signature of its own,
+because earlier releases get the frame without it.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
+import time
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from struct import Struct
 from typing import NamedTuple, Protocol
 from uuid import UUID
+
+from covey.bounded import BoundedTable
 
 from ..peer import Peer
 from .wire import Kind
@@ -19,7 +25,16 @@ from .wire import Kind
 _MAX_TOMBSTONES = 10_000
 _MAX_BYTES = 16 << 20
 """The number and total size of the tombstones that a node holds. Beyond that, the oldest are evicted."""
+REPLICAS = 8
+"""The number of subscribers that get a copy of each tombstone, in case its node is gone when a keeper returns."""
+_REPLICATION_TIME = 10.0
+"""Seconds within which subscribers reach a node that has just started."""
+_MAX_RECENT = 1000
+_MAX_NAME_BYTES = 255
 _PURPOSE = "forgot 1"
+_NAME_PURPOSE = "forgot name 1"
+_BEFORE_NAME = b"\xff"
+"""Ends the topic, because it never occurs in UTF-8."""
 _HEAD = Struct("!BQ16s")
 _LENGTH = Struct("!H")
 
@@ -52,6 +67,7 @@ class TombstoneLog:
         uuid: identifies this node.
         signatures: signs and verifies tombstones; None if nodes have no keys of their own.
         on_foreign: called when another node's tombstone is added.
+        name: returns the name of this node.
     """
 
     def __init__(
@@ -59,12 +75,19 @@ class TombstoneLog:
         uuid: UUID | None = None,
         signatures: Signatures | None = None,
         on_foreign: Callable[[], object] = lambda: None,
+        name: Callable[[], str] = str,
     ) -> None:
+        self._name = name
+        self._names: BoundedTable[UUID, str] = BoundedTable(_MAX_TOMBSTONES)
         self._on_foreign = on_foreign
         self.uuid = uuid or UUID(int=0)
         self._signatures = signatures
         self._held: OrderedDict[tuple[UUID, bytes], Tombstone] = OrderedDict()
         self._bytes = 0
+        self._recent: deque[tuple[bytes, bytes]] = deque(maxlen=_MAX_RECENT)
+        """The topics and frames of this node's tombstones since the last pause of `_REPLICATION_TIME`."""
+        self._created_at = 0.0
+        self._late_replicas: set[UUID] = set()
 
     @property
     def is_signed(self) -> bool:
@@ -75,15 +98,42 @@ class TombstoneLog:
         """Return all tombstones, oldest first."""
         return list(self._held.values())
 
+    def name_of(self, publisher: UUID) -> str | None:
+        """Return the name of another node, if one of its tombstones has it."""
+        return self._names.get(publisher)
+
     def create(self, topic: bytes, until: int) -> bytes:
         """Add a tombstone of this node, and return its frame."""
         head = _HEAD.pack(Kind.TOMBSTONE, until, self.uuid.bytes)
-        if self._signatures is not None:
-            proof = self._signatures.sign(_PURPOSE, head + topic)
-            head += _LENGTH.pack(len(proof)) + proof
-        tombstone = Tombstone(self.uuid, topic, until, head + topic)
-        self._hold(tombstone)
-        return tombstone.frame
+        name = self._name().encode()
+        frame = head + self._prove(_PURPOSE, head + topic) + topic
+        frame += _BEFORE_NAME + self._prove(_NAME_PURPOSE, head + name) + name
+        self._hold(Tombstone(self.uuid, topic, until, frame))
+        if time.monotonic() > self._created_at + _REPLICATION_TIME:
+            self._recent.clear()
+            self._late_replicas.clear()
+        self._created_at = time.monotonic()
+        self._recent.append((topic, frame))
+        return frame
+
+    def for_late_replica(self, subscriber: UUID, may_receive: Callable[[bytes], bool]) -> list[bytes]:
+        """Return this node's recent frames for a subscriber to hold, if it is among the first to come after them.
+
+        A program that forgets a topic as it starts has no subscribers yet.
+        """
+        is_over = time.monotonic() > self._created_at + _REPLICATION_TIME
+        if is_over or subscriber in self._late_replicas or len(self._late_replicas) >= REPLICAS:
+            return []
+        frames = [frame for topic, frame in self._recent if may_receive(topic)]
+        if frames:
+            self._late_replicas.add(subscriber)
+        return frames
+
+    def without_name(self, frame: bytes) -> bytes:
+        """Return a TOMBSTONE frame as earlier releases read it."""
+        _, rest = self._split_proof(frame[_HEAD.size :])
+        topic, _, _ = rest.partition(_BEFORE_NAME)
+        return frame[: len(frame) - len(rest)] + topic
 
     def accept(
         self, frame: bytes, sender: Peer, may_receive: Callable[[Peer, bytes], bool]
@@ -101,19 +151,20 @@ class TombstoneLog:
         _, until, uuid = _HEAD.unpack_from(frame)
         publisher = UUID(bytes=uuid)
         head = frame[: _HEAD.size]
-        topic = frame[_HEAD.size :]
-        proof = b""
-        if self._signatures is not None:
-            end = _LENGTH.size + int.from_bytes(topic[: _LENGTH.size])
-            proof = topic[_LENGTH.size : end]
-            topic = topic[end:]
+        proof, rest = self._split_proof(frame[_HEAD.size :])
+        topic, has_name, rest = rest.partition(_BEFORE_NAME)
+        name_proof, name = self._split_proof(rest)
 
         known = self._held.get((publisher, topic))
         if known is not None and known.until >= until:
-            return None  # The one that is held deletes at least as much.
+            adds_name = has_name and known.until == until and known.frame == self.without_name(known.frame)
+            if not adds_name:
+                return None  # The one that is held deletes at least as much.
         if self._signatures is not None:
             key = self._signatures.signer_of(publisher, proof, _PURPOSE, head + topic)
             if key is None:
+                return None
+            if has_name and not self._signatures.signer_of(publisher, name_proof, _NAME_PURPOSE, head + name):
                 return None
             # The sender may only be forwarding it, so its author's permissions count.
             author = Peer(publisher, "", sender.endpoint, public_key=key)
@@ -121,10 +172,28 @@ class TombstoneLog:
                 return None
 
         topic.decode()  # If we forwarded invalid UTF-8, the receivers would disconnect us.
+        if len(name) > _MAX_NAME_BYTES:
+            raise ValueError("the name in a tombstone is too long")
+        if has_name:
+            self._names[publisher] = name.decode()
         tombstone = Tombstone(publisher, topic, until, frame)
         self._hold(tombstone)
         self._on_foreign()
         return tombstone
+
+    def _prove(self, purpose: str, message: bytes) -> bytes:
+        """Return the proof of a message with its length, or nothing if nodes have no keys."""
+        if self._signatures is None:
+            return b""
+        proof = self._signatures.sign(purpose, message)
+        return _LENGTH.pack(len(proof)) + proof
+
+    def _split_proof(self, content: bytes) -> tuple[bytes, bytes]:
+        """Return the proof with which some bytes begin, and the rest."""
+        if self._signatures is None:
+            return b"", content
+        end = _LENGTH.size + int.from_bytes(content[: _LENGTH.size])
+        return content[_LENGTH.size : end], content[end:]
 
     def _hold(self, tombstone: Tombstone) -> None:
         previous = self._held.pop((tombstone.publisher, tombstone.topic), None)

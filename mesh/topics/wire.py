@@ -11,7 +11,7 @@ The frames that deliver messages are in `log/frames.py`.
     COMPLETE  11  subscription(4) [failed(1)]                   ends the stored messages
     COUNTERS  13  subscription(4) time(8) MessagePack           counters of topics, once a second
     NODE      14  subscription(4) time(8) MessagePack           counters of the node, once a second
-    TOMBSTONE 27  until(8) uuid(16) [length(2) proof] topic     a tombstone of any node (`tombstones.py`)
+    TOMBSTONE 27  until(8) uuid(16) [proof] topic FF [proof] name   a tombstone of any node (`tombstones.py`)
     ANSWER    81  version(8) time(8) invites(1)                 answers INTEREST (`interest.py`)
 
     from the subscriber

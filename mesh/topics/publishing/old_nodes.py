@@ -58,6 +58,12 @@ class OldSubscriber(Adapter):
         self._followed: dict[int, TopicPattern] = {}
         self._stored_until = 0
 
+    def send_control(self, frame: Message) -> None:
+        """Send a frame ahead of all unsent batches; a tombstone loses its name."""
+        if isinstance(frame, bytes) and frame[0] == Kind.TOMBSTONE:
+            frame = self._content.tombstones.without_name(frame)
+        super().send_control(frame)
+
     # -- requests
 
     def receive(self, requests: list[Message]) -> None:
@@ -131,7 +137,7 @@ class OldSubscriber(Adapter):
             if self.may_receive(will.topic.encode()) and (frame := self._will_frame(will)) is not None:
                 yield frame
         if not self.is_legacy and (start.is_keeper or start.position):
-            yield from content.foreign_tombstones(self, pattern)
+            yield from map(content.tombstones.without_name, content.foreign_tombstones(self, pattern))
         for batch in self._log.catch_up(self, pattern, start):
             if batch.flags & WAITED:
                 self.request_backpressure()

@@ -101,6 +101,9 @@ class Prospects:
             return Answer(interest.version, self._log.now(), is_invitation=True)
 
         prospect = self._prospect_for(uuid, interest)
+        if prospect.patterns:
+            for tombstone in self._content.tombstones.for_late_replica(uuid, prospect.may_receive):
+                self._session_of(uuid).hold_tombstone(tombstone)
         session = self._sessions.get(uuid)
         # A node that was invited to hold tombstones stays invited for as long as it subscribes to anything.
         is_replica = session is not None and bool(session.tombstones and prospect.patterns)
@@ -282,7 +285,8 @@ class Prospects:
 
     def handle_subscribed(self, session: Session) -> None:
         """Leave a node to its new connection, on which it has opened all its subscriptions."""
-        for tombstone in session.tombstones:
+        recent = self._content.tombstones.for_late_replica(session.uuid, session.may_receive)
+        for tombstone in session.tombstones + recent:
             session.write(tombstone)
         self._forget(session.uuid)
 

@@ -28,7 +28,7 @@ from ..host import AccessPolicy, NodeCounters, TopicHost
 from ..interest import Answer, Interest
 from ..log.cursor import Cursor
 from ..log.frames import Will
-from ..tombstones import TombstoneLog
+from ..tombstones import REPLICAS, TombstoneLog
 from .adapters import ZmqSubscriber
 from .closing import Barrier, wait_while_progressing
 from .recipient import FROZEN_AFTER, Recipient
@@ -41,8 +41,6 @@ STALL_TIMEOUT = 10.0
 """Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages."""
 _NEWCOMER_TIMEOUT = 3.0
 """Seconds for which a leaving node waits for current subscribers that have not connected yet."""
-_TOMBSTONE_REPLICAS = 8
-"""The number of subscribers that get a copy of each tombstone, in case this node is gone when a keeper returns."""
 _BYTES_PER_MESSAGE = 250
 """The most that a message takes in the log besides its data."""
 
@@ -167,9 +165,9 @@ class Publication:
         self.stored.forget(name)
         tombstone = self.socket.content.tombstones.create(topic.encoded, until)
         replicas = [one for one in self._recipients.subscribers.values() if _may_hold(one, topic.encoded)]
-        for recipient in replicas[:_TOMBSTONE_REPLICAS]:
+        for recipient in replicas[:REPLICAS]:
             recipient.send_control(tombstone)
-        self.socket.prospects.replicate(tombstone, topic.encoded, max(0, _TOMBSTONE_REPLICAS - len(replicas)))
+        self.socket.prospects.replicate(tombstone, topic.encoded, max(0, REPLICAS - len(replicas)))
 
     # -- last words
 

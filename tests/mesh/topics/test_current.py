@@ -1,4 +1,4 @@
-"""The rule for the current value of a topic, and its counterpart in a keeper's file."""
+"""The rule for the current value of a topic, and how a keeper finds that value in its file."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from covey.mesh.topics import current
 from covey.mesh.topics.current import as_last_words, current_of
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.properties import encode_properties
+from covey.mesh.topics.storage import selection
 from covey.mesh.topics.storage.ingest import Ingest
+from covey.mesh.topics.storage.selection import Selection
 from covey.mesh.topics.storage.store import MessageStore
 from covey.mesh.topics.stored_frames import as_message
 
@@ -40,8 +42,8 @@ def deletion(sender, sent, **fields):
     return value(sender, sent, {current.DELETED: "1"}, data=b"", **fields)
 
 
-def last_words(sender, sent, died, replaced=None, **fields):
-    will = value(sender, 1, keep=False, shift=int((sent - 1) * SECOND), _died=died, **fields)
+def last_words(sender, sent, died, replaced=None, set_at=1, **fields):
+    will = value(sender, set_at, keep=False, shift=int((sent - set_at) * SECOND), _died=died, **fields)
     return as_last_words(will, replaced and value(sender, replaced))
 
 
@@ -53,6 +55,11 @@ CASES = {
     "last words over a departed node": (last_words(A, 9, died=7, replaced=2), value(B, 3, stored=True)),
     "a value since the death": (value(B, 5, stored=True), last_words(A, 9, died=4)),
     "an overlapping run": (value(B, 3), last_words(A, 9, died=7, replaced=2)),
+    "last words that were set later, at the same time": (
+        last_words(A, 9, died=8, set_at=2),
+        last_words(C, 9.05, died=8),
+    ),
+    "later last words": (last_words(C, 9.2, died=8), last_words(A, 9, died=8, set_at=2)),
     "a deletion over a stored value": (deletion(A, 5), value(B, 3, stored=True)),
     "a deletion over last words": (deletion(A, 10), last_words(B, 9, died=8)),
     "a running program over a deletion": (value(B, 3), deletion(A, 5)),
@@ -82,22 +89,40 @@ def served(store):
     return [as_message(row) for page in store.newest(b"", lambda topic, uuid: True) for row in page]
 
 
+@pytest.mark.parametrize("topics", [4, 80])
 @pytest.mark.parametrize("seed", range(5))
-def test_a_keepers_file_follows_the_same_rule(seed, tmp_path):
+def test_a_keeper_preselects_every_value_that_can_be_current(seed, topics, tmp_path):
     random, messages = Random(seed), []
-    times = random.sample(range(10, 1000), 300)
-    for number, sent in enumerate(times):
+    for number, tick in enumerate(random.sample(range(1000), 300)):
+        sent = 100 + tick / 64
         sender = Peer(UUID(int=number), "node", "")
-        options = {"topic": f"t/{random.randrange(80)}", "stored": True}
-        will = last_words(sender, sent, died=max(2.5, sent - 300.5), **options)
+        options = {"topic": f"t/{random.randrange(topics)}", "stored": True}
+        died = sent - random.choice((0.01, 0.5, 5))
+        will = last_words(sender, sent, died, set_at=random.randrange(50), **options)
         kept = [make(sender, sent, **options) for make in (value, restored, deletion)]
-        messages.append(random.choice([will, *kept, value(sender, FUTURE + sent, **options)]))
+        event = value(sender, sent, keep=False, **options)
+        messages.append(random.choice([*[will] * 8, *kept, event, value(sender, FUTURE + sent, **options)]))
     with closing(MessageStore(tmp_path / "file", 10**8, None)) as store:
         store_all(store, messages)
-        found = {message.topic: message.publisher.uuid for message in served(store)}
-    for topic, publisher in found.items():
-        assert current_of([one for one in messages if one.topic == topic]).publisher.uuid == publisher
-    assert len(found) == len({message.topic for message in messages})
+        found = served(store)
+        spared = {topic: number for topic, number, _ in store._execute(Selection(store._database).query())}
+    for topic in {message.topic for message in messages}:
+        values = [message for message in messages if message.topic == topic]
+        state = current_of([*filter(current.is_state, values)])
+        expected = {one.publisher for one in (current_of(values), state) if one is not None}
+        assert {message.publisher for message in found if message.topic == topic} == expected
+        assert spared.get(topic) == (state and state.publisher.uuid.int + 1)
+
+
+def test_a_keeper_does_not_compare_all_runs_of_a_program(tmp_path, monkeypatch):
+    runs = [Peer(UUID(int=number), "cron", "") for number in range(1, 500)]
+    compared = []
+    monkeypatch.setattr(selection, "current_of", lambda values: compared.extend(values) or current_of(values))
+    with closing(MessageStore(tmp_path / "file", 10**8, None)) as store:
+        store_all(store, [value(run, run.uuid.int) for run in runs])
+        store_all(store, [last_words(Peer(UUID(int=0), "", ""), 502, died=498.5)])
+        assert [message.publisher for message in served(store)] == runs[-1:]
+    assert len(compared) < 20
 
 
 def test_the_current_value_outlasts_a_flood_of_events_on_its_topic(tmp_path):

@@ -65,7 +65,7 @@ def test_a_full_ledger_warns_once_and_forgets_the_values_updated_longest_ago(
     ledger = Ledger()
     for number in range(50):
         for topic in ("busy", f"t/{number}"):
-            ledger.note_kept(TopicMessage(topic, bytes(100), ROBOT, SECOND + number, keep=True))
+            ledger.note_all_kept([TopicMessage(topic, bytes(100), ROBOT, SECOND + number, keep=True)])
     older = [TopicMessage(topic, b"", THIRD, 1, keep=True) for topic in ("busy", "t/49", "t/0")]
     assert [*map(ledger.is_outdated, older)] == [True, True, limit == "_MAX_BYTES"]
     assert [record.levelname for record in caplog.records] == ["WARNING"]
@@ -75,8 +75,8 @@ def test_a_full_ledger_warns_once_and_forgets_the_values_updated_longest_ago(
 def test_last_words_lapse_while_a_successor_keeps_the_topic():
     for successor_stays in (True, False):
         ledger = Ledger()
-        ledger.note_kept(message(ROBOT, 2, keep=True))
-        ledger.note_kept(message(RESTARTED, 5, keep=True))
+        ledger.note_all_kept([message(ROBOT, 2, keep=True)])
+        ledger.note_all_kept([message(RESTARTED, 5, keep=True)])
         if not successor_stays:
             ledger.publisher_exited(RESTARTED.uuid)
         assert (ledger.admit_will(message(ROBOT, 1, sent=9)) is None) == successor_stays
@@ -84,7 +84,7 @@ def test_last_words_lapse_while_a_successor_keeps_the_topic():
 
 def test_last_words_replace_a_value_that_another_node_kept_all_along():
     ledger = Ledger()
-    ledger.note_kept(message(THIRD, 5, keep=True))
+    ledger.note_all_kept([message(THIRD, 5, keep=True)])
     assert ledger.admit_will(message(ROBOT, 1, sent=9))
 
 
@@ -107,7 +107,7 @@ def test_last_words_replace_a_value_that_another_node_kept_all_along():
 )
 def test_a_stored_value_replaces_a_kept_one_only_if_it_is_newer(stored, is_admitted):
     ledger = Ledger()
-    ledger.note_kept(message(RESTARTED, 5, keep=True))
+    ledger.note_all_kept([message(RESTARTED, 5, keep=True)])
     assert ledger.admit_stored(replace(stored, stored=True)) == is_admitted
 
 

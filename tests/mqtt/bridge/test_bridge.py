@@ -16,7 +16,8 @@ from paho.mqtt.properties import Properties
 
 import covey
 from covey.errors import OptionError
-from covey.mqtt.bridge import Bridge, BridgeRoute, BrokerAddress, session
+from covey.mesh.topics.current import DELETED
+from covey.mqtt.bridge import Bridge, BridgeRoute, BrokerAddress, session, stored
 from covey.mqtt.bridge import bridge as bridge_module
 from covey.mqtt.bridge.client import close_paho
 from covey.mqtt.tls import client_context, own_certificate
@@ -40,6 +41,9 @@ def _short_delays(monkeypatch):
     monkeypatch.setattr(bridge_module, "_RETRY_DELAY", 0.05)
     monkeypatch.setattr(bridge_module, "_POLL_INTERVAL", 0.02)
     monkeypatch.setattr(session, "_QUIET_TIME", 0.02)
+    monkeypatch.setattr(stored, "_KEEPER_DELAY", 0.05)
+    monkeypatch.setattr(stored, "_REFRESH_INTERVAL", 0.5)
+    monkeypatch.setattr(stored, "_MIN_IDLE_RATIO", 1)
 
 
 @pytest.fixture
@@ -530,3 +534,42 @@ async def test_only_exact_topics_leave_and_none_that_has_left_before(mosquitto, 
         await robot.publish("motor/1", b"returned", properties=mark)
         await robot.publish("motor/1", b"new")
         assert await until(lambda: watcher.heard) == [("motor/1", b"new", False)]
+
+
+@pytest.mark.parametrize("is_bridge_first", [False, True])
+async def test_the_current_values_of_a_keeper_are_retained_but_not_its_events(
+    mosquitto, bridges, robot, loopback, tmp_path, is_bridge_first
+):
+    async with robot.keeper("house/**", tmp_path / "keeper.db") as keeper:
+        if is_bridge_first:
+            await bridges(mosquitto)
+        async with covey.Node("panel", interface=loopback) as panel:
+            await panel.wait_subscribed("house/door", count=1 + is_bridge_first, timeout=60)
+            await panel.last_words("house/status", "offline", always=True)
+            for topic in ("house/status", "house/door", "house/light"):
+                await panel.publish(topic, "off", keep=True)
+            for topic in ("house/door", "house/bell"):
+                await panel.publish(topic, "event")
+            await until(lambda: keeper.stored == 5)
+        if not is_bridge_first:
+            await bridges(mosquitto)
+        await becomes_retained(
+            mosquitto, {"house/status": b"offline", "house/door": b"off", "house/light": b"off"}
+        )
+        await robot.publish("house/light", b"", keep=True, properties={DELETED: "1"})
+        await becomes_retained(mosquitto, {"house/status": b"offline", "house/door": b"off"})
+    await becomes_retained(mosquitto, {})
+
+
+async def test_a_keeper_does_not_bring_back_what_was_cleared_while_no_bridge_ran(
+    mosquitto, bridges, robot, tmp_path
+):
+    await retain(mosquitto, {"house/door": b"open"})
+    async with robot.keeper("house/**", tmp_path / "keeper.db") as keeper:
+        first = await bridges(mosquitto)
+        await until(lambda: keeper.stored)
+        await first.stop()
+        await retain(mosquitto, {"house/door": b""})
+        await until(lambda: not robot.peers())
+        await bridges(mosquitto)
+        assert await retained(mosquitto) == {}

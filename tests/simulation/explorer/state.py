@@ -1,7 +1,8 @@
 """One seed's scenario for `--state`: programs, keepers and MQTT brokers change a few topics while they come and go.
 
 Its invariant, *state*: once the mesh is quiet, new subscriptions, `get` and MQTT clients agree on the current value of
-each topic. So do running subscriptions, unless their value was deleted or has vanished with its publisher.
+each topic. So do running subscriptions, unless their value was deleted or has vanished with its publisher. That
+includes the last words of nodes that die at the same instant, of which a new MQTT client gets only the current ones.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ _SHARED = ("house/config", "house/mode")
 _ROUNDS = 3
 _STEPS = 12
 _QUIET_TIME = 30.0
+_ENDS = ("exits", "is killed", "loses power")
 _PAUSES = (0.3, 0.3, 1.0, 6.0)
 """Seconds between steps. Values that are closer together than clocks can tell have no order to agree on."""
 
@@ -37,7 +39,8 @@ class Role:
         self.host = host
         self.kind = kind
         self.process = None
-        self.will = None
+        self.wills = []
+        """Those of this run, and of its devices."""
         self.saved = None
         """The topic, value and date that a program restores when it starts."""
         self.devices = {}
@@ -77,12 +80,15 @@ class StateScenario:
             role.host.clock_offset = self._random.choice((0, -3600, 3600))
         # A separate generator leaves the steps of a seed the same wherever its last words go.
         self._will_topics = random.Random(f"last words {world.seed}")
+        self._deaths = random.Random(f"deaths {world.seed}")
         self.size = len(self._roles) + 2
         self._description = ", ".join(f"{count} {kind}s" for kind, count in counts.items())
         self._numbers = itertools.count()
         self._times = {}
         """When each value was published. Last words have no time while their author runs."""
         self._forgotten_at = {}
+        self._holder_stopped_at = -inf
+        """When a keeper or broker last stopped, with which last words may have vanished."""
         self._outages = []
 
     def __str__(self):
@@ -106,6 +112,8 @@ class StateScenario:
             for step in self._random.choices([*steps], [*steps.values()], k=_STEPS):
                 await step()
                 await asyncio.sleep(self._random.choice(_PAUSES))
+            if self._deaths.random() < 0.5:
+                await self._die_together()
             await asyncio.gather(*self._outages)
             for role in self._roles:
                 if role.process is None and self._random.random() < 0.7:
@@ -122,6 +130,10 @@ class StateScenario:
 
     def _new_value(self, word="value"):
         return f"{word}-{next(self._numbers)}".encode()
+
+    def _new_will(self, role):
+        role.wills.append(self._new_value("gone"))
+        return role.wills[-1]
 
     def _will_topic(self, name):
         """Return the topic for last words: their author's own, or one on which others publish too."""
@@ -149,8 +161,9 @@ class StateScenario:
                 topic, value, sent = role.saved
                 self._timeline.note(f"{role.host.name} restores {value}")
                 await process.run(node.keep(topic, value, sent=sent))
-            role.will = self._new_value("gone")
-            await process.run(node.last_words(self._will_topic(role.host.name), role.will, always=True))
+            await process.run(
+                node.last_words(self._will_topic(role.host.name), self._new_will(role), always=True)
+            )
 
     async def _publish(self):
         if programs := self._running("program"):
@@ -174,7 +187,7 @@ class StateScenario:
         name, run = f"{role.host.name}-device", self._clients.run
         status = f"house/{name}"
         if name not in role.devices:
-            will_topic, will = self._will_topic(name), self._new_value("gone")
+            will_topic, will = self._will_topic(name), self._new_will(role)
             device = await run(Device.connect(role.process, name, will=(will_topic, will, 1, True)))
             role.devices[name] = device, will_topic, will
         device, will_topic, will = role.devices[name]
@@ -187,6 +200,7 @@ class StateScenario:
         if self._random.random() < 0.2:
             await asyncio.sleep(0.3)
             self._note_published(name, will_topic, will)
+            role.wills.remove(will)
             await run(role.devices.pop(name)[0].abort())
 
     async def _run_command(self):
@@ -210,20 +224,44 @@ class StateScenario:
         if role.process is None:
             await self._start(role)
             return
-        how = self._random.choice(("exits", "is killed", "loses power"))
-        self._timeline.note(f"FAULT {role.host.name} {how}")
-        for will in [role.will, *(will for _, _, will in role.devices.values())]:
-            self._times[will] = self._world.now
-        process, role.process = role.process, None
-        if how == "exits":
-            await process.exit()
-        elif how == "is killed":
-            process.kill()
-        else:
-            role.host.crash()
-        for device, _, _ in role.devices.values():
-            await self._clients.run(device.abort())
-        role.devices = {}
+        await self._stop([role], self._random.choice(_ENDS))
+
+    async def _die_together(self):
+        """End several nodes that have last words on one topic at the same instant."""
+        candidates = [*self._running("program"), *self._running("broker")]
+        roles = self._deaths.sample(candidates, min(len(candidates), self._deaths.randint(2, 3)))
+        topic = self._deaths.choice(_SHARED)
+        for role in roles:
+            will = self._new_will(role)
+            self._timeline.note(f"{role.host.name} has last words {will} on {topic}")
+            if role.kind == "program":
+                await role.process.run(role.process.node.last_words(topic, will, always=True))
+            else:
+                connecting = Device.connect(role.process, will.decode(), will=(topic, will, 1, True))
+                role.devices[will] = await self._clients.run(connecting), topic, will
+        await asyncio.sleep(2)
+        await self._stop(roles, self._deaths.choice(_ENDS))
+        await asyncio.sleep(self._deaths.choice(_PAUSES))
+
+    async def _stop(self, roles, how):
+        exits = []
+        for role in roles:
+            self._timeline.note(f"FAULT {role.host.name} {how}")
+            self._times |= dict.fromkeys(role.wills, self._world.now)
+            if role.kind != "program":
+                self._holder_stopped_at = self._world.now
+            if how == "exits":
+                exits.append(role.process.exit())
+            elif how == "is killed":
+                role.process.kill()
+            else:
+                role.host.crash()
+            role.process, role.wills = None, []
+        await asyncio.gather(*exits)
+        for role in roles:
+            for device, _, _ in role.devices.values():
+                await self._clients.run(device.abort())
+            role.devices = {}
 
     async def _cut_off(self):
         host = self._random.choice([self._watcher, *(role.host for role in self._roles)])
@@ -250,6 +288,8 @@ class StateScenario:
         current = {message.topic: message.data for message in await visitor.run(visitor.node.get("house/"))}
         for role in self._running("broker"):
             retained = await self._clients.run(retained_at(role.process))
+            for message in retained:
+                self._check_not_outranked(role, message, current.get(message.topic))
             readers[f"a client of {role.host.name}"] = {
                 message.topic: message.payload for message in retained
             }
@@ -268,10 +308,16 @@ class StateScenario:
             for values in running:
                 self._check_running(topic, values.get(topic), value)
 
+    def _check_not_outranked(self, broker, message, current):
+        is_simultaneous = self._times.get(message.payload, -inf) == self._times.get(current, inf)
+        if is_simultaneous and message.payload != current:
+            self._fail(f"a client of {broker.host.name} gets {message.payload}, but `get` has {current}")
+
     def _check_running(self, topic, value, current):
         published = self._times.get(current, inf)
         has_returned = self._forgotten_at.get(topic, -inf) >= published
-        has_vanished = self._times.get(value, -inf) >= published
+        ours = self._times.get(value, -inf)
+        has_vanished = ours > published or (ours == published and self._holder_stopped_at > published)
         if value != current and not (has_returned or has_vanished):
             self._fail(f"a running subscription has {value} on {topic}, but `get` has {current}")
 

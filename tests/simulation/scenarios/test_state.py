@@ -519,3 +519,86 @@ async def test_a_change_at_a_broker_whose_clock_was_behind_replaces_what_it_knew
     second = await house.broker("second")
     await asyncio.sleep(30)
     assert await house.retained(behind) == await house.retained(second) == await house.get() == [b"new"]
+
+
+@pytest.mark.parametrize(("mesh", "age"), [("open", 0), ("signed", 0), ("signed", 5), ("large", 0)])
+@simulated
+async def test_forget_reaches_a_keeper_that_was_offline_for_the_whole_run(world, tmp_path, mesh, age):
+    house = House(world, tmp_path)
+    for number in range(17 if mesh == "large" else 0):
+        sensor = await house.node(f"sensor{number}")
+        await sensor.run(sensor.node.publish("garden", number))
+    if mesh == "signed":
+        authority = CertificateAuthority(tmp_path)
+        names = ("keeper", "other", "panel", "display", "reader")
+        house.trust = {name: {"trust": authority.member(name)} for name in names}
+    keeper = await house.keeper()
+    await house.follow()
+    for name in ("other", "panel"):
+        process = await house.node(name)
+        await house.publish(process, name.encode(), keep=True)
+        await process.exit()
+    await keeper.exit()
+    panel = await house.node("panel")
+    await asyncio.sleep(age)
+    await panel.run(panel.node.forget(TOPIC))
+    await panel.exit()
+    await house.keeper()
+    assert await house.get() == [b"other"]
+    assert await house.get(since=1) == [b"other", b"panel"]
+
+
+@pytest.mark.parametrize(("end", "keepers"), [("kill", 2), ("crash", 1), ("kill unseen", 1)])
+@pytest.mark.parametrize("kinds", ["program program program", "broker broker program"])
+@simulated
+async def test_all_readers_agree_on_the_last_words_of_nodes_that_die_together(
+    world, tmp_path, kinds, end, keepers
+):
+    house = House(world, tmp_path)
+    for number in range(keepers):
+        await house.keeper(f"keeper{number}", commit_interval=60)
+    broker = await house.broker()
+    running = [await house.follow(latest=latest) for latest in (False, True)]
+    client = await house.clients.run(Device.connect(broker, "client"))
+    await house.clients.run(client.subscribe(TOPIC))
+    victims = []
+    for number, kind in enumerate(kinds.split()):
+        name = f"victim{number}"
+        if kind == "broker":
+            victim = await house.broker(name)
+            await house.clients.run(Device.connect(victim, name, will=(TOPIC, name.encode(), 1, True)))
+        else:
+            victim = await house.node(name)
+            await victim.run(victim.node.last_words(TOPIC, name.encode()))
+        victims.append(victim)
+    await asyncio.sleep(3)
+    display = house.host("display")
+    others = [host for host in world.hosts.values() if host is not display]
+    with world.cut(display, others) if end == "kill unseen" else nullcontext():
+        for victim in reversed(victims):
+            victim.host.crash() if end == "crash" else victim.kill()
+        await asyncio.sleep(15)
+    await asyncio.sleep(25)
+    current = (await house.get())[-1]
+    assert [received[-1].data for received in running] == [current] * 2
+    assert await house.retained(broker) == [current]
+    assert (await house.follow())[-1].data == current
+    assert client.received[-1][0].payload == current
+
+
+@pytest.mark.parametrize("commit_interval", [0, 60])
+@simulated
+async def test_last_words_that_follow_each_other_closely_keep_their_order(world, tmp_path, commit_interval):
+    house = House(world, tmp_path)
+    await house.keeper(commit_interval=commit_interval)
+    received = await house.follow()
+    victims = [await house.node(name) for name in "ab"]
+    for victim in victims:
+        await victim.run(victim.node.last_words(TOPIC, victim.node.name.encode()))
+    await asyncio.sleep(3)
+    for victim in reversed(victims):
+        victim.kill()
+        await asyncio.sleep(0.5)
+    await asyncio.sleep(15)
+    assert data(received) == [b"b", b"a"]
+    assert await house.get() == [b"a"]

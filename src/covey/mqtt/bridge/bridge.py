@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.errors import CoveyError, OptionError
-from covey.mesh.topics.current import is_deletion
+from covey.mesh.topics.current import is_deletion, is_last_words
 from covey.mesh.topics.subscription import inbox_of
 from covey.timers import wait_event
 from covey.unexpected import contained, run_until_one_ends
@@ -135,6 +135,7 @@ class Bridge:
                 self._watch_members(state),
                 state.unflagged.run(partial(self._handle_kept, state)),
                 state.successors.run(partial(self._handle_kept, state), state.mark_stale),
+                state.stored.run(partial(self._is_outward, state), state.mark_stale),
                 *(forwarder() for forwarder in forwarders),
             )
         # A spare would offer these values long after the broker's clients have changed them.
@@ -199,6 +200,8 @@ class Bridge:
             return
         if not self._is_outward(state, message):
             return
+        if is_last_words(message):  # They are retained only if a keeper has them.
+            state.stored.expect([message.topic])
         session = await self._writable_session()
         is_kept = state.unflagged.is_kept(message)
         if is_kept:
@@ -212,7 +215,12 @@ class Bridge:
 
     def _handle_kept(self, state: BridgeState, message: TopicMessage[Any]) -> None:
         """Record a value that was kept earlier. Unlike a live one, it does not replace what a client retained."""
-        if self._is_outward(state, message) and state.unflagged.is_kept(message):
+        if not self._is_outward(state, message):
+            return
+        is_publisher_gone = message.stored or (is_last_words(message) and not message.keep)
+        if is_publisher_gone and not is_deletion(message):
+            state.stored.expect([message.topic])
+        elif state.unflagged.is_kept(message):
             self._keep(state, message)
             state.mark_stale([message.topic])
 
@@ -230,9 +238,7 @@ class Bridge:
             await asyncio.sleep(_POLL_INTERVAL)
 
     def _is_outward(self, state: BridgeState, message: TopicMessage[Any]) -> bool:
-        """Whether a message is for the broker: it did not come from there, and its publisher is present."""
-        if message.stored and not is_deletion(message):  # Its publisher is away.
-            return False
+        """Whether a message is for the broker: it did not come from there."""
         if message.topic.startswith("$"):  # MQTT leaves these topics to the broker.
             return False
         if self._route.has_same_broker(message.sender):  # Another bridge has brought it from there.
@@ -266,7 +272,7 @@ class Bridge:
         state.kept.forget(topic, node, until)
         if had_value:
             state.successors.expect(node, [topic])
-            state.mark_stale([topic])
+            state.stored.expect([topic])
 
 
 def _explain(error: Exception) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics.current import current_of, is_deleted
+from covey.mesh.topics.current import current_of, is_deleted, is_same, rank, sent_of
 
 if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
@@ -19,25 +19,52 @@ _MAX_FORGOTTEN = 10_000
 
 
 class KeptValues:
-    """The newest kept value of each topic and publisher."""
+    """The newest kept value of each topic and publisher, and each topic's stored value if that is current."""
 
     def __init__(self) -> None:
         self._by_topic: dict[str, dict[UUID, TopicMessage[Any]]] = {}
         self._by_node: dict[UUID, set[str]] = {}
+        self._stored: dict[str, TopicMessage[Any]] = {}
+        self._stored_after: BoundedTable[int, int] = BoundedTable(_MAX_FORGOTTEN)
+        """By the hash of a topic, the date up to which stored values are refused. Keepers learn of deletions later."""
         self._bytes = 0
         self._forgotten: BoundedTable[int, int] = BoundedTable(_MAX_FORGOTTEN)
         """Tombstones, keyed by the hash of topic and publisher: a forget notice can overtake queued messages."""
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._by_topic)
+        return iter(self._by_topic.keys() | self._stored.keys())
 
     def newest(self, topic: str) -> TopicMessage[Any] | None:
         """Return the value that the broker should retain."""
         by_node = self._by_topic.get(topic, {})
-        return current_of([*by_node.values()], running=by_node)
+        stored = [self._stored[topic]] if topic in self._stored else []
+        return current_of([*stored, *by_node.values()], running=by_node)
+
+    def stored_topics(self, publishers: Container[UUID] | None = None) -> list[str]:
+        """Return the topics that have a stored value; with `publishers`, from one of them."""
+        values = self._stored.values()
+        return [value.topic for value in values if publishers is None or value.publisher.uuid in publishers]
+
+    def set_stored(self, topic: str, value: TopicMessage[Any] | None) -> bool:
+        """Replace the stored value of a topic if there is room, and return whether it has changed."""
+        previous = self._stored.pop(topic, None)
+        if previous is not None:
+            self._bytes -= _size(previous)
+        is_refused = value is not None and sent_of(value) <= self._stored_after.get(hash(topic), -1)
+        if value is None or is_refused or self._bytes + _size(value) > MAX_BYTES:
+            return previous is not None
+        self._stored[topic] = value
+        self._bytes += _size(value)
+        return previous is None or not is_same(previous, value)
+
+    def refuse_stored(self, topic: str, until: int) -> None:
+        """Drop the stored values of a topic up to a date in nanoseconds, also those that are found later."""
+        self._stored_after[hash(topic)] = until
+        self.set_stored(topic, self._stored.get(topic))
 
     def delete(self, deletion: TopicMessage[Any]) -> None:
         """Drop the values that a deletion ends."""
+        self.refuse_stored(deletion.topic, rank(sent_of(deletion)))
         for node, value in [*self._by_topic.get(deletion.topic, {}).items()]:
             if is_deleted(value, deletion):
                 self.forget(deletion.topic, node, value.published)

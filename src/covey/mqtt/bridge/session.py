@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError, PermissionDenied
 from covey.mesh.internal import release
-from covey.mesh.topics.current import DELETED
+from covey.mesh.topics.current import DELETED, SAME_TIME_NS, sent_of
 from covey.mesh.values.json_values import to_payload
 from covey.unexpected import run_until_one_ends
 
@@ -36,10 +36,13 @@ from .client import BrokerClient, Outgoing
 from .kept import KeptValues
 from .marks import RELAYED, Mark, read_marks
 from .route import HEADER
+from .stored import StoredValues
 from .successors import FAILOVER_TIME, Successors
 from .unflagged import UnflaggedValues
 
 if TYPE_CHECKING:
+    from uuid import UUID
+
     from paho.mqtt.client import MQTTMessage
 
     from covey.mesh.node import Node
@@ -80,6 +83,8 @@ class BridgeState:
         self.kept = KeptValues()
         self.unflagged = UnflaggedValues(node, route)
         self.successors = Successors(node, route)
+        self.stored = StoredValues(node, route, self.kept)
+        self._present: set[UUID] = set()
         self.imported: set[str] = set()
         self.stale: set[str] = set()
         self.has_stale = asyncio.Event()
@@ -101,7 +106,10 @@ class BridgeState:
             self.members[uuid.hex] = None
         for node, topics in self.kept.remove_absent(present).items():
             self.successors.expect(node, topics, FAILOVER_TIME)
-            self.mark_stale(topics)
+            self.stored.expect(topics)
+        if entered := present - self._present:
+            self.stored.expect(self.kept.stored_topics(entered))  # Their last words were false.
+        self._present = present
 
     def is_own(self, mark: Mark) -> bool:
         """Whether a known bridge of this mesh made a mark."""
@@ -156,7 +164,7 @@ class Session:
     @property
     def is_synchronized(self) -> bool:
         """Whether the broker has acknowledged all pending changes to retained messages."""
-        has_changes = self._state.stale or self._state.successors.pending
+        has_changes = self._state.stale or self._state.successors.pending or self._state.stored.has_pending
         is_sending = self._is_syncing or self.client.in_flight
         return not (has_changes or is_sending)
 
@@ -293,7 +301,7 @@ class Session:
     async def _reconcile(self, topic: str) -> None:
         """Send or clear the retained message of a topic, if it differs from the mesh and is ours to change."""
         is_writable = await self.client.wait_writable()
-        if not is_writable:
+        if not is_writable or self._state.stored.is_pending(topic):
             return
         value = self._state.kept.newest(topic)
         mark = self._retained.get(topic)
@@ -365,6 +373,7 @@ class Session:
         state.losses.add(reason, message.topic)
         if retain:  # The broker must not keep retaining the value that this one has replaced.
             state.kept.forget(message.topic, message.sender.uuid, message.published)
+            state.kept.refuse_stored(message.topic, sent_of(message) + SAME_TIME_NS)
             state.mark_stale([message.topic])
 
     def _mark(self, message: TopicMessage[Any]) -> Mark:
@@ -440,6 +449,7 @@ class Session:
         )
         if is_deletion:
             release(state.node, topic)  # Nothing would limit the number of deletions that this node keeps.
+            state.kept.refuse_stored(topic, time.time_ns())
             state.imported.discard(topic)
             self._confirmed.discard(topic)
         elif message.retain:
@@ -454,7 +464,7 @@ def _suspect_key(message: Outgoing) -> int:
 def _origin(message: TopicMessage[Any]) -> tuple[str, str]:
     """Return `Mark.node` and `Mark.version` of a message."""
     prefix = RELAYED if HEADER in message.sender.headers else ""
-    return message.sender.uuid.hex, f"{prefix}{message.published}"
+    return message.publisher.uuid.hex, f"{prefix}{message.published}"
 
 
 def marks_of(message: TopicMessage[Any]) -> list[Mark]:

@@ -584,6 +584,8 @@ class BrokerFeed:
         """Offer the current value of each topic to subscribers, unless the retained messages cover it."""
         by_topic: dict[str, list[_Message]] = {}
         for message in messages:
+            if is_last_words(message):
+                self._retention.repeat_will(message)
             # What this node keeps for clients is among the retained messages already.
             is_own = message.sender.uuid == self._node.uuid and not message.stored
             if is_own or not _is_for_clients(message.topic):

@@ -532,6 +532,16 @@ class Retention:
         mark = encode_properties({current.LAST_WORDS: all_properties(will)[current.LAST_WORDS][:64]})
         self._last_words[hash(will.topic)] = replace(will, topic="", data=b"", _properties=mark)
 
+    def repeat_will(self, will: TopicMessage[Any]) -> None:
+        """Repeat a retained will that is current, if subscribers have got the last words of another node after it."""
+        known = self.messages.get(will.topic)
+        seen = self._seen.get(hash(will.topic))
+        if known is None or known.presumed_dead is None or seen is None:
+            return
+        is_retained = known.presumed_dead.hex == current.author_of(will)
+        if is_retained and seen.sent < will.sent and seen.payload_hash != hash(known.batch.payloads[0]):
+            self._correct(known.batch, will.sent)
+
     def has_routed_last_words(self, topic: str) -> bool:
         """Whether subscribers have got last words on a topic, and no value since."""
         return hash(topic) in self._last_words

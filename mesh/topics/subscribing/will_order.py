@@ -1,0 +1,88 @@
+"""Gives running subscriptions the same order of last words as `get`.
+
+Each node dates last words when it notices the death, so two nodes can notice the same deaths in opposite orders. `get`
+has only the dates of keepers and brokers, which are the same for all readers. A subscription whose own order is in
+doubt therefore looks up the topic, and ends with the result.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from covey.errors import OptionError
+from covey.unexpected import keep_running
+
+from ..current import SAME_TIME_NS, is_last_words
+from ..inbox import Inbox
+from ..message import TopicMessage
+
+_DELAY = 5.0
+"""Seconds within which keepers and brokers notice a death that this node has noticed."""
+_TIMEOUT = 10.0
+_MAX_TOPICS = 8
+"""For more topics than this, one lookup of the subscription's pattern is cheaper than one for each."""
+
+
+class WillOrder:
+    """Looks up the topics on which several nodes with last words have died at about the same time.
+
+    Args:
+        tasks: runs the lookups.
+        get: `Topics.get`.
+    """
+
+    def __init__(
+        self, tasks: asyncio.TaskGroup, get: Callable[..., Awaitable[list[TopicMessage[Any]]]]
+    ) -> None:
+        self._tasks = tasks
+        self._look_up = partial(get, since=None, timeout=_TIMEOUT, only_current=True)
+        self._disputed: dict[Inbox[Any], set[str]] = {}
+        self._task: asyncio.Task[None] | None = None
+        self._is_closed = False
+
+    def watch(self, subscription: Inbox[Any]) -> None:
+        """Correct the order of a subscription's last words from now on."""
+        # A keeper must store only its own dates.
+        if subscription.wants_stored and not subscription.is_snapshot:
+            subscription.ledger.on_dispute = partial(self._note_dispute, subscription)
+
+    def close(self) -> None:
+        """End the lookups."""
+        self._is_closed = True
+        if self._task is not None:
+            self._task.cancel()
+
+    def _note_dispute(self, subscription: Inbox[Any], topic: str) -> None:
+        if self._is_closed:
+            return
+        topics = self._disputed.setdefault(subscription, set())
+        if len(topics) <= _MAX_TOPICS:
+            topics.add(topic)
+        if self._task is None or self._task.done():
+            work = keep_running("the order of last words", self._run)
+            self._task = self._tasks.create_task(work, name="order of last words")
+
+    async def _run(self) -> None:
+        while disputed := self._disputed:
+            self._disputed = {}
+            until = time.time_ns() + SAME_TIME_NS
+            await asyncio.sleep(_DELAY)
+            for subscription, topics in disputed.items():
+                if not subscription.has_ended:
+                    with suppress(OptionError):  # The node has no room for another subscription.
+                        await self._correct(subscription, topics, until)
+
+    async def _correct(self, subscription: Inbox[Any], topics: set[str], until: int) -> None:
+        found = []
+        if len(topics) > _MAX_TOPICS:
+            found = await self._look_up(subscription.pattern, exact=subscription.matcher.is_exact)
+        else:
+            for topic in sorted(topics):
+                found += await self._look_up(topic, exact=True)
+        for will in filter(is_last_words, found):
+            subscription.ledger.put_last(will, until)
