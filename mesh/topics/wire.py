@@ -36,6 +36,8 @@ import msgspec
 
 from covey.transports.zmtp.runs import split_bodies
 
+from ..headers import MAX_FRAME_SIZE
+
 PROPERTY: Final = "X-Covey-Topics"
 PROTOCOL: Final = b"1"
 NODE_PROPERTY: Final = "X-Covey-Node"
@@ -50,6 +52,8 @@ MAX_TOTAL_PATTERN_BYTES: Final = 64 << 20
 """A publisher's limits per node: subscriptions, traffic watches, and memory for their patterns."""
 LARGE: Final = 16 * 1024
 """Data of this size or larger is sent as a frame of its own, which avoids a copy."""
+MAX_FRAME_BYTES: Final = MAX_FRAME_SIZE + (1 << 17)
+"""The largest message, plus room for its topic."""
 MAX_WILLS: Final = 10_000
 MAX_WILL_BYTES: Final = 64 * 1024
 MAX_TOTAL_WILL_BYTES: Final = 16 << 20

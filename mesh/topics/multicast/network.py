@@ -65,15 +65,15 @@ def is_on_link(address: str, link: Interface, interfaces: Iterable[Interface]) -
     return any(interface.index == link.index and _contains(interface, address) for interface in interfaces)
 
 
-def _endpoint(link: Interface, feed: int) -> MulticastEndpoint:
-    return group_endpoint(link, group_of(feed, link.family), PORT)
+def _endpoint(interface: Interface, group: int) -> MulticastEndpoint:
+    return group_endpoint(interface, group_of(group, interface.family), PORT)
 
 
 class SendingSockets:
     """The publisher's socket for a feed's group, and those of former groups whose datagrams wait for the link.
 
     Args:
-        link: the interface.
+        interface: where the datagrams leave.
         group: the identifier that selects the group.
         on_drained: called when `current` is no longer blocked.
 
@@ -81,8 +81,8 @@ class SendingSockets:
         ResourceError: here and in `move`, if a socket cannot be opened.
     """
 
-    def __init__(self, link: Interface, group: int, on_drained: Callable[[], None]) -> None:
-        self._link = link
+    def __init__(self, interface: Interface, group: int, on_drained: Callable[[], None]) -> None:
+        self._interface = interface
         self._on_drained = on_drained
         self._buffer_size = tuning.MIN_SEND_BUFFER
         self._fallback_size: int | None = None
@@ -95,7 +95,7 @@ class SendingSockets:
     def _open(self, group: int) -> GroupSender:
         options = StreamOptions(multicast_loop=False, sndbuf=self._buffer_size)
         # A datagram that the interface's queue dropped silently would have to be repaired for every member.
-        sender = GroupSender(_endpoint(self._link, group), options, self._on_drained, reports_drops=True)
+        sender = GroupSender(_endpoint(self._interface, group), options, self._on_drained, reports_drops=True)
         sender.on_writable = self._adapt_buffer
         return sender
 
@@ -161,7 +161,7 @@ class SendingSockets:
 
 
 def open_receiver(
-    link: Interface, feed: int, on_readable: Callable[[socket.socket], None]
+    interface: Interface, group: int, on_readable: Callable[[socket.socket], None]
 ) -> StripedReceiver:
     """Open a member's receiver. Raises ResourceError on failure."""
-    return StripedReceiver(_endpoint(link, feed), on_readable, NUMBER)
+    return StripedReceiver(_endpoint(interface, group), on_readable, NUMBER)

@@ -16,8 +16,8 @@ from covey.errors import ProtocolError
 from covey.transports.link import message_size
 from covey.transports.zmtp.frames import FrameDecoder, Message
 
-from ...headers import MAX_FRAME_SIZE
 from ..log.frames import Join, Key, Repair, Report, Status
+from ..wire import MAX_FRAME_BYTES
 from . import wire
 from .wire import ASK, DATAGRAM, EPOCH_SIZE, FIRST, HEARTBEAT, LAST, MAX_AHEAD, MAX_NUMBER, MAX_PIECES, PROBE
 
@@ -32,8 +32,6 @@ _REPORT_STEP: Final = MAX_AHEAD // 4
 """A member that catches up reports after this many datagrams, even if it was not asked."""
 _MAX_EPOCHS: Final = 4096
 """Maximum number of future epochs whose keys a member stores."""
-_MAX_OVERHEAD: Final = 1 << 17
-"""Room for what a frame has besides its message, such as a topic of 64 KiB, as on a connection."""
 
 
 class _Epoch(NamedTuple):
@@ -66,7 +64,7 @@ class FeedReceiver:
         self.window = 0
         self.status = Status.OK
         self._size = join.datagram_size
-        self._decoder = FrameDecoder(_refuse_command, MAX_FRAME_SIZE + _MAX_OVERHEAD, skips=True)
+        self._decoder = FrameDecoder(_refuse_command, MAX_FRAME_BYTES, skips=True)
         self._frames: list[Message] = []
         """The verified frames that the owner has not taken yet."""
         self._split_size = 0

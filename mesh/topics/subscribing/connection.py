@@ -28,8 +28,17 @@ from ...peer import Peer
 from ..inbox import Inbox
 from ..log.frames import CURSORS_PROPERTY
 from ..message import TopicMessage
-from ..wire import FEEDS_PROPERTY, FLAGS_PROPERTY, LARGE, NODE_PROPERTY, PROPERTY, PROTOCOL, nearby_name
-from .native import MAX_FRAME_BYTES, NativeProtocol
+from ..wire import (
+    FEEDS_PROPERTY,
+    FLAGS_PROPERTY,
+    LARGE,
+    MAX_FRAME_BYTES,
+    NODE_PROPERTY,
+    PROPERTY,
+    PROTOCOL,
+    nearby_name,
+)
+from .native import NativeProtocol
 from .progress import Progress
 from .protocol import Protocol
 from .sinks import Subscriptions

@@ -15,7 +15,6 @@ from covey.transports.link import Message
 from covey.transports.shared_memory import MemoryReader
 from covey.transports.zmtp.frames import SKIPPED
 
-from ...headers import MAX_FRAME_SIZE
 from ...peer import Peer
 from ..current import as_kept
 from ..inbox import Inbox
@@ -45,7 +44,7 @@ from ..log.frames import (
 from ..log.reader import ALL, Gap
 from ..message import TopicMessage, message_of, messages_of
 from ..properties import KEEP, WAITED
-from ..wire import MAX_TIME, Kind
+from ..wire import MAX_FRAME_BYTES, MAX_TIME, Kind
 from .delivery import Messages
 from .progress import Progress, Stream
 from .protocol import Protocol
@@ -55,8 +54,6 @@ from .traffic import TrafficWatch
 if TYPE_CHECKING:
     from .feed import FeedReader
 
-MAX_FRAME_BYTES = MAX_FRAME_SIZE + (1 << 17)
-"""The largest message, plus room for its topic."""
 _STALL = 500_000_000
 """A frame that is this many nanoseconds old may have waited for this process, along with a goodbye."""
 _GOODBYE_WAIT = 0.2
