@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import enum
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import reduce
 from itertools import count
-from operator import or_
-from typing import Annotated, Final, NamedTuple
+from operator import attrgetter, or_
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct, msgpack
+from msgspec.structs import astuple
 
 from ..properties import WAITED
 from ..wire import LARGE, MAX_TIME
@@ -65,7 +66,7 @@ class Retention(enum.Enum):
     """It changes how the subscription counts, or cannot be replaced by numbers. It is never merged."""
 
 
-class Row(NamedTuple):
+class Row(Struct, frozen=True, gc=False):
     """One message. Its number is 0 if it does not count, such as a value that was only kept."""
 
     name: str
@@ -73,6 +74,10 @@ class Row(NamedTuple):
     number: int
     flags: int
     data: bytes
+
+    def as_earlier(self, *, is_numbered: bool = True) -> Row:
+        """Return the message as a kept value from before the subscription."""
+        return Row(self.name, self.time, self.number if is_numbered else 0, self.flags | EARLIER, self.data)
 
 
 class Columns(Struct, array_like=True, gc=False):
@@ -216,8 +221,7 @@ def batch_of(
     index: list[int] = []
     if len(last) > 1:
         index = [*map(dict(zip(last, count())).__getitem__, names)]
-    distinct_flags = set(flags)
-    if len(distinct_flags) == 1:
+    if flags and flags.count(flags[0]) == len(flags):
         flags = flags[:1]
     if len(data) == 1 and len(data[0]) >= LARGE:
         head = _encode((reason, last, index, times, numbers, flags, ()))
@@ -225,7 +229,7 @@ def batch_of(
     else:
         head = b""
         content = _encode((reason, last, index, times, numbers, flags, data))
-    any_flags = reduce(or_, distinct_flags, 0)
+    any_flags = reduce(or_, set(flags), 0)
     if retention is None:
         retention = Retention.WAITED if any_flags & WAITED else Retention.LOOSE
     size = len(head) + len(content) + _BATCH_OVERHEAD
@@ -240,7 +244,7 @@ def batch_of_rows(
     retention: Retention | None = None,
 ) -> Batch:
     """Encode messages that state their numbers. `last` needs only the topics that end with a gap."""
-    names, times, numbers, flags, data = zip(*rows, strict=True) if rows else ((),) * len(Row._fields)
+    names, times, numbers, flags, data = zip(*map(astuple, rows), strict=True) if rows else ((),) * 5
     covered = dict.fromkeys(names, 0) | {row.name: row.number for row in rows if row.number}
     covered |= {name: number for name, number in last.items() if number}
     return batch_of(
@@ -279,10 +283,17 @@ def summarize(until: int, last: Mapping[str, int], rows: Iterable[Row], reason: 
 
 def select(batch: Batch, names: Container[str], after: int = 0) -> Batch:
     """Return the part of a batch that belongs to some topics, and follows a position."""
-    last = {name: number for name, number in batch.last.items() if name in names}
-    if len(last) == len(batch.last) and not after:
+    wanted = {name for name in batch.last if name in names}
+    if len(wanted) == len(batch.last) and not after:
         return batch
-    rows = [row for row in batch.rows() if row.name in last and row.time > after]
+    return part_of(
+        batch, sorted(wanted), [row for row in batch.rows() if row.name in wanted and row.time > after]
+    )
+
+
+def part_of(batch: Batch, names: Iterable[str], rows: Sequence[Row]) -> Batch:
+    """Return a batch that takes the place of another one for some of its topics, given their messages."""
+    last = {name: batch.last[name] for name in names}
     is_unchanged = batch.retention in (Retention.SUMMARY, Retention.FIXED)
     return batch_of_rows(batch.until, last, rows, batch.reason, batch.retention if is_unchanged else None)
 
@@ -295,6 +306,5 @@ def merge_parts(parts: Sequence[Batch]) -> Batch:
     return batch_of_rows(parts[0].until, {}, rows, Reason.MISSED)
 
 
-def time_of(row: Row) -> int:
-    """Return the key that sorts rows in order of publication."""
-    return row.time
+time_of: Callable[[Row], int] = attrgetter("time")
+"""The key that sorts rows in order of publication."""

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from ..properties import KEEP
-from .batch import EARLIER, Batch, Reason, Retention, Row, batch_of_rows, paginate, select, summarize, time_of
+from .batch import Batch, Reason, Retention, Row, batch_of_rows, paginate, select, summarize, time_of
 from .topic import Topic
 
 
@@ -50,7 +50,7 @@ def catch_up(start: Start, past: Past, topics: Sequence[Topic], deletions: Seque
         # The messages of the lookback are a courtesy, so those that are gone must not count as missed.
         wanted_after = max(start.began - start.lookback, min(past.floor, start.began), position)
         position = max(wanted_after, position + 1)  # The numbers need a position of their own.
-        rows = [row._replace(flags=row.flags | EARLIER) for row in values]
+        rows = [row.as_earlier() for row in values]
         if start.is_keeper:
             rows += deletions
         rows = [row for row in rows if start.position < row.time <= wanted_after]
@@ -142,7 +142,7 @@ def _without_replaced(batch: Batch, began: int, current: set[tuple[str, int]]) -
         if row.time > began or not row.flags & KEEP:
             rows.append(row)
         elif (row.name, row.time) in current:
-            rows.append(row._replace(flags=row.flags | EARLIER))
+            rows.append(row.as_earlier())
     if batch.retention is Retention.SUMMARY:  # Its gaps are losses.
         return batch_of_rows(batch.until, batch.last, rows, batch.reason, batch.retention)
     return batch_of_rows(batch.until, batch.last, rows, Reason.EARLIER)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Sequence
-from itertools import chain, compress, islice, repeat, takewhile
+from itertools import chain, compress, filterfalse, islice, repeat
 from typing import Any, Final, Generic, TypeVar
 
 from covey.errors import OptionError
@@ -14,7 +14,6 @@ from ..properties import KEEP
 from ..topic_index import TopicIndex
 from ..wire import LARGE
 from .batch import (
-    EARLIER,
     FORGET,
     MAX_BATCH_BYTES,
     ROW_OVERHEAD,
@@ -27,7 +26,6 @@ from .batch import (
     batch_of_frames,
     batch_of_one,
     batch_of_rows,
-    merge_parts,
     paginate,
     select,
     summarize,
@@ -35,12 +33,11 @@ from .batch import (
 )
 from .catch_up import Past, Start, catch_up
 from .cursor import Cursor, Outlet, Owner
+from .recent import Recent
 from .topic import Topic
 
 T = TypeVar("T", bound=Topic)
 
-MAX_HISTORY_BYTES = 2 << 20
-"""The usual size of the recent batches. It fits into the CPU cache, whereas a larger one slows down every message."""
 _MAX_TOPICS = 100_000
 _MAX_UNKEPT_NAME_BYTES = 8 << 20
 """Beyond this many topics, or this length of the names without a kept value, the oldest of those are evicted."""
@@ -59,33 +56,32 @@ class Log(Generic[T]):
     Args:
         clock: returns the time in nanoseconds, which must not jump.
         new_topic: creates a topic from the arguments of `Topic`.
+        epoch: added to the clock to get a Unix time.
 
     Attributes:
-        floor: the recent batches have every message after this position.
-        max_history_bytes: the limit of their size.
+        recent: the newest batches, from which new cursors are filled.
         on_topic: called with a topic that is new, or whose cursors have changed.
         on_new_topic: called after that with a new one, before its first message.
-        on_flush: called with the topics, times, flags and data of the messages that have become a batch.
+        on_flush: called with each topic that has pending messages, and with the time, flags and data of its last one.
     """
 
-    def __init__(self, clock: Callable[[], int], new_topic: Callable[[str, bytes, int], T]) -> None:
+    def __init__(
+        self, clock: Callable[[], int], new_topic: Callable[[str, bytes, int], T], epoch: int = 0
+    ) -> None:
         self.topics: dict[str, T] = {}
         self.index = TopicIndex(self.topics)
         self.has_evicted = False
-        self.floor = 0
-        self.history_bytes = 0
-        self.max_history_bytes = MAX_HISTORY_BYTES
+        self.recent = Recent()
         self.on_new_topic: Callable[[T], None] = lambda _topic: None
         self.on_topic: Callable[[T], None] = lambda _topic: None
-        self.on_flush: Callable[[list[Any]], None] = lambda _pending: None
+        self.on_flush: Callable[[T, int, int, bytes], None] = lambda *_: None
         self._clock = clock
+        self._epoch = epoch
         self._new_topic = new_topic
         self._time = 0
         self._pending: list[Any] = []
         """The topic, time, flags and data of each message that is in no batch yet. A flat list is the cheapest."""
-        self._batch_bytes = 0
-        self._history: deque[Sequence[Batch]] = deque()
-        """For each flush, its batches for different sets of cursors. They have the same position."""
+        self._pending_bytes = 0
         self._followers: PatternIndex[tuple[Cursor, TopicPattern]] = PatternIndex()
         self._unkept: OrderedDict[str, T] = OrderedDict()
         self._unkept_bytes = 0
@@ -94,7 +90,7 @@ class Log(Generic[T]):
 
     def now(self) -> int:
         """Return a timestamp that is later than all earlier ones."""
-        self._time = max(self._clock(), self._time + 1)
+        self._time = max(self._clock() + self._epoch, self._time + 1)
         return self._time
 
     # -- topics
@@ -140,7 +136,7 @@ class Log(Generic[T]):
         self.has_evicted = True
         numbers = {topic.name: topic.number for topic in topics}
         batch = batch_of_rows(self.now(), numbers, [], Reason.EVICTED, Retention.FIXED)
-        self._remember([batch])
+        self.recent.add([batch])
         wanted: dict[Cursor, set[str]] = {}
         for topic in topics:
             self._set_evictable(topic, evictable=False)
@@ -161,20 +157,21 @@ class Log(Generic[T]):
             keep: the number of the topic's messages to keep, including this one.
         """
         size = len(data)
-        if size >= LARGE:
+        if size >= LARGE:  # It gets a batch of its own, which avoids a copy.
             self.flush()
-            size = MAX_BATCH_BYTES  # It gets a batch of its own, which avoids a copy.
-        now = self._clock()
+            self._pending_bytes = MAX_BATCH_BYTES
+        now = self._clock() + self._epoch
         if now <= self._time:
             now = self._time + 1
         self._time = now
         topic.number += 1
+        topic.size_bytes += size
         if keep:
             flags |= KEEP
             self._keep(topic, Row(topic.name, now, topic.number, flags, data), keep)
         self._pending += topic, now, flags, data
-        self._batch_bytes += size + ROW_OVERHEAD
-        if self._batch_bytes >= MAX_BATCH_BYTES:
+        self._pending_bytes += size + ROW_OVERHEAD
+        if self._pending_bytes >= MAX_BATCH_BYTES:
             self.flush()
         return now
 
@@ -188,7 +185,8 @@ class Log(Generic[T]):
         per_batch = MAX_BATCH_BYTES // (largest + ROW_OVERHEAD)
         for begin in range(0, len(data), per_batch):
             run = data[begin : begin + per_batch]
-            size = sum(map(len, run)) + ROW_OVERHEAD * len(run)
+            data_size = sum(map(len, run))
+            size = data_size + ROW_OVERHEAD * len(run)
             if not self.fits_pending(size):
                 self.flush()
             first = self.now()
@@ -196,12 +194,13 @@ class Log(Generic[T]):
             self._pending += chain.from_iterable(
                 zip(repeat(topic), range(first, first + len(run)), repeat(flags), run)
             )
-            self._batch_bytes += size
+            self._pending_bytes += size
             topic.number += len(run)
+            topic.size_bytes += data_size
 
     def fits_pending(self, size: int) -> bool:
         """Return whether this many more bytes fit into the batch that the pending messages will form."""
-        return self._batch_bytes + size + ROW_OVERHEAD < MAX_BATCH_BYTES
+        return self._pending_bytes + size + ROW_OVERHEAD < MAX_BATCH_BYTES
 
     def publish_will(self, topic: T, flags: int, data: bytes) -> int:
         """Publish last words. No cursor drops them, and they replace the kept values of their topic."""
@@ -247,7 +246,7 @@ class Log(Generic[T]):
             oldest, _ = self._deletions.popitem(last=False)
             self._deleted_bytes -= len(oldest)
         batch = batch_of_rows(row.time, {}, [row], Reason.MISSED)
-        self._remember([batch])
+        self.recent.add([batch])
         self._distribute([(batch, topic.cursors)])
         return row.time
 
@@ -257,26 +256,27 @@ class Log(Generic[T]):
         if not pending:
             return
         self._pending = []
-        self._batch_bytes = 0
-        self.on_flush(pending)
+        self._pending_bytes = 0
         if len(pending) == _FIELDS:
             topic, time, flags, data = pending
             topic.last_time = time
+            self.on_flush(topic, time, flags, data)
             batch = batch_of_one(topic.name, time, topic.number, flags, data)
-            self._remember((batch,))
+            self.recent.add((batch,))
             self._distribute(((batch, topic.cursors),))
             return
-        topics = pending[0::_FIELDS]
-        times = pending[1::_FIELDS]
-        last_times = dict(zip(topics, times, strict=True))
-        audiences: dict[tuple[Cursor, ...], list[T]] = {}
-        for topic, time in last_times.items():
+        ends = _ends_by_topic(pending)
+        for topic, end in ends.items():
+            _, time, flags, data = pending[end - _FIELDS : end]
             topic.last_time = time
+            self.on_flush(topic, time, flags, data)
+        audiences: dict[tuple[Cursor, ...], list[T]] = {}
+        for topic in ends:
             audiences.setdefault(topic.cursors, []).append(topic)
         if len(audiences) == 1:
-            batch = _encode_pending(times[-1], pending, last_times)
-            self._remember((batch,))
-            self._distribute(((batch, topics[0].cursors),))
+            batch = _encode_pending(pending[1 - _FIELDS], pending, ends)
+            self.recent.add((batch,))
+            self._distribute(((batch, pending[0].cursors),))
         else:
             self._flush_parts(pending, audiences)
 
@@ -287,12 +287,11 @@ class Log(Generic[T]):
         topics = pending[0::_FIELDS]
         rows = [*zip(*[iter(pending)] * _FIELDS, strict=True)]
         parts: list[list[Any]] = [[] for _ in groups]
-        part_of = {topic: part for part, group in zip(parts, groups, strict=True) for topic in group}
-        deque(
-            map(list.extend, map(part_of.__getitem__, topics), rows), maxlen=0
-        )  # This is a loop at C speed.
+        part_by_topic = {topic: part for part, group in zip(parts, groups, strict=True) for topic in group}
+        # This appends each message to its part, in a loop at the speed of C.
+        deque(map(list.extend, map(part_by_topic.__getitem__, topics), rows), maxlen=0)
         batches = [*map(_encode_pending, repeat(until), parts, groups)]
-        self._remember(batches)
+        self.recent.add(batches)
 
         wanted: dict[Cursor, tuple[int, ...]] = {}
         for position, cursors in enumerate(audiences):
@@ -322,48 +321,17 @@ class Log(Generic[T]):
             if outlet is not None:
                 outlet.send()
 
-    # -- recent batches
-
-    def _remember(self, parts: Sequence[Batch]) -> None:
-        self._history.append(parts)
-        for part in parts:
-            self.history_bytes += part.size
-        # The newest stays however large it is, because a request for it may be on its way.
-        while self.history_bytes > self.max_history_bytes and len(self._history) > 1:
-            self._release_oldest()
-
-    def _release_oldest(self) -> None:
-        for part in self._history.popleft():
-            self.history_bytes -= part.size
-            self.floor = part.until
-
-    def release(self, until: int) -> None:
-        """Release the recent batches up to a position, and those that exceed `max_history_bytes`."""
-        history = self._history
-        while history and (history[0][0].until <= until or self.history_bytes > self.max_history_bytes):
-            self._release_oldest()
-
-    def recent_names(self) -> set[str]:
-        """Return the topics of the recent batches, which may have been evicted since."""
-        return {name for parts in self._history for part in parts for name in part.last}
+    # -- cursors
 
     def past(self, owner: Owner, pattern: TopicPattern, since: int = 0) -> Past:
         """Return the recent batches after a position that match a pattern, and that a subscriber may receive."""
         self.flush()
         numbers = {topic.name: topic.number for topic in self.matching(owner, pattern)}
         if self.has_evicted:
-            evicted = self.recent_names().difference(self.topics)
+            evicted = filterfalse(self.topics.__contains__, self.recent.names(since))
             numbers |= {name: 0 for name in evicted if _wants(owner, pattern, name)}
-        names = numbers.keys()
-        flushes = takewhile(lambda parts: parts[0].until > since, reversed(self._history)) if numbers else ()
-        found = (
-            [select(one, names) for one in parts if not names.isdisjoint(one.last.keys())]
-            for parts in flushes
-        )
-        batches = [merge_parts(parts) for parts in found if parts][::-1]
-        return Past(batches, max(self.floor, since), numbers | _numbers_before(batches))
-
-    # -- cursors
+        batches = self.recent.find(numbers, since) if numbers else []
+        return Past(batches, max(self.recent.floor, since), numbers | _numbers_before(batches))
 
     def matching(self, owner: Owner, pattern: TopicPattern) -> list[T]:
         """Return the topics that match a pattern, and that a subscriber may receive."""
@@ -408,7 +376,7 @@ class Log(Generic[T]):
 
     def unnumbered(self, rows: Iterable[Row]) -> list[Batch]:
         """Return batches at new positions for kept values that have no place among the messages."""
-        marked = sorted((row._replace(number=0, flags=row.flags | EARLIER) for row in rows), key=time_of)
+        marked = sorted((row.as_earlier(is_numbered=False) for row in rows), key=time_of)
         pages = paginate(marked) if marked else []
         return [batch_of_rows(self.now(), {}, page, Reason.EARLIER, Retention.FIXED) for page in pages]
 
@@ -494,6 +462,15 @@ def _start_of(batches: Iterable[Batch]) -> int:
 def _wants(owner: Owner, pattern: TopicPattern, name: str) -> bool:
     topic = name.encode()
     return pattern.matches(topic) and owner.may_receive(topic)
+
+
+def _ends_by_topic(pending: list[Any]) -> dict[Any, int]:
+    """Return the topics of the pending messages, each with the index that follows its last one."""
+    topics = pending[0::_FIELDS]
+    first = topics[0]
+    if topics[-1] is first and topics.count(first) == len(topics):
+        return {first: len(pending)}
+    return dict(zip(topics, range(_FIELDS, len(pending) + 1, _FIELDS), strict=True))
 
 
 def _encode_pending(until: int, pending: list[Any], topics: Iterable[Topic]) -> Batch:

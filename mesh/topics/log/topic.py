@@ -15,12 +15,23 @@ class Topic:
     Attributes:
         born: a timestamp before its first message.
         number, last_time: those of its last message; 0 before the first.
+        size_bytes: the total size of its messages.
         kept: the kept values, oldest first.
         kept_since: those up to this timestamp were deleted.
         cursors: those that match it, and may receive it.
     """
 
-    __slots__ = ("born", "cursors", "encoded", "kept", "kept_since", "last_time", "name", "number")
+    __slots__ = (
+        "born",
+        "cursors",
+        "encoded",
+        "kept",
+        "kept_since",
+        "last_time",
+        "name",
+        "number",
+        "size_bytes",
+    )
 
     def __init__(self, name: str, encoded: bytes, born: int) -> None:
         self.name = name
@@ -28,6 +39,7 @@ class Topic:
         self.born = born
         self.number = 0
         self.last_time = 0
+        self.size_bytes = 0
         self.kept: Sequence[Row] = ()
         self.kept_since = 0
         self.cursors: tuple[Cursor, ...] = ()

@@ -8,17 +8,16 @@ event loop, and a burst continues in periods that are twice as long.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from time import perf_counter_ns
-from typing import Any, Final
+from typing import Final
 
 from covey.errors import MessageTooLarge, OptionError
 from covey.system.clocks import wall_clock_offset
 from covey.system.loops import check_loop
 
 from ...headers import MAX_FRAME_SIZE
-from ..log import log as log_module
+from ..log import recent
 from ..log.batch import ENCODING
 from ..log.log import Log
 from ..log.topic import Topic
@@ -47,18 +46,29 @@ class CountedTopic(Topic):
 
     Attributes:
         receivers: the number of subscribers that `publish` reports.
+        counted, counted_bytes: its `number` and `size_bytes` at the last flush.
         last: timestamp, encoding, size and data of the newest message. Large data is truncated.
         is_watched: whether a node views this topic, so that `last` is not truncated.
         may_be_own: whether a subscription of this node may match it.
     """
 
-    __slots__ = ("dropped", "is_watched", "last", "max_last", "may_be_own", "receivers", "size_bytes")
+    __slots__ = (
+        "counted",
+        "counted_bytes",
+        "dropped",
+        "is_watched",
+        "last",
+        "max_last",
+        "may_be_own",
+        "receivers",
+    )
 
     def __init__(self, name: str, encoded: bytes, born: int, max_last: int) -> None:
         super().__init__(name, encoded, born)
         self.max_last = max_last
         self.receivers = 0
-        self.size_bytes = 0
+        self.counted = 0
+        self.counted_bytes = 0
         self.dropped = 0
         self.last: tuple[int, int, int, bytes] = (0, 0, 0, b"")
         self.is_watched = False
@@ -68,16 +78,6 @@ class CountedTopic(Topic):
     def messages(self) -> int:
         """How many messages it has had."""
         return self.number
-
-    def note_last(self, time: int, flags: int, content: bytes) -> None:
-        """Remember the newest message for reports."""
-        encoding = flags & ENCODING & ~KEEP
-        if encoding >= KEEP:  # The only flag that can be left is the one for properties.
-            encoding, content, *_ = split(encoding, content)
-        size = len(content)
-        if size > self.max_last and not self.is_watched:
-            content = content[:PREVIEW_BYTES]
-        self.last = time, encoding, size, content
 
 
 class Batcher:
@@ -95,8 +95,7 @@ class Batcher:
 
     def __init__(self) -> None:
         self._epoch = wall_clock_offset()
-        epoch = self._epoch
-        self.log = Log(lambda: perf_counter_ns() + epoch, self._new_topic)
+        self.log = Log(perf_counter_ns, self._new_topic, self._epoch)
         self.log.on_flush = self._count
         self.topics = self.log.topics
         self.must_yield = False
@@ -231,27 +230,24 @@ class Batcher:
         if is_burst and not self._period_ends_at:
             self._start_period(_BURST_PERIODS * _PERIOD)
 
-    def _count(self, pending: list[Any]) -> None:
-        """Update the counters for the topics, times, flags and data of messages that are being sent."""
-        topics = pending[0::4]
-        self._published += len(topics)
-        first = topics[0]
-        if topics.count(first) == len(topics):
-            size = sum(map(len, pending[3::4]))
-            first.size_bytes += size
-            first.note_last(*pending[-3:])
-            self.copies += first.receivers * len(topics)
-            if self.on_load is not None:
-                self.on_load(first, size)
-            return
-        for topic, size in zip(topics, map(len, pending[3::4]), strict=True):
-            topic.size_bytes += size
-        counts = Counter(topics)
-        for topic, end in dict(zip(topics, range(4, len(pending) + 1, 4), strict=True)).items():
-            topic.note_last(*pending[end - 3 : end])
-            self.copies += topic.receivers * counts[topic]
-            if self.on_load is not None:
-                self.on_load(topic, counts[topic] * len(pending[end - 1]))
+    def _count(self, topic: CountedTopic, time: int, flags: int, content: bytes) -> None:
+        """Count the pending messages of a topic, and remember the last one for reports."""
+        count = topic.number - topic.counted
+        added_bytes = topic.size_bytes - topic.counted_bytes
+        topic.counted = topic.number
+        topic.counted_bytes = topic.size_bytes
+        self._published += count
+        self.copies += count * topic.receivers
+
+        encoding = flags & ENCODING & ~KEEP
+        if encoding >= KEEP:  # The only flag that can be left is the one for properties.
+            encoding, content, *_ = split(encoding, content)
+        size = len(content)
+        if size > topic.max_last and not topic.is_watched:
+            content = content[:PREVIEW_BYTES]
+        topic.last = time, encoding, size, content
+        if self.on_load is not None:
+            self.on_load(topic, added_bytes)
 
     # -- this node's own subscriptions
 
@@ -270,12 +266,12 @@ class Batcher:
 
     def expect_subscriber(self) -> None:
         """Hold more recent batches for a while, because a subscriber may soon ask for them."""
-        self.log.max_history_bytes = MAX_EXPANDED_BYTES
+        self.log.recent.max_size = MAX_EXPANDED_BYTES
         self._schedule_sweep()
 
     def is_filling(self, size: int) -> bool:
         """Return whether this many more bytes would take the recent batches beyond half of their limit."""
-        return 2 * (self.log.history_bytes + size) > self.log.max_history_bytes
+        return 2 * (self.log.recent.size + size) > self.log.recent.max_size
 
     def _schedule_sweep(self) -> None:
         if self._sweep is not None:
@@ -285,13 +281,13 @@ class Batcher:
     def _release_old(self, until: int) -> None:
         self._sweep = None
         if not self.is_awaited():
-            self.log.max_history_bytes = log_module.MAX_HISTORY_BYTES
-            self.log.release(until)
-        if self.log.history_bytes or self.log.max_history_bytes > log_module.MAX_HISTORY_BYTES:
+            self.log.recent.max_size = recent.MAX_RECENT_BYTES
+            self.log.recent.release(until)
+        if self.log.recent.size or self.log.recent.max_size > recent.MAX_RECENT_BYTES:
             self._schedule_sweep()
 
     def close(self) -> None:
         """Release the recent batches."""
-        self.log.release(self.now())
+        self.log.recent.release(self.now())
         if self._sweep is not None:
             self._sweep.cancel()

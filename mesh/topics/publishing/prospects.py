@@ -162,7 +162,7 @@ class Prospects:
             cursors = () if session is None else session.cursors.values()
             if any(cursor.messages_until > cursor.acknowledged for cursor in cursors):
                 return True
-            names = [*map(str.encode, (*self._log.recent_names(), *content.wills))]
+            names = [*map(str.encode, (*self._log.recent.names(), *content.wills))]
         if _matches_any(prospect.patterns, names, prospect):
             return True
         # A keeper may have stored what was forgotten while it was away.

@@ -269,7 +269,7 @@ class Publication:
             return clock() < deadline and (self.lacks_subscribers() or may_enter)
 
         self._log.flush()
-        if self._log.history_bytes and clock() < self._expects_newcomers_until:
+        if self._log.recent.size and clock() < self._expects_newcomers_until:
             await self.socket.wait_while(expects_newcomer)
         await self.socket.wait_while(lambda: any(map(self._host.is_responsive, self.invited())))
         if self._published_wills:  # The goodbye makes subscribers discard their copy.

@@ -9,6 +9,7 @@ from itertools import count
 from covey.mesh.topics.log import batch as batch_module
 from covey.mesh.topics.log import cursor as cursor_module
 from covey.mesh.topics.log import log as log_module
+from covey.mesh.topics.log import recent
 from covey.mesh.topics.log.batch import EARLIER, FORGET, Reason, Retention, read_columns
 from covey.mesh.topics.log.catch_up import Start
 from covey.mesh.topics.log.cursor import Owner
@@ -130,7 +131,7 @@ class Wire:
             log.follow(cursor, program.pattern)
             program.held_since = log.now()
             if not start.has_numbers:
-                program.floor = log.floor
+                program.floor = log.recent.floor
         cursor.acknowledge(start.position)
         cursor.attach(self.link)
 
@@ -152,7 +153,7 @@ class Run:
         monkeypatch.setattr(cursor_module, "MAX_QUEUED_BYTES", pick([3000, 60_000, 10**7]))
         monkeypatch.setattr(cursor_module, "MAX_QUEUED_BATCHES", pick([4, 30, 1000]))
         monkeypatch.setattr(batch_module, "MAX_BATCH_BYTES", pick([100, 100_000]))
-        monkeypatch.setattr(log_module, "MAX_HISTORY_BYTES", pick([1000, 30_000, 10**7]))
+        monkeypatch.setattr(recent, "MAX_RECENT_BYTES", pick([1000, 30_000, 10**7]))
         self.evicts = self.random.random() < 0.2
         monkeypatch.setattr(log_module, "_MAX_TOPICS", 3 if self.evicts else 100)
         self.kernel_frames = pick([0, 3, 1000])

@@ -1,0 +1,138 @@
+"""The batches that a publisher holds for subscriptions that have no cursor yet."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Sequence
+from itertools import chain, groupby, islice
+from operator import attrgetter
+from typing import Final
+
+from .batch import Batch, Row, merge_parts, part_of, time_of
+
+MAX_RECENT_BYTES = 2 << 20
+"""The usual size of the recent batches. It fits into the CPU cache, whereas a larger one slows down every message."""
+_MAX_DECODED_ROWS: Final = 200_000
+"""The number of decoded messages that are cached. It covers the usual size, and takes about 40 MB."""
+_until_of = attrgetter("until")
+
+
+class Recent:
+    """The newest batches of a log, up to a total size.
+
+    A node may open thousands of subscriptions at once. The first one therefore builds an index, so that each costs
+    only as much as its own topics. Publishing never pays for that index.
+
+    Attributes:
+        floor: it has every message after this position.
+        size, max_size: the bytes that it holds, and their limit.
+    """
+
+    def __init__(self) -> None:
+        self.floor = 0
+        self.size = 0
+        self.max_size = MAX_RECENT_BYTES
+        self._flushes: deque[Sequence[Batch]] = deque()
+        """For each flush, its batches for different sets of cursors. They have the same position."""
+        self._index: _Index | None = None
+
+    def add(self, parts: Sequence[Batch]) -> None:
+        """Add the batches of one flush, and release the oldest ones beyond the limit."""
+        self._flushes.append(parts)
+        for part in parts:
+            self.size += part.size
+        # The newest stays however large it is, because a request for it may be on its way.
+        while self.size > self.max_size and len(self._flushes) > 1:
+            self._release_oldest()
+
+    def release(self, until: int) -> None:
+        """Release the batches up to a position, and those that exceed `max_size`."""
+        while self._flushes and (self._flushes[0][0].until <= until or self.size > self.max_size):
+            self._release_oldest()
+        self._index = None
+
+    def _release_oldest(self) -> None:
+        for part in self._flushes.popleft():
+            self.size -= part.size
+            self.floor = part.until
+        if self._index is not None and self.floor > self._index.expires_at:
+            self._index = None
+
+    def names(self, since: int = 0) -> Collection[str]:
+        """Return the topics of the batches after a position, and possibly some more. They may have been evicted."""
+        return self._indexed(since).batches.keys()
+
+    def find(self, names: Iterable[str], since: int) -> list[Batch]:
+        """Return the messages of some topics in the batches after a position, as one batch for each flush."""
+        parts = self._indexed(since).parts(names, max(since, self.floor))
+        parts.sort(key=_until_of)
+        return [merge_parts([*group]) for _, group in groupby(parts, _until_of)]
+
+    def _indexed(self, since: int) -> _Index:
+        """Return an index that covers all batches after a position."""
+        newest = self._flushes[-1][0].until if self._flushes else self.floor
+        if self._index is None:
+            self._index = _Index(newest)
+        index = self._index
+        index.add(chain(self._between(since, index.after), self._between(index.until, newest)))
+        index.after = min(index.after, since)
+        index.until = newest
+        return index
+
+    def _between(self, after: int, until: int) -> Iterable[Batch]:
+        if after >= until:
+            return ()
+        begin, end = (
+            bisect_right(self._flushes, at, key=lambda parts: parts[0].until) for at in (after, until)
+        )
+        return chain.from_iterable(islice(self._flushes, begin, end))
+
+
+class _Index:
+    """The batches of each topic, between the positions `after` and `until`.
+
+    Attributes:
+        expires_at: it is discarded when the floor passes this position, so that it holds few released batches.
+    """
+
+    def __init__(self, position: int) -> None:
+        self.after = position
+        self.until = position
+        self.expires_at = position
+        self.batches: defaultdict[str, list[Batch]] = defaultdict(list)
+        self._decoded: dict[int, dict[str, list[Row]]] = {}
+        """By the `id` of each batch that had to be divided, its messages by topic."""
+        self._decoded_rows = 0
+
+    def add(self, batches: Iterable[Batch]) -> None:
+        for batch in batches:
+            for name in batch.last:
+                self.batches[name].append(batch)
+
+    def parts(self, names: Iterable[str], since: int) -> list[Batch]:
+        """Return the part that belongs to some topics, of each batch after a position."""
+        found: dict[int, tuple[Batch, list[str]]] = {}
+        for name in names:
+            for batch in self.batches.get(name, ()):
+                if batch.until > since:
+                    _, wanted = found.setdefault(id(batch), (batch, []))
+                    wanted.append(name)
+        return [self._part(batch, wanted) for batch, wanted in found.values()]
+
+    def _part(self, batch: Batch, names: list[str]) -> Batch:
+        if len(names) == len(batch.last):
+            return batch
+        by_topic = self._decoded.get(id(batch)) or self._decode(batch)
+        rows = sorted((row for name in names for row in by_topic.get(name, ())), key=time_of)
+        return part_of(batch, names, rows)
+
+    def _decode(self, batch: Batch) -> dict[str, list[Row]]:
+        rows = batch.rows()
+        by_topic: dict[str, list[Row]] = {}
+        for row in rows:
+            by_topic.setdefault(row.name, []).append(row)
+        if self._decoded_rows < _MAX_DECODED_ROWS:
+            self._decoded[id(batch)] = by_topic
+            self._decoded_rows += len(rows)
+        return by_topic
