@@ -189,14 +189,11 @@ class Inbox(Generic[T]):
         if not self._ended and not self.has_expired(message):
             self.put(message)
 
-    def put_many(
-        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
-    ) -> None:
+    def put_many(self, messages: Messages, *, at_once: bool = False, waits: bool = False) -> None:
         """Queue messages, or count them as lost if memory runs out.
 
         Args:
             messages: one or more messages.
-            octets: the size of their data, if the caller knows it.
             at_once: whether a waiting task may run before this returns.
             waits: whether they must not be dropped, because their publisher waits for this subscription.
         """
@@ -207,9 +204,9 @@ class Inbox(Generic[T]):
                 messages = self._lost_before_new.report(messages)
             count = len(messages)
             if is_expected and at_once:
-                self._taken = [*messages][::-1]
+                self._taken = messages[::-1]
             else:
-                self._queue(messages, octets or size_of(messages), waits=waits)
+                self._queue(messages, waits=waits)
         except Exception as error:
             self.lose(len(messages))
             note("a subscription", error)
@@ -222,7 +219,8 @@ class Inbox(Generic[T]):
         except Exception as error:
             self._wake_later(error)
 
-    def _queue(self, messages: Messages, size: int, *, waits: bool) -> None:
+    def _queue(self, messages: Messages, *, waits: bool) -> None:
+        size = size_of(messages)
         if not self._waiting:
             self._queued_since = time.monotonic()
         waiting = self._waiting + len(messages)
@@ -477,7 +475,7 @@ class Inbox(Generic[T]):
     def _check_age(self) -> None:
         """Warn if the next queued message is old, unless its publisher waits for this subscription."""
         messages, _, waits = self._batches[0]
-        message = next(iter(messages[:1]))
+        message = messages[0]
         if waits or message.kept:
             return
         age = time.time() - message.sent

@@ -53,9 +53,7 @@ class LatestSubscription(Inbox[T]):
         """When the application last asked for a message. It is Unix time, for comparison with `TopicMessage.sent`."""
         self._returned_at = time.monotonic()
 
-    def put_many(
-        self, messages: Messages, octets: int | None = None, *, at_once: bool = False, waits: bool = False
-    ) -> None:
+    def put_many(self, messages: Messages, *, at_once: bool = False, waits: bool = False) -> None:
         """Replace the waiting messages of the same topics; see `Inbox.put_many`."""
         try:
             if self._lost_before_new:

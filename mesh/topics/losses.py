@@ -6,7 +6,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from .message import MessageBlock, Messages
+from .message import Messages
 
 _MAX_TOPICS = 10_000
 _MAX_TOPIC_LENGTH = 1000
@@ -28,9 +28,6 @@ class Losses(dict[tuple[str, UUID | None], int]):
 
     def add_all(self, messages: Messages) -> None:
         """Count dropped messages, including the losses that they were going to report."""
-        if isinstance(messages, MessageBlock):
-            self.add(len(messages) + messages.missed, messages.topic, messages.sender.uuid)
-            return
         for message in messages:
             self.add(1 + message.missed, message.topic, message.sender.uuid)
 
@@ -43,9 +40,6 @@ class Losses(dict[tuple[str, UUID | None], int]):
 
     def report(self, messages: Messages) -> Messages:
         """Return the messages with pending losses added to the first one of each topic and publisher."""
-        if isinstance(messages, MessageBlock):
-            missed = self._take(messages.topic, messages.sender.uuid)
-            return replace(messages, missed=messages.missed + missed)
         messages = messages[:]  # Other subscriptions share the list.
         for at, message in enumerate(messages):
             if missed := self._take(message.topic, message.sender.uuid):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
-from itertools import islice
 from typing import Final, Protocol
 
 from covey.transports.link import Message
@@ -25,8 +24,9 @@ _FLUSH_BYTES: Final = 128 << 10
 """After this many bytes, the link finds out whether the kernel takes more."""
 _FRAME_OVERHEAD: Final = 60
 """The bytes that a frame takes on the path besides its piece."""
-_MAX_SHARING: Final = 64
-"""The number of cursors that are searched for the same batch. Any further ones get another copy."""
+_MAX_MISSES: Final = 64
+"""The search for cursors at the same piece ends after this many others, so that it takes no quadratic time. Cursors
+that are in step stay next to each other, and any that it misses get another copy."""
 _WHOLE: Final = 1 << 62
 
 
@@ -180,10 +180,13 @@ class Link:
         if (cursor.max_age or cursor.latest) and not offset:
             cursor.refresh(self._arrival_of(cursor.unsent[0]))
         batch = cursor.unsent[0]
-        piece_size = self._piece_size()
-        piece = batch.content[offset : offset + piece_size]
         total = len(batch.content)
         sharing = [cursor] if len(ready) == 1 else self._at_same_piece(batch, offset)
+        piece_size = self._piece_size()
+        # Pieces cost two copies, and are of no use if all would leave now and no other cursor waits.
+        free_bytes = self.window.size - self.window.in_flight - self._unpolled_bytes
+        goes_whole = total - offset <= free_bytes and len(sharing) == len(ready)
+        piece = batch.content[offset : total if goes_whole else offset + piece_size]
         after = {}
         for one in sharing:
             after[one.id] = one.position
@@ -205,15 +208,21 @@ class Link:
             self._turn_bytes = 0
         elif self._turn_bytes >= min(piece_size, _MAX_PIECE_BYTES):
             self._turn_bytes = 0
-            ready.move_to_end(cursor)
+            for one in filter(ready.__contains__, sharing):
+                ready.move_to_end(one)
         return size
 
     def _at_same_piece(self, batch: Batch, offset: int) -> list[Cursor]:
-        return [
-            one
-            for one in islice(self._ready, _MAX_SHARING)
-            if one.unsent[0] is batch and one.offset == offset
-        ]
+        found = []
+        misses = 0
+        for cursor in self._ready:
+            if cursor.unsent[0] is batch and cursor.offset == offset:
+                found.append(cursor)
+                continue
+            misses += 1
+            if misses == _MAX_MISSES:
+                break
+        return found
 
     def _arrival_of(self, batch: Batch) -> int:
         """Estimate when a batch will have arrived, if it is begun now and shares the path with the other cursors."""

@@ -15,7 +15,7 @@ from ...peer import Peer
 from ..inbox import MAX_DELAY, Inbox
 from ..log.batch import Reason
 from ..log.reader import Gap
-from ..message import TopicMessage, message_of
+from ..message import Messages, TopicMessage, message_of
 from ..stored_frames import read_history, read_stored
 from ..wire import HEAD, STAMP, WITH_NUMBER, Kind
 from .backpressure import Backpressure
@@ -32,8 +32,6 @@ _MAX_PLAIN_TOPICS = 100_000
 _MAX_PLAIN_LENGTH = 200
 """The number and the length of the topics whose checks a stream remembers."""
 _topic_of = attrgetter("topic")
-
-Messages = list[TopicMessage[Any]]
 
 
 class Delivery:

@@ -42,10 +42,9 @@ from ..log.frames import (
     read_reply,
 )
 from ..log.reader import ALL, Gap
-from ..message import TopicMessage, message_of, messages_of
+from ..message import Messages, TopicMessage, message_of, messages_of
 from ..properties import KEEP, WAITED
 from ..wire import MAX_FRAME_BYTES, MAX_TIME, Kind
-from .delivery import Messages
 from .progress import Progress, Stream
 from .protocol import Protocol
 from .sinks import Subscriptions, lose_skipped

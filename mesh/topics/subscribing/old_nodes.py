@@ -21,7 +21,7 @@ from ..current import SAME_TIME, as_kept
 from ..inbox import Inbox
 from ..log.batch import Reason
 from ..log.reader import Gap
-from ..message import TopicMessage, message_of
+from ..message import Messages, TopicMessage, message_of
 from ..pattern import PatternIndex
 from ..wire import (
     CLOCK,
@@ -35,7 +35,6 @@ from ..wire import (
     Kind,
     read_block,
 )
-from .delivery import Messages
 from .progress import Progress, Stream
 from .protocol import Protocol
 from .sinks import Subscriptions, lose_skipped
