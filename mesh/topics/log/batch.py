@@ -27,8 +27,9 @@ WILL: Final = 0x400
 FORGET: Final = 0x800
 """It is no message, and has no number: the publisher has deleted what it had published on the topic."""
 
-MAX_BATCH_BYTES: Final = 128 << 10
-"""A batch of small messages ends at about this size, so that the kernel's buffer has room for a report behind it."""
+MAX_BATCH_BYTES: Final = 448 << 10
+"""A batch of small messages ends at about this size. Each costs both ends a wake-up, so smaller ones slow down a burst.
+With larger ones, the recent batches would release too much at once."""
 ROW_OVERHEAD: Final = 16
 """The bytes that a batch needs for a message besides its data."""
 _BATCH_OVERHEAD: Final = 200
