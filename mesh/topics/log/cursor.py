@@ -12,9 +12,9 @@ from ..properties import KEEP
 from .batch import EARLIER, FORGET, WILL, Batch, Reason, Retention, Row, batch_of_rows, select, summarize
 
 MAX_QUEUED_BYTES = 256 << 20
-"""The limit for the loose batches of all cursors of one subscribing node."""
+"""The limit for the loose batches of all cursors of one subscribing node. It equals that of a subscription's queue."""
 MAX_QUEUED_BATCHES = 10_000
-"""The limit for those of one cursor."""
+"""The limit for those of one cursor. It bounds the delay and the cost of a compaction when the batches are tiny."""
 _MAX_LATEST_BYTES: Final = 1 << 20
 """A cursor with `latest` is compacted at this size, which makes the cost per message small."""
 _MIN_WAITED_SIZE: Final = 4096
@@ -65,6 +65,11 @@ class Cursor:
         latest, max_age: the options of the subscription; `max_age` is in nanoseconds, and 0 for no limit.
 
     Attributes:
+        acknowledged: the position that the subscription has confirmed.
+        outlet: takes the unsent batches; None while there is no connection.
+        wants_behind: whether the subscription is told when others overtake it; see `Data.overtaken`.
+        may_undercount: the result of `Log.may_undercount` at its start.
+        evicted_bytes: the size of the unsent batches that report evictions, which no compaction can merge.
         patterns: select the new batches that it gets. `Log.follow` sets them.
         offset: the bytes of the first unsent batch that have left in pieces.
         waited_bytes: the size of the unsent batches that have messages with `wait=True`.
@@ -77,9 +82,11 @@ class Cursor:
         "_loose_batches",
         "_loose_bytes",
         "acknowledged",
+        "evicted_bytes",
         "id",
         "latest",
         "max_age",
+        "may_undercount",
         "messages_until",
         "offset",
         "outlet",
@@ -115,6 +122,8 @@ class Cursor:
         self.offset = 0
         self.waited_bytes = 0
         self.waited_until = 0
+        self.evicted_bytes = 0
+        self.may_undercount = False
         self.messages_until = 0
         self._loose_bytes = 0
         self._loose_batches = 0
@@ -170,6 +179,8 @@ class Cursor:
             self.owner.loose_bytes += size
         elif batch.retention is Retention.WAITED:
             self.waited_bytes += sign * max(batch.size, _MIN_WAITED_SIZE)
+        elif batch.reason is Reason.EVICTED:
+            self.evicted_bytes += sign * batch.size
 
     # -- leaving messages out
 

@@ -55,6 +55,7 @@ class Open(Frame, tag=2):
         is_keeper: it wants to know all that the publisher has forgotten.
         repeats_kept: it wants the kept values again, because last words may have replaced them.
         wants_behind: it wants to know when the frames of other subscriptions overtake its own.
+        connected_for: how long the subscriber had had this connection at `sent_at`.
     """
 
     id: Number
@@ -75,6 +76,7 @@ class Open(Frame, tag=2):
     is_keeper: bool = False
     repeats_kept: bool = False
     wants_behind: bool = False
+    connected_for: Number = 0
 
 
 class Close(Frame, tag=3):
@@ -108,11 +110,14 @@ class Opened(Frame, tag=5):
     Attributes:
         positions: the subscription has caught up when each of these subscriptions has reached its position.
         has_keeper: whether stored values follow.
+        may_undercount: the publisher has released messages that the subscription may have wanted, and cannot count
+            them.
     """
 
     id: Number
     positions: dict[Number, Number]
     has_keeper: bool
+    may_undercount: bool = False
 
 
 class Data(Frame, tag=6):

@@ -64,6 +64,7 @@ class Link:
         takes_turns: whether the window applies. A single plain subscription leaves the queueing to the kernel.
         is_paced: whether the window is a strict limit until all is acknowledged, because the batches are not live.
         is_closing: whether to send without polls or a window, because a subscriber answers none after a goodbye.
+        is_sending: whether `send` is running.
         answered: the time of the last poll that was answered.
     """
 
@@ -84,7 +85,7 @@ class Link:
         self._not_overtaken: dict[Cursor, None] = {}
         self._overtaken: set[Cursor] = set()
         """The ready cursors with `wants_behind`, before and after their subscriber has heard that they are."""
-        self._is_sending = False
+        self.is_sending = False
         self._is_emptying = False
         """Whether it waits for what was sent without a window. Round trips behind that would mislead the window."""
 
@@ -118,15 +119,15 @@ class Link:
 
     def send(self) -> None:
         """Send pieces for as long as there is room."""
-        if self._is_sending:  # The carrier calls back when it has flushed.
+        if self.is_sending:  # The carrier calls back when it has flushed.
             return
-        self._is_sending = True
+        self.is_sending = True
         try:
             while self._ready and not self._carrier.is_blocked() and self._has_room():
                 self._write_until_poll()
                 self._carrier.flush()
         finally:
-            self._is_sending = False
+            self.is_sending = False
 
     def _write_until_poll(self) -> None:
         """Write the frames for one flush.

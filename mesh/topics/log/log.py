@@ -60,6 +60,7 @@ class Log(Generic[T]):
 
     Attributes:
         recent: the newest batches, from which new cursors are filled.
+        evicted_at: the timestamp of the last eviction of topics; 0 before the first.
         on_topic: called with a topic that is new, or whose cursors have changed.
         on_new_topic: called after that with a new one, before its first message.
         on_flush: called with each topic that has pending messages, and with the time, flags and data of its last one.
@@ -70,7 +71,7 @@ class Log(Generic[T]):
     ) -> None:
         self.topics: dict[str, T] = {}
         self.index = TopicIndex(self.topics)
-        self.has_evicted = False
+        self.evicted_at = 0
         self.recent = Recent()
         self.on_new_topic: Callable[[T], None] = lambda _topic: None
         self.on_topic: Callable[[T], None] = lambda _topic: None
@@ -94,6 +95,11 @@ class Log(Generic[T]):
         return self._time
 
     # -- topics
+
+    @property
+    def has_evicted(self) -> bool:
+        """Whether `topics` lacks some that were published."""
+        return self.evicted_at > 0
 
     def topic(self, name: str) -> T:
         """Return a topic, creating it if necessary.
@@ -133,9 +139,9 @@ class Log(Generic[T]):
     def _evict(self, topics: list[T]) -> None:
         """Forget topics, and let their subscriptions forget their numbers too."""
         self.flush()
-        self.has_evicted = True
+        self.evicted_at = self.now()
         numbers = {topic.name: topic.number for topic in topics}
-        batch = batch_of_rows(self.now(), numbers, [], Reason.EVICTED, Retention.FIXED)
+        batch = batch_of_rows(self.evicted_at, numbers, [], Reason.EVICTED, Retention.FIXED)
         self.recent.add([batch])
         wanted: dict[Cursor, set[str]] = {}
         for topic in topics:
@@ -367,6 +373,19 @@ class Log(Generic[T]):
             )
         numbers = {topic.name: topic.number for topic in topics}
         return [*batches, *summarize(self.now(), numbers, [], Reason.MISSED)]
+
+    def may_undercount(self, owner: Owner, pattern: TopicPattern, start: Start, past: Past | None) -> bool:
+        """Return whether a subscription may have lost messages that the numbers of its catch-up cannot show."""
+        floor = self.recent.floor if past is None else past.floor
+        since = start.position if start.has_numbers else max(start.began, start.position)
+        if since >= floor:
+            return False
+        if since < self.evicted_at:
+            return True
+        if start.has_numbers:
+            return False
+        # The number that such a topic had at that time was released with the batches.
+        return any(topic.born <= since < topic.last_time for topic in self.matching(owner, pattern))
 
     def repeat_kept(self, owner: Owner, pattern: TopicPattern, position: int) -> list[Batch]:
         """Return batches with the kept values of the topics that have had no newer one since a position."""

@@ -27,7 +27,8 @@ from ..wire import LARGE, PREVIEW_BYTES
 
 _PERIOD: Final = 1_000_000
 _PERIOD_BYTES: Final = 2 << 20
-"""How long a program may publish without yielding, in nanoseconds and in bytes."""
+"""How long a program may publish without yielding, in nanoseconds and in bytes. Only the event loop reads
+acknowledgements and refills the kernel's buffers, so a tight loop would otherwise overflow the cursors."""
 _MIN_BURST: Final = 32
 """A period that runs out with this many messages is continued by the next one."""
 _BURST_PERIODS: Final = 2
@@ -145,9 +146,8 @@ class Batcher:
         Raises:
             MessageTooLarge: the message is larger than receivers accept.
         """
-        size = len(data)
-        if size > MAX_FRAME_SIZE:
-            raise MessageTooLarge(size, MAX_FRAME_SIZE, "a message between nodes")
+        if len(data) > MAX_FRAME_SIZE:
+            raise MessageTooLarge(len(data), MAX_FRAME_SIZE, "a message between nodes")
         if keep < 0:
             raise OptionError("keep", f"must be at least 0; got {keep}")
         ends_at = self._period_ends_at
@@ -159,8 +159,7 @@ class Batcher:
 
         now = self.log.publish(topic, flags, data, keep)
         if ends_at:
-            self._bytes_left -= size
-            if now >= ends_at or self._bytes_left <= 0:
+            if now >= ends_at:
                 self.must_yield = True
         else:
             self.log.flush()
@@ -187,8 +186,7 @@ class Batcher:
                 self.publish(name, content, flags)
             return topic.receivers
         self.log.publish_many(topic, flags, rest)
-        self._bytes_left -= sum(map(len, rest))
-        self.must_yield = self.now() >= self._period_ends_at or self._bytes_left <= 0
+        self.must_yield |= self.now() >= self._period_ends_at
         return topic.receivers
 
     def collect(self, name: str, data: bytes, encoding: int, keep: int) -> int | None:
@@ -238,6 +236,9 @@ class Batcher:
         topic.counted_bytes = topic.size_bytes
         self._published += count
         self.copies += count * topic.receivers
+        self._bytes_left -= added_bytes
+        if self._bytes_left <= 0 and self._period_ends_at:
+            self.must_yield = True
 
         encoding = flags & ENCODING & ~KEEP
         if encoding >= KEEP:  # The only flag that can be left is the one for properties.

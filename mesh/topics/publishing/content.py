@@ -21,6 +21,8 @@ from .wills import Wills
 
 _MAX_REQUEST_DELAY = 60 * 10**9
 """Nanoseconds that a request can take to arrive. An even older time means that one of the clocks was set."""
+_MAX_DRIFT_DIVISOR = 1000
+"""Two clocks drift apart by at most one part in this many, because NTP slews each by 500 ppm at most."""
 
 
 class Content(NamedTuple):
@@ -65,12 +67,20 @@ class Content(NamedTuple):
             if is_wanted and tombstone.publisher != self.tombstones.uuid:
                 yield tombstone.frame
 
-    def time_of_request(self, recipient: Recipient, stated: int, *, is_synchronized: bool) -> int:
-        """Return when a request was sent: at the stated time if that is possible, or else as early as possible."""
+    def time_of_request(
+        self, recipient: Recipient, stated: int, *, is_synchronized: bool, connected_for: int = 0
+    ) -> int:
+        """Return when a request was sent: at the stated time if that is possible, or else as early as possible.
+
+        Too early a time only adds messages from before the subscription, whereas too late a one would lose some.
+        """
         assert recipient.pipe is not None
         now = self.log.now()
-        connection_age = int(1e9 * (asyncio.get_running_loop().time() - recipient.pipe.created_at))
-        earliest = now - min(connection_age, _MAX_REQUEST_DELAY)
+        max_delay = int(1e9 * (asyncio.get_running_loop().time() - recipient.pipe.created_at))
+        if not is_synchronized:
+            # The subscriber had the connection no sooner than this node, which bounds the time without any clock.
+            max_delay -= connected_for - connected_for // _MAX_DRIFT_DIVISOR
+        earliest = now - max(0, min(max_delay, _MAX_REQUEST_DELAY))
         if is_synchronized:
             return max(earliest, min(stated, now))
         return stated if earliest <= stated <= now else earliest

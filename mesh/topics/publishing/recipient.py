@@ -75,6 +75,11 @@ class Recipient(Owner, ABC):
         """Whether `publish` counts it."""
         return self.pipe is not None
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether `send` is running, and so continues by itself after a flush."""
+        return False
+
     def wants(self, topic: bytes) -> bool:
         """Return whether one of its subscriptions matches a topic that it may receive."""
         return self.may_receive(topic) and any(pattern.matches(topic) for pattern in self.patterns.values())

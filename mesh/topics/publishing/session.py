@@ -262,7 +262,7 @@ class Session(Recipient):
         waited_for = self.cursors.values() if request.is_barrier else [cursor]
         positions = {one.id: one.end for one in waited_for if one.id in self.patterns}
         has_keeper = bool(content.stored.keepers) and not request.is_barrier
-        self.write(encode(Opened(request.id, positions, has_keeper)))
+        self.write(encode(Opened(request.id, positions, has_keeper, cursor.may_undercount)))
         self.has_ended = False
         if has_keeper:
             since = request.stored_since if request.wants & WANTS_HISTORY else 0
@@ -277,7 +277,10 @@ class Session(Recipient):
         began = log.now()
         if follows:
             sent_at = self._content.time_of_request(
-                self, request.sent_at, is_synchronized=request.is_synchronized
+                self,
+                request.sent_at,
+                is_synchronized=request.is_synchronized,
+                connected_for=request.connected_for,
             )
             began = max(1, sent_at - request.age)
         start = Start(began, request.lookback, request.position, request.has_numbers, request.is_keeper)
@@ -289,6 +292,7 @@ class Session(Recipient):
             self, request.id, position=request.position, latest=request.latest, max_age=request.max_age
         )
         cursor.wants_behind = request.wants_behind
+        cursor.may_undercount = follows and log.may_undercount(self, pattern, start, past)
         for batch in log.catch_up(self, pattern, start, past):
             cursor.append(batch)
         if follows:
@@ -394,6 +398,11 @@ class Session(Recipient):
         """Implement `Carrier.is_still_sending`. A blocked event loop at either end cannot make this true."""
         link = None if self.pipe is None else self.pipe.link
         return isinstance(link, StreamLink) and link.unacknowledged > size and link.unanswered_for > 0
+
+    @property
+    def is_sending(self) -> bool:
+        """Implement `Recipient.is_sending`."""
+        return self.link is not None and self.link.is_sending
 
     def send(self) -> None:
         """Implement `Recipient.send`."""

@@ -55,6 +55,8 @@ _POLL_INTERVAL = 0.01
 """The polling interval in seconds for conditions that no event signals."""
 _MAX_HELD_BYTES = 16 << 20
 """The limit for one subscriber's held requests. One that exceeds it is disconnected, and asks again."""
+_MAX_EVICTED_BYTES = 16 << 20
+"""The limit for `Cursor.evicted_bytes`. It holds about half a million topics, five times as many as the log."""
 _SENDING_SHARE = 0.9
 """The fraction of the time for closing that is spent sending messages. The rest is for the final numbers."""
 _MIN_LINGER = 20
@@ -148,6 +150,7 @@ class PublisherSocket(Socket):
         """For each TCP connection, the number of consecutive checks that found its data unacknowledged."""
         self._absent = Counter[UUID]()
         """For each session without a connection, the number of consecutive checks that found it unneeded."""
+        self._evictions_checked_at = 0
         self._check_timer: asyncio.TimerHandle | None = None
         host.list_gate.when_open(self._answer_held)
 
@@ -163,6 +166,20 @@ class PublisherSocket(Socket):
         self.prospects.handle_new_topic(topic)
         if self.multicast is not None:
             self.multicast.check_topic(topic)
+        if self.log.evicted_at > self._evictions_checked_at:
+            self._evictions_checked_at = self.log.evicted_at
+            self._limit_evictions()
+
+    def _limit_evictions(self) -> None:
+        """Remove the cursors of subscribers that read nothing while topics come and go. They resume with a warning."""
+        for recipient in self.recipients:
+            if all(cursor.evicted_bytes <= _MAX_EVICTED_BYTES for cursor in recipient.cursors.values()):
+                continue
+            if recipient.pipe is not None:
+                self._cut_off(recipient, "it is too far behind")
+            if isinstance(recipient, Session):
+                recipient.end_invitation()
+                self._end(recipient)
 
     def _consider_multicast(self) -> None:
         if self.multicast is None:
@@ -340,8 +357,10 @@ class PublisherSocket(Socket):
 
     def pipe_flushed(self, pipe: Pipe) -> None:
         """Send more, now that the kernel has taken everything."""
-        super().pipe_flushed(pipe)
-        if (recipient := self.recipients.subscribers.get(pipe)) is not None:
+        if pipe.leaving:
+            super().pipe_flushed(pipe)
+        recipient = self.recipients.subscribers.get(pipe)
+        if recipient is not None and not recipient.is_sending:
             recipient.send()
             self.content.stored.flushed(pipe)
             if self.changed:

@@ -31,6 +31,9 @@ _log = logging.getLogger(__name__)
 _MAX_PLAIN_TOPICS = 100_000
 _MAX_PLAIN_LENGTH = 200
 """The number and the length of the topics whose checks a stream remembers."""
+_JOIN_TIME = 5.0
+"""Seconds in which a new node normally finds and connects to its publishers. Nobody expects it to have what a running
+stream has sent before that."""
 _topic_of = attrgetter("topic")
 
 
@@ -149,6 +152,20 @@ class Delivery:
         else:
             _log.debug("%d messages of %r on %r are lost", size, self._peer.name, gap.name)
             subscription.lose(size, gap.name, self._peer.uuid)
+
+    def warn_of_uncounted(self, stream: Stream) -> None:
+        """Warn once that the publisher has released messages for a subscription before it had a cursor."""
+        subscription = stream.subscription
+        is_joining = subscription.lookback > 0 and time.monotonic() < subscription.opened_at + _JOIN_TIME
+        if stream.has_warned or is_joining or subscription.latest:
+            return
+        stream.has_warned = True
+        _log.warning(
+            "subscription %r may lack more messages of %r than it counts as missed, because that node had discarded "
+            "them before the request arrived",
+            subscription.pattern,
+            self._peer.name,
+        )
 
     def forget(self, name: str, until: int) -> None:
         """Handle the deletion of what the peer has published on a topic up to a timestamp."""

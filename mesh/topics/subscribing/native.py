@@ -69,6 +69,7 @@ class NativeProtocol(Protocol):
 
     def __init__(self, pipe: Pipe, peer: Peer, progress: Progress, reader: Subscriptions) -> None:
         super().__init__(pipe, peer, progress, reader)
+        self._connected_at = time.monotonic()
         self._memory: MemoryReader | None = None
         self._paused: set[int] = set()
         self._catching_up: dict[int, Opened] = {}
@@ -134,6 +135,7 @@ class NativeProtocol(Protocol):
             is_keeper=subscription.forgotten is not None,
             repeats_kept=stream.needs_kept and stream.reader.position > 0,
             wants_behind=subscription.behind_changed is not None,
+            connected_for=int(1e9 * (time.monotonic() - self._connected_at)),
         )
         self._send(request)
         self.has_seen_end &= isinstance(subscription, TrafficWatch)
@@ -247,6 +249,8 @@ class NativeProtocol(Protocol):
             case Poll():
                 self._answer(frame)
             case Opened() if frame.id in self._streams:
+                if frame.may_undercount:
+                    self._delivery.warn_of_uncounted(self._streams[frame.id])
                 self._catching_up[frame.id] = frame
                 if frame.positions.keys() != {frame.id}:
                     self._barriers.add(frame.id)

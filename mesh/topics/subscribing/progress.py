@@ -25,6 +25,7 @@ class Stream:
         reader: has its position, and counts its losses.
         resumed_at: the position from which its current catch-up began.
         requested_at: the monotonic time of the request for that.
+        has_warned: whether the log has said that some of its losses cannot be counted.
         is_complete: whether it also has the values that the publisher's keepers store.
         needs_kept: whether its next catch-up repeats the kept values, which last words may have replaced.
         needs_refetch: whether to ask for stored values again once it is complete.
@@ -34,8 +35,8 @@ class Stream:
     """
 
     __slots__ = (
-        "is_complete", "is_overtaken", "last_words", "needs_kept", "needs_refetch", "plain_topics", "reader",
-        "requested_at", "resumed_at", "state", "subscription",
+        "has_warned", "is_complete", "is_overtaken", "last_words", "needs_kept", "needs_refetch", "plain_topics",
+        "reader", "requested_at", "resumed_at", "state", "subscription",
     )  # fmt: skip
 
     def __init__(self, subscription: Inbox[Any]) -> None:
@@ -44,6 +45,7 @@ class Stream:
         self.state = State.STARTING
         self.resumed_at = 0
         self.requested_at = 0.0
+        self.has_warned = False
         self.is_complete = False
         self.needs_kept = False
         self.needs_refetch = False

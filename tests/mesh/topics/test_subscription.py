@@ -14,9 +14,8 @@ import pytest
 
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import MESSAGES_LIMIT, Inbox
-from covey.mesh.topics.message import MessageBlock, TopicMessage
+from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.subscription import Subscription
-from covey.mesh.topics.wire import BLOCK, read_block
 from covey.mesh.values.codec import Encoding
 from tests.waiting import until
 
@@ -91,12 +90,6 @@ async def test_the_oldest_messages_are_dropped_and_are_counted_on_their_own_topi
     ]
 
 
-def block_of(topic: str, numbers: range) -> MessageBlock:
-    contents = b"".join(number.to_bytes(4) for number in numbers)
-    frame = BLOCK.pack(0, 1000, 4) + b"".join(number.to_bytes(8) for number in numbers) + contents
-    return MessageBlock(topic, SENDER, 0, read_block(frame, 0))
-
-
 @pytest.mark.integration
 @pytest.mark.parametrize("seed", range(5))
 async def test_received_and_missed_add_up_for_each_topic_whatever_is_dropped(seed: int) -> None:
@@ -115,8 +108,8 @@ async def test_received_and_missed_add_up_for_each_topic_whatever_is_dropped(see
     for topic in [*rng.choices("abc", k=40), *"abc"]:
         lost, size = rng.choice([0, 0, 5]), rng.choice([1, 17, 9000, 20_000])
         subscription.lose(lost, topic, SENDER.uuid)
-        block = block_of(topic, range(published[topic] + lost, published[topic] + lost + size))
-        subscription.put_many(rng.choice([block, [*block]]) if size < 100 else block)
+        numbers = range(published[topic] + lost, published[topic] + lost + size)
+        subscription.put_many([TopicMessage(topic, one.to_bytes(4), SENDER, one + 1000) for one in numbers])
         published[topic] += lost + size
         if rng.random() < 0.1:
             count([await anext(subscription)])

@@ -959,7 +959,7 @@ async def test_messages_before_a_delayed_first_connection_arrive_or_are_counted(
 
 @simulated
 async def test_a_delayed_first_connection_counts_the_losses_of_a_topic_without_a_replay(world, monkeypatch):
-    for limit in ("log.log.MAX_HISTORY_BYTES", "publishing.batching.MAX_EXPANDED_BYTES"):
+    for limit in ("log.recent.MAX_RECENT_BYTES", "publishing.batching.MAX_EXPANDED_BYTES"):
         monkeypatch.setattr(f"covey.mesh.topics.{limit}", 700)  # This holds three batches.
     publisher, reader, _, received = await start_unconnected(world, "alarm")
 
@@ -973,6 +973,48 @@ async def test_a_delayed_first_connection_counts_the_losses_of_a_topic_without_a
         await asyncio.sleep(1)
         reader.host.reset_connections()
     assert [message.missed for message in received] == [2, 0]
+
+
+@pytest.mark.parametrize("size", [1000, 1_000_000], ids=["fits", "overflows"])
+@simulated
+async def test_a_subscription_warns_if_messages_are_released_while_its_request_travels(world, caplog, size):
+    lan = world.link(latency=0.05)
+    publisher, reader = [await world.host(name, lan).start_node() for name in ("publisher", "reader")]
+    await listen(reader, "other")
+    await publisher.run(publisher.node.publish("frame", b""))
+    await asyncio.sleep(70)
+
+    _, received = await listen(reader, "frame")
+    for _ in range(10):
+        await publisher.run(publisher.node.publish("frame", bytes(size)))
+        await asyncio.sleep(0.01)
+    await asyncio.sleep(10)
+    assert (len(received) < 10) == (size > 1000)
+    assert caplog.text.count("may lack more messages of 'publisher'") == (size > 1000)
+
+
+@simulated
+async def test_a_subscriber_that_reads_nothing_while_topics_are_evicted_takes_bounded_memory(
+    world, monkeypatch, caplog
+):
+    monkeypatch.setattr("covey.mesh.topics.log.log._MAX_TOPICS", 100)
+    monkeypatch.setattr("covey.mesh.topics.publishing.xpub._MAX_EVICTED_BYTES", 10_000)
+    for limit in ("log.recent.MAX_RECENT_BYTES", "publishing.batching.MAX_EXPANDED_BYTES"):
+        monkeypatch.setattr(f"covey.mesh.topics.{limit}", 5000)
+    publisher, reader, _, received = await start_unconnected(world, "job/")
+    await publisher.run(publisher.node.publish("job/first", 0))
+    await until(lambda: received)
+    (subscriber,) = connected_subscribers(publisher.node)
+
+    with world.drop(lambda packet, _: packet.protocol is TCP):
+        reader.host.reset_connections()
+        publisher.host.reset_connections()
+        await asyncio.sleep(0.1)
+        for number in range(1000):
+            await publisher.run(publisher.node.publish(f"job/{number}", 0))
+            assert sum(cursor.evicted_bytes for cursor in subscriber.cursors.values()) <= 10_000
+    await until(lambda: received[-1].topic == "job/999", interval=0.5, timeout=30)
+    assert "may lack more messages of 'publisher'" in caplog.text
 
 
 @pytest.mark.parametrize("is_paused", [False, True])
