@@ -73,6 +73,5 @@ async def test_a_subscription_can_open_while_the_first_clock_sample_is_missing(w
                 subscriber.host.clock_offset -= 60
             return await lateness(world, subscriber.node, 0 if fault == "busy subscriber" else 1.5)
 
-    # The publisher corrects only a clock that is ahead, because that would lose messages.
-    uncorrected = min(offset, 0) if fault == "busy subscriber" else 0
-    assert uncorrected - 3 * LATENCY < await subscriber.run(subscribe_twice()) < LATENCY
+    # The start is early by at most the handshake, which takes three one-way trips.
+    assert -4 * LATENCY < await subscriber.run(subscribe_twice()) < LATENCY
