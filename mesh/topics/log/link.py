@@ -36,6 +36,11 @@ class Carrier(Protocol):
     is_local: bool
     """Whether it stays on this machine, where there is no slow path to share."""
 
+    @property
+    def max_frame_bytes(self) -> int:
+        """The size of a frame that the kernel can always take in full when the publisher closes."""
+        ...
+
     def is_blocked(self) -> bool:
         """Return whether written frames are waiting for the kernel. They could not be overtaken or dropped."""
         ...
@@ -184,10 +189,10 @@ class Link:
         total = len(batch.content)
         sharing = [cursor] if len(ready) == 1 else self._at_same_piece(batch, offset)
         piece_size = self._piece_size()
-        # Pieces cost two copies, and are of no use if all would leave now and no other cursor waits.
-        free_bytes = self.window.size - self.window.in_flight - self._unpolled_bytes
-        goes_whole = total - offset <= free_bytes and len(sharing) == len(ready)
-        piece = batch.content[offset : total if goes_whole else offset + piece_size]
+        end = total
+        if total - offset > min(piece_size, _FLUSH_BYTES):
+            end = offset + self._next_size(batch, offset, is_alone=len(sharing) == len(ready))
+        piece = batch.content[offset:end]
         after = {}
         for one in sharing:
             after[one.id] = one.position
@@ -211,6 +216,19 @@ class Link:
             self._turn_bytes = 0
             for one in filter(ready.__contains__, sharing):
                 ready.move_to_end(one)
+        return size
+
+    def _next_size(self, batch: Batch, offset: int, *, is_alone: bool) -> int:
+        """Return how much of a large batch to send in one frame. Pieces cost two copies, so they need a reason."""
+        size = len(batch.content) - offset
+        free_bytes = self.window.size - self.window.in_flight - self._unpolled_bytes
+        may_delay_others = size > free_bytes or not is_alone
+        if may_delay_others:
+            size = min(size, self._piece_size())
+        # A frame that is stuck in the kernel's buffer hides the final numbers, and nobody could count its messages.
+        has_one_message = bool(batch.head)
+        if not (has_one_message or self._carrier.is_local):
+            size = min(size, max(self._carrier.max_frame_bytes, _FLUSH_BYTES))
         return size
 
     def _at_same_piece(self, batch: Batch, offset: int) -> list[Cursor]:

@@ -390,6 +390,12 @@ class Session(Recipient):
             self._memory.close_descriptor()
             self.pipe.link.memory = self._memory
 
+    @property
+    def max_frame_bytes(self) -> int:
+        """Implement `Carrier.max_frame_bytes`."""
+        link = None if self.pipe is None else self.pipe.link
+        return link.max_batch_bytes if isinstance(link, StreamLink) else 0
+
     def is_blocked(self) -> bool:
         """Implement `Carrier.is_blocked`."""
         return self.pipe is None or (self.pipe.unsent > 0 and not self._is_finishing)

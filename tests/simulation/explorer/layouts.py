@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from covey.mesh.topics.log import cursor, recent
+from covey.mesh.topics.log import cursor, log, recent
 from covey.mesh.topics.publishing import batching, recipient
 from covey.mesh.trust import directory_watch
 
@@ -172,6 +172,7 @@ def limits(world, *, tight):
             (cursor, "MAX_QUEUED_BATCHES", 120),
             (cursor, "MAX_QUEUED_BYTES", 1_000_000),
             (recipient, "MAX_WAITED_BYTES", 200_000),
+            (log, "MAX_BATCH_BYTES", 100_000),
             (recent, "MAX_RECENT_BYTES", 200_000),
             (batching, "MAX_EXPANDED_BYTES", 200_000),
         ]

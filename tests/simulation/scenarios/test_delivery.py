@@ -496,10 +496,8 @@ async def test_subscriptions_that_wait_for_their_replay_share_one_copy_of_the_bu
 @pytest.mark.parametrize(("size", "count"), [(8, 3), (8, 1010), (30_000, 6)])
 @simulated
 async def test_a_queue_that_a_burst_has_filled_never_drops_the_current_kept_value(
-    world, monkeypatch, multicast, size, count
+    world, multicast, size, count
 ):
-    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_BYTES", 100_000)
-    monkeypatch.setattr("covey.mesh.topics.multicast.tuning.KERNEL_BYTES", 2_000_000)
     lan, streams = world.link(), [[], [], []]
 
     async def read(node, states):
@@ -558,11 +556,7 @@ async def test_kept_values_survive_a_flood_that_follows_a_catch_up(world):
     ids=["short", "long", "full"],
 )
 @simulated
-async def test_last_words_arrive_although_a_burst_before_them_is_discarded(
-    world, monkeypatch, multicast, words, is_full
-):
-    if is_full:
-        monkeypatch.setattr("covey.mesh.topics.multicast.tuning.MAX_BYTES", 100_000)
+async def test_last_words_arrive_although_a_burst_before_them_is_discarded(world, multicast, words, is_full):
     lan, streams = world.link(), {}
     publisher = await world.host("publisher", lan).start_node(multicast=multicast)
     publisher.host.interface.bandwidth = 1e7
@@ -888,8 +882,8 @@ async def test_a_subscriber_that_wakes_up_does_not_reset_the_connection_of_a_pub
 
 @pytest.mark.parametrize("is_keeper_late", [False, True])
 @simulated
-async def test_a_subscription_counts_the_gaps_around_a_keepers_value_in_an_interrupted_first_catch_up(
-    world, tmp_path, is_keeper_late
+async def test_a_subscription_warns_of_the_gaps_around_a_keepers_value_in_an_interrupted_first_catch_up(
+    world, tmp_path, caplog, is_keeper_late
 ):
     lan = world.link()
     keeper, robot, watcher = [
@@ -917,7 +911,8 @@ async def test_a_subscription_counts_the_gaps_around_a_keepers_value_in_an_inter
             await asyncio.sleep(60)
     await asyncio.sleep(30)
     assert [one.value for one in received if one.topic == "state"] == [0, 3, 6]
-    assert subscription.missed in (4, 5)  # The value from the keeper may count too.
+    assert subscription.missed <= 5  # The value from the keeper may count too.
+    assert "may lack more messages of 'robot'" in caplog.text
 
 
 @simulated
@@ -1004,7 +999,7 @@ async def test_a_subscriber_that_reads_nothing_while_topics_are_evicted_takes_bo
     publisher, reader, _, received = await start_unconnected(world, "job/")
     await publisher.run(publisher.node.publish("job/first", 0))
     await until(lambda: received)
-    (subscriber,) = connected_subscribers(publisher.node)
+    (subscriber,) = publisher.node._running.topics.publisher.recipients
 
     with world.drop(lambda packet, _: packet.protocol is TCP):
         reader.host.reset_connections()

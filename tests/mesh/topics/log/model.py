@@ -56,6 +56,7 @@ class Wire:
     """A connection: two ordered streams, each of which may end after any frame."""
 
     is_local = False
+    max_frame_bytes = 0
 
     def __init__(self, run, node):
         self.run = run
