@@ -68,7 +68,7 @@ class Cursor:
         acknowledged: the position that the subscription has confirmed.
         outlet: takes the unsent batches; None while there is no connection.
         wants_behind: whether the subscription is told when others overtake it; see `Data.overtaken`.
-        may_undercount: the result of `Log.may_undercount` at its start.
+        may_undercount: the result of `Log.may_undercount` at its start, until the subscription has heard of it.
         evicted_bytes: the size of the unsent batches that report evictions, which no compaction can merge.
         patterns: select the new batches that it gets. `Log.follow` sets them.
         offset: the bytes of the first unsent batch that have left in pieces.
@@ -287,7 +287,9 @@ class Cursor:
 
     def acknowledge(self, position: int) -> None:
         """Release the sent batches up to a position."""
-        self.acknowledged = max(self.acknowledged, position)
+        if position > self.acknowledged:
+            self.acknowledged = position
+            self.may_undercount = False
         while self.sent and self.sent[0].until <= position:
             self.sent.popleft()
 

@@ -154,12 +154,12 @@ class Delivery:
             subscription.lose(size, gap.name, self._peer.uuid)
 
     def warn_of_uncounted(self, stream: Stream) -> None:
-        """Warn once that the publisher has released messages for a subscription before it had a cursor."""
+        """Warn that the publisher has released messages for a subscription before it had a cursor."""
         subscription = stream.subscription
-        is_joining = subscription.lookback > 0 and time.monotonic() < subscription.opened_at + _JOIN_TIME
-        if stream.has_warned or is_joining or subscription.latest:
+        is_node_new = subscription.lookback > 0 and time.monotonic() < subscription.opened_at + _JOIN_TIME
+        is_joining = is_node_new and not stream.reader.position
+        if is_joining or subscription.latest:
             return
-        stream.has_warned = True
         _log.warning(
             "subscription %r may lack more messages of %r than it counts as missed, because that node had discarded "
             "them before the request arrived",

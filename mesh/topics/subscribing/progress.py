@@ -25,7 +25,6 @@ class Stream:
         reader: has its position, and counts its losses.
         resumed_at: the position from which its current catch-up began.
         requested_at: the monotonic time of the request for that.
-        has_warned: whether the log has said that some of its losses cannot be counted.
         is_complete: whether it also has the values that the publisher's keepers store.
         needs_kept: whether its next catch-up repeats the kept values, which last words may have replaced.
         needs_refetch: whether to ask for stored values again once it is complete.
@@ -35,7 +34,7 @@ class Stream:
     """
 
     __slots__ = (
-        "has_warned", "is_complete", "is_overtaken", "last_words", "needs_kept", "needs_refetch", "plain_topics",
+        "is_complete", "is_overtaken", "last_words", "needs_kept", "needs_refetch", "plain_topics",
         "reader", "requested_at", "resumed_at", "state", "subscription",
     )  # fmt: skip
 
@@ -45,7 +44,6 @@ class Stream:
         self.state = State.STARTING
         self.resumed_at = 0
         self.requested_at = 0.0
-        self.has_warned = False
         self.is_complete = False
         self.needs_kept = False
         self.needs_refetch = False

@@ -172,7 +172,7 @@ def limits(world, *, tight):
             (cursor, "MAX_QUEUED_BATCHES", 120),
             (cursor, "MAX_QUEUED_BYTES", 1_000_000),
             (recipient, "MAX_WAITED_BYTES", 200_000),
-            (log, "MAX_BATCH_BYTES", 100_000),
+            (log, "MAX_BATCH_BYTES", 128 << 10),
             (recent, "MAX_RECENT_BYTES", 200_000),
             (batching, "MAX_EXPANDED_BYTES", 200_000),
         ]
