@@ -227,7 +227,7 @@ class Link:
             size = min(size, self._piece_size())
         # A frame that is stuck in the kernel's buffer hides the final numbers, and nobody could count its messages.
         has_one_message = bool(batch.head)
-        if not (has_one_message or self._carrier.is_local):
+        if not has_one_message:
             size = min(size, max(self._carrier.max_frame_bytes, _FLUSH_BYTES))
         return size
 
