@@ -5,6 +5,7 @@
 Each figure is the CPU time of sender, receivers and any broker per message or call, in microseconds, with all threads
 and the kernel. In brackets is its ratio to the first program in the same round, so above 1 the first program wins.
 Both are medians. All programs encrypt, and all use MessagePack for values; the others send arrays without a shape.
+Only covey divides the cases `N-subscriptions` among that many disjoint subscriptions; compare those rows.
 """
 
 from __future__ import annotations

@@ -64,14 +64,23 @@ class Stream(NamedTuple):
     keep: bool = False
     receivers: int = 1
     """Each has a host of its own, and gets all messages."""
+    split: int = 0
+    """The number of covey's disjoint subscriptions among which the topics are divided; 0 for the usual one."""
 
     @property
     def count(self) -> int:
         """The number of messages."""
         return self.bursts * self.burst_length
 
+    def split_prefixes(self) -> list[str]:
+        """Return the pattern of each subscription in `split`."""
+        return [f"part-{n}-of-{self.split}/" for n in range(self.split)]
+
     def topic_names(self) -> list[str]:
         """Return the topics. Their first level tells covey's receiver which subscription gets them."""
+        if self.split:
+            prefixes = self.split_prefixes()
+            return [f"{prefixes[n % self.split]}cell/{n}" for n in range(self.topics)]
         return [f"{'typed' if self.payload is DATACLASS else 'any'}/cell/{n}" for n in range(self.topics)]
 
 
@@ -100,6 +109,9 @@ CASES: dict[str, Stream | Calls | Answers] = {
     "100-topics-8": Stream(DICT, 10, 2000, topics=100, receivers=8),
     "100-topics-keep": Stream(DICT, 10, 2000, topics=100, keep=True),
     "100-topics-50Hz": Stream(DICT, 25, 100, topics=100, rate=50),
+    "1-subscription": Stream(DICT, 10, 2000, topics=10, split=1),
+    "2-subscriptions": Stream(DICT, 10, 2000, topics=10, split=2),
+    "10-subscriptions": Stream(DICT, 10, 2000, topics=10, split=10),
     "dict-1kHz": Stream(DICT, 300, 1, rate=1000),
     "dict-100Hz": Stream(DICT, 60, 1, rate=100),
     "small-array": Stream(_array((64,), "f4"), 10, 1000),
@@ -109,3 +121,6 @@ CASES: dict[str, Stream | Calls | Answers] = {
     "map": Calls(1600, 16, is_map=True),
     "stream": Answers(20_000),
 }
+SPLIT_PREFIXES = [
+    prefix for case in CASES.values() if isinstance(case, Stream) for prefix in case.split_prefixes()
+]

@@ -21,7 +21,7 @@ import covey.blocking
 from covey.mqtt.tls import client_context
 from tests.mesh.key_helpers import CertificateAuthority
 
-from .cases import DATACLASS, DICT, Calls, Reading, Stream
+from .cases import DATACLASS, DICT, SPLIT_PREFIXES, Calls, Reading, Stream
 
 NATS_PORT = 4222
 
@@ -106,6 +106,9 @@ class Covey(Program):
         )
         self.untyped: Any = await stack.enter_async_context(node.subscribe("any/"))
         self.typed: Any = await stack.enter_async_context(node.subscribe("typed/", type=Reading))
+        self.parts: dict[str, Any] = {
+            prefix: await stack.enter_async_context(node.subscribe(prefix)) for prefix in SPLIT_PREFIXES
+        }
         await stack.enter_async_context(node.serve("count", _count))
         await stack.enter_async_context(node.serve("echo", lambda call: call.value))
 
@@ -115,13 +118,25 @@ class Covey(Program):
             await publish(topic, make(number), keep)
 
     async def receive(self, stream: Stream, arrived: Callable[[], object]) -> None:
-        for _ in range(stream.bursts):
-            left = stream.burst_length
-            async for message in self.typed if stream.payload is DATACLASS else self.untyped:
+        async def read(subscription: Any, left: int) -> None:
+            async for message in subscription:
                 _ = message.topic, message.value
                 if not (left := left - 1):
                     break
+
+        first, *others = subscriptions = self._subscriptions_for(stream)
+        share = stream.burst_length // len(subscriptions)
+        for _ in range(stream.bursts):
+            tasks = [asyncio.create_task(read(subscription, share)) for subscription in others]
+            await read(first, share)
+            for task in tasks:
+                await task
             arrived()
+
+    def _subscriptions_for(self, stream: Stream) -> list[Any]:
+        if stream.split:
+            return [self.parts[prefix] for prefix in stream.split_prefixes()]
+        return [self.typed if stream.payload is DATACLASS else self.untyped]
 
     async def call(self, value: object) -> Any:
         return await self.node.call("echo", value)
@@ -151,6 +166,7 @@ class CoveyBlocking(Covey):
         node = stack.enter_context(covey.blocking.Node(f"receiver-{os.getpid()}", **self.options["receiver"]))
         self.untyped = stack.enter_context(node.subscribe("any/"))
         self.typed = stack.enter_context(node.subscribe("typed/", type=Reading))
+        self.parts = {prefix: stack.enter_context(node.subscribe(prefix)) for prefix in SPLIT_PREFIXES}
         stack.enter_context(node.serve("count", lambda call: map(DICT.make, range(call.value))))
         stack.enter_context(node.serve("echo", lambda call: call.value))
 
@@ -163,11 +179,11 @@ class CoveyBlocking(Covey):
             publish(topic, stream.payload.make(number))
 
     async def receive(self, stream: Stream, arrived: Callable[[], object]) -> None:
+        subscriptions = self._subscriptions_for(stream)
         for _ in range(stream.bursts):
-            for message in islice(
-                self.typed if stream.payload is DATACLASS else self.untyped, stream.burst_length
-            ):
-                _ = message.topic, message.value
+            for subscription in subscriptions:
+                for message in islice(subscription, stream.burst_length // len(subscriptions)):
+                    _ = message.topic, message.value
             arrived()
 
     async def run_calls(self, calls: Calls) -> None:
