@@ -17,7 +17,7 @@ import selectors
 from collections.abc import Callable
 from math import inf
 from time import monotonic
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from covey.internals import socket_pair
 from covey.native import native
@@ -66,8 +66,7 @@ class Helper:
     def __init__(self) -> None:
         self._check_times: dict[ServicedLoop, float] = {}
         """When to check each loop at the latest. It has all loops that are watched or busy."""
-        # Both epoll and kqueue apply a change to a wait that has already begun.
-        self._selector: selectors.BaseSelector = native("selectors", "DefaultSelector")()
+        self._selector = _new_selector()
         self._reader, self._writer = socket_pair()
         self._reader.setblocking(False)
         self._writer.setblocking(False)
@@ -79,7 +78,7 @@ class Helper:
     def watch(self, loop: ServicedLoop) -> None:
         """Run a loop as soon as it has something to do."""
         if not loop.is_watched:
-            self._selector.register(loop.descriptor, selectors.EVENT_READ, loop)
+            self._selector.register(loop.descriptor, selectors.EVENT_READ)
             loop.is_watched = True
         self._check_at(loop, loop.due)
 
@@ -116,15 +115,20 @@ class Helper:
         self._wakes_at = inf  # Any time that the next line misses must wake this thread.
         wakes_at = min(self._check_times.copy().values(), default=inf)
         self._wakes_at = wakes_at
-        ready = self._selector.select(min(max(0.0, wakes_at - monotonic()), _MAX_SLEEP))
+        readable = self._wait_readable(min(max(0.0, wakes_at - monotonic()), _MAX_SLEEP))
         self._wakes_at = -inf
-        readable = {key.data for key, _ in ready}
-        if None in readable:
+        if self._reader.fileno() in readable:
             self._reader.recv(4096)
         now = monotonic()
         for loop, when in self._check_times.copy().items():
-            if when <= now or loop in readable or loop.is_closed():
-                self._check(loop, now, is_readable=loop in readable)
+            is_readable = loop.descriptor in readable
+            if when <= now or is_readable or loop.is_closed():
+                self._check(loop, now, is_readable=is_readable)
+
+    def _wait_readable(self, timeout: float) -> set[int]:
+        if isinstance(self._selector, selectors.BaseSelector):
+            return {key.fd for key, _ in self._selector.select(timeout)}
+        return {descriptor for descriptor, _ in self._selector.poll(timeout)}
 
     def _check(self, loop: ServicedLoop, now: float, *, is_readable: bool) -> None:
         """Run a loop, or leave it to the program."""
@@ -144,6 +148,17 @@ class Helper:
             else:
                 loop.is_check_pending = False
                 loop.run_if_idle()
+
+
+def _new_selector() -> Any:
+    """Return an epoll object, or else a selector. Both apply a change to a wait that has already begun.
+
+    They register descriptors with the same arguments, but a selector's own records would add nine calls to each wait.
+    """
+    try:
+        return native("select", "epoll")()
+    except AttributeError:
+        return native("selectors", "DefaultSelector")()
 
 
 _helper: Helper | None = None

@@ -27,6 +27,11 @@ _BATCH_LINGER = 0.001
 """Seconds that `read_many` waits for further messages if it already has some."""
 
 
+def _deadline_after(timeout: float) -> float:
+    check_duration("timeout", timeout)
+    return monotonic() + timeout
+
+
 class Reader:
     """Passes the items of an async iterator to the threads that read it.
 
@@ -65,8 +70,7 @@ class Reader:
 
     def read(self, timeout: float | None) -> Any:
         """Return the next item. Raises TimeoutError, and StopIteration at the end."""
-        check_duration("timeout", timeout)
-        deadline = None if timeout is None else monotonic() + timeout
+        deadline = None if timeout is None else _deadline_after(timeout)
         while True:
             try:
                 item = self.buffer.popleft()
@@ -86,8 +90,7 @@ class Reader:
 
         Raises TimeoutError, and StopAsyncIteration at the end.
         """
-        check_duration("timeout", timeout)
-        deadline = None if timeout is None else monotonic() + timeout
+        deadline = None if timeout is None else _deadline_after(timeout)
         if self.buffer:
             self._program.wait_for(self._top_up)
         while not (items := self._finish(self._drain())):

@@ -82,6 +82,7 @@ class Loop(NativeLoop):
         observer: called after the loop has run. If it is set, the helper lets its owner run the loop first.
     """
 
+    time = staticmethod(monotonic)  # asyncio reads the clock several times for each message.
     _is_initialized = False
     _is_abandoned = False
     _yields_to_greenlets = False
@@ -369,7 +370,8 @@ class Loop(NativeLoop):
                     self._follow(is_done, until)
                 else:
                     self._take_from_helper()
-                    self._lead(is_done, until)
+                    if self._lead(is_done, until):
+                        break
                 is_late = until < _NEVER and monotonic() >= until
         except Interrupted:
             return bool(is_done())
@@ -514,8 +516,11 @@ class Loop(NativeLoop):
 
     def _lead(
         self, is_done: Callable[[], object] | None, until: float, max_iterations: int = _ITERATIONS
-    ) -> None:
-        """Run the loop until `is_done()`; if that is None, until the loop is idle. The lock is held."""
+    ) -> bool:
+        """Run the loop until `is_done()`; if that is None, until the loop is idle. The lock is held.
+
+        Return True if the first event has ended the wait, so that the caller need not check `is_done()` again.
+        """
         logs.install()
         self.uses += 1
         self._is_done = is_done
@@ -527,9 +532,11 @@ class Loop(NativeLoop):
         self._leader = _get_ident()
         try:
             self.run_forever()  # This stops after the first event, which usually ends the wait.
-            if is_done is not None and not (self.due and is_done()):
-                self._is_first_wait = False
-                self.run_forever()
+            if is_done is None or (self.due and is_done()):
+                return True
+            self._is_first_wait = False
+            self.run_forever()
+            return False
         finally:
             self._leader = 0
             self._is_done = None
