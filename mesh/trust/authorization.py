@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, MutableMapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -22,24 +22,17 @@ from covey.messaging.events import Disconnected, HandshakeFailure, SocketEvent
 from covey.messaging.events import EventStream as SocketEvents
 from covey.messaging.events import Refused as TurnedAway
 from covey.security.group.messages import MAGIC, group_of
-from covey.security.trust.patterns import Patterns
-from covey.security.trust.permissions import Action
-from covey.security.z85 import decode_z85
-from covey.transports.zmtp.events import PeerProperties, WrongListener
+from covey.transports.zmtp.events import WrongListener
 from covey.transports.zmtp.greeting import ForeignProtocol
 from covey.unexpected import contained, keep_running
 
 from ..events import Entered, Event, Exited, Offence, Refused, Whisper
 from ..headers import SEALED_GROUP_PREFIX
 from ..peer import ExitReason, Peer, Timings
-from ..services.messages import Offers
 from ..streams import EventBus
 from ..topics.host import UNRESTRICTED, AccessPolicy
-from ..zre.messages import Join
 from .audit import Audit
 from .key_checks import HEADER_MACHINE, DuplicateKeyCheck, ExclusionCheck
-from .permissions import PermissionChecks
-from .renewals import Renewals
 from .revocations import RevocationExchange
 
 if TYPE_CHECKING:
@@ -48,9 +41,10 @@ if TYPE_CHECKING:
     from ..statistics import NodeStatistics
     from ..trust_mode import Trust
     from ..zre.identity import OwnNode
+    from .permissions import PermissionChecks
+    from .renewals import Renewals
 
 _log = logging.getLogger(__name__)
-_Z85_KEY_LENGTH = 40
 _FORWARD_DELAY = 1.0
 """Seconds to wait before forwarding a whispered revocation list to peers that still lack it."""
 _MAX_LOGGED_REFUSERS = 64
@@ -73,7 +67,6 @@ class Authorization:
         self._bus = bus
         self._loop = asyncio.get_running_loop()
         self._audit = Audit(self._report)
-        self.permissions = PermissionChecks(trust, self.note)
         self._headers: MutableMapping[str, str] = {}
         self._groups: Callable[[], Collection[str]] = tuple
         self._exchange: RevocationExchange | None = None
@@ -85,6 +78,13 @@ class Authorization:
         self.has_received_list = False
         self.on_stop: Callable[[], None] = lambda: None
 
+    @cached_property
+    def permissions(self) -> PermissionChecks:
+        """The checks of certificates. They import every kind of message, so a node without any starts faster."""
+        from .permissions import PermissionChecks
+
+        return PermissionChecks(self.trust, self.note)
+
     # -- lifecycle
 
     def monitor(self, *streams: SocketEvents) -> None:
@@ -95,7 +95,9 @@ class Authorization:
         """Return the policy that enforces certificates on topics."""
         if not self.trust.enforces_permissions:
             return UNRESTRICTED
-        return _CertifiedAccess(self.trust, self.permissions)
+        from .topic_access import CertifiedAccess
+
+        return CertifiedAccess(self.trust, self.permissions)
 
     def protect(self, own: OwnNode) -> OwnNode:
         """Return a copy of `own` that checks permissions of peers; its headers are kept up to date."""
@@ -122,6 +124,8 @@ class Authorization:
             members.send(uuid, frames)
 
         if trust.enforces_permissions:
+            from .renewals import Renewals
+
             self._renewals = Renewals(self.permissions, members, dispatcher, set_header)
         if trust.shares_list:
             self._exchange = RevocationExchange(
@@ -213,9 +217,9 @@ class Authorization:
         if self._exchange is not None:
             self._exchange.update_number(where.uuid, advertisement.headers)
         who = (where.endpoint or "", advertisement.name, where.public_key)
-        groups = tuple(group for group in advertisement.groups if self.permissions.permits(Join, group, *who))
+        groups = tuple(group for group in advertisement.groups if self.permissions.permits_group(group, *who))
         services = tuple(
-            service for service in advertisement.services if self.permissions.permits(Offers, service, *who)
+            name for name in advertisement.services if self.permissions.permits_offer(name, *who)
         )
         if (groups, services) == (advertisement.groups, advertisement.services):
             return advertisement
@@ -314,30 +318,6 @@ class Authorization:
             self.note(offence, source, who, event.reason)
 
 
-class _CertifiedAccess(AccessPolicy):
-    """Limits each node to the topics that its certificate permits."""
-
-    def __init__(self, trust: Trust, permissions: PermissionChecks) -> None:
-        self._trust = trust
-        self._permissions = permissions
-
-    def may_receive(self, publisher: Peer, topic: bytes) -> bool:
-        return self._permissions.may_receive_from(publisher, topic)
-
-    def may_publish(self, publisher: Peer, prefix: bytes) -> bool:
-        return self._permissions.may_publish(publisher, prefix)
-
-    def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns:
-        return self._trust.permissions_of(_key_of(subscriber)).subscribe
-
-    def topics_permitted_to_key(self, public_key: bytes | None) -> Patterns:
-        return self._trust.permissions_of(public_key or b"").subscribe
-
-    def on_subscription_denied(self, subscriber: PeerProperties, prefix: bytes) -> None:
-        who = self._trust.name_of(_key_of(subscriber))
-        self._permissions.denied(Action.SUBSCRIBE, prefix.decode(errors="replace"), subscriber.address, who)
-
-
 async def _check_keys_periodically(
     trust: Trust, peers: Callable[[], Sequence[Peer]], interval: float
 ) -> None:
@@ -381,7 +361,3 @@ def _offence_in(verdict: str) -> tuple[Offence, str]:
         if verdict.refusal in (Refusal.REVOKED, Refusal.REPLACED):
             return Offence.REVOKED, verdict.name
     return Offence.HANDSHAKE, ""
-
-
-def _key_of(subscriber: PeerProperties) -> bytes:
-    return decode_z85(subscriber.user_id) if len(subscriber.user_id) == _Z85_KEY_LENGTH else b""

@@ -184,6 +184,14 @@ class PermissionChecks:
         """Whether a peer may send a request; see `permits`."""
         return self.permits(request, subject, peer.endpoint, peer.name, peer.public_key)
 
+    def permits_group(self, group: str, endpoint: str, name: str, public_key: bytes | None) -> bool:
+        """Whether a node may be in a group that it announces; see `permits`."""
+        return self.permits(zre.Join, group, endpoint, name, public_key)
+
+    def permits_offer(self, service: str, endpoint: str, name: str, public_key: bytes | None) -> bool:
+        """Whether a node may offer a service that it announces; see `permits`."""
+        return self.permits(services.Offers, service, endpoint, name, public_key)
+
     def may_whisper(self, peer: Peer) -> bool:
         """Whether a peer may whisper to this node."""
         own = self.trust.certificate_of(None)

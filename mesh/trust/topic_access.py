@@ -1,0 +1,49 @@
+"""Enforces certificates on topics."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from covey.security.trust.patterns import Patterns
+from covey.security.trust.permissions import Action
+from covey.security.z85 import decode_z85
+from covey.transports.zmtp.events import PeerProperties
+
+from ..peer import Peer
+from ..topics.host import AccessPolicy
+from .permissions import PermissionChecks
+
+if TYPE_CHECKING:
+    from ..trust_mode import Trust
+
+_Z85_KEY_LENGTH = 40
+
+
+class CertifiedAccess(AccessPolicy):
+    """Limits each node to the topics that its certificate permits."""
+
+    # ruff: noqa: D102
+
+    def __init__(self, trust: Trust, permissions: PermissionChecks) -> None:
+        self._trust = trust
+        self._permissions = permissions
+
+    def may_receive(self, publisher: Peer, topic: bytes) -> bool:
+        return self._permissions.may_receive_from(publisher, topic)
+
+    def may_publish(self, publisher: Peer, prefix: bytes) -> bool:
+        return self._permissions.may_publish(publisher, prefix)
+
+    def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns:
+        return self._trust.permissions_of(_key_of(subscriber)).subscribe
+
+    def topics_permitted_to_key(self, public_key: bytes | None) -> Patterns:
+        return self._trust.permissions_of(public_key or b"").subscribe
+
+    def on_subscription_denied(self, subscriber: PeerProperties, prefix: bytes) -> None:
+        who = self._trust.name_of(_key_of(subscriber))
+        self._permissions.denied(Action.SUBSCRIBE, prefix.decode(errors="replace"), subscriber.address, who)
+
+
+def _key_of(subscriber: PeerProperties) -> bytes:
+    return decode_z85(subscriber.user_id) if len(subscriber.user_id) == _Z85_KEY_LENGTH else b""
