@@ -40,6 +40,8 @@ from .content import Content
 
 _OPTIONS = frozenset((Kind.ENTERING, Kind.FORGOTTEN, Kind.EXACT, Kind.SYNCHRONIZED))
 """The frames that set an option of the next SUBSCRIBE."""
+_CAPPED_AGE = 10_000
+"""The milliseconds that the oldest releases state for any older subscription, however long connecting took."""
 
 
 class OldSubscriber(Adapter):
@@ -121,13 +123,13 @@ class OldSubscriber(Adapter):
         is_keeper = options.get(Kind.FORGOTTEN) == 0
         if flags & HAS_ALL_KEPT and since <= now:
             return Start(since, position=since, has_numbers=True)
-        earliest = now
-        if flags & IS_EARLY or Kind.SYNCHRONIZED in options:
-            earliest = self._content.time_of_request(self, 0, is_synchronized=False)
-        earliest = max(1, earliest - age * 10**6)
-        is_plausible = earliest < since <= now and not flags & WANTS_HISTORY
-        if Kind.SYNCHRONIZED in options:
-            earliest = max(1, now - age * 10**6)
+        sent_at = now
+        is_synchronized = Kind.SYNCHRONIZED in options
+        if flags & IS_EARLY or is_synchronized:
+            sent_at = self._content.time_of_request(self, 0, is_synchronized=False)
+        reach = now if age == _CAPPED_AGE else age * 10**6
+        is_plausible = sent_at - reach < since <= now and not flags & WANTS_HISTORY
+        earliest = max(1, (now if is_synchronized else sent_at) - age * 10**6)
         lookback = 1000 * options.get(Kind.ENTERING, 0)
         return Start(since if is_plausible else earliest, lookback, is_keeper=is_keeper)
 

@@ -37,7 +37,7 @@ class Member:
         self.numbers = {peer: [] for peer in peers}
         self.stopped_peers = set()
         self.missed = 0
-        self.miscounted = []
+        self.overcounted = []
         self.oversized = 0
 
     async def publish_numbers(self):
@@ -58,8 +58,8 @@ class Member:
         async for message in messages:
             numbers = self.numbers[message.sender.name]
             number = message.value["number"]
-            if numbers and number - numbers[-1] - 1 != message.missed:
-                self.miscounted.append([message.sender.name, numbers[-1], number, message.missed])
+            if numbers and number - numbers[-1] - 1 < message.missed:
+                self.overcounted.append([message.sender.name, numbers[-1], number, message.missed])
             numbers.append(number)
             self.missed += message.missed
             if message.value["last"]:
@@ -94,7 +94,7 @@ class Member:
         """Publish a last number, and wait for that of every peer."""
         self.stopping = True
         await until(lambda: len(self.stopped_peers) == len(self.peers))
-        return {"numbers": self.numbers, "missed": self.missed, "miscounted": self.miscounted}
+        return {"numbers": self.numbers, "missed": self.missed, "overcounted": self.overcounted}
 
 
 async def report_exits(node):

@@ -142,7 +142,7 @@ async def test_releases_on_one_link_resume_after_a_reset_and_say_goodbye(lan, st
     await check_goodbyes(members, staying)
 
 
-async def test_releases_replay_or_count_the_messages_of_an_outage(lan, start_mesh):
+async def test_releases_go_on_in_order_after_an_outage_whose_losses_only_a_warning_announces(lan, start_mesh):
     names = (*RELEASES, LAST_WITH_CHECKPOINTS)
     hosts = dict(zip(names, lan(hosts=len(names)).hosts, strict=True))
     members = await start_mesh(hosts, "open")
@@ -151,8 +151,11 @@ async def test_releases_replay_or_count_the_messages_of_an_outage(lan, start_mes
     await asyncio.sleep(9)  # Publishers disconnect from a machine that acknowledges nothing.
     hosts["current"].heal()
     for name, report in (await command(members, "stop")).items():
-        assert report["missed"] > 0, name
-        assert report["miscounted"] == [], name
+        for peer, numbers in report["numbers"].items():
+            assert numbers == sorted(set(numbers)), f"from {peer} to {name}"
+        assert report["overcounted"] == [], name
+    for name in names[1:]:
+        assert members["current"].errors().count(f"node '{name}' runs an earlier release") == 1
     await check_services_and_kept_values(members)
 
 
