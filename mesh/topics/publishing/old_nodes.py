@@ -40,8 +40,9 @@ from .content import Content
 
 _OPTIONS = frozenset((Kind.ENTERING, Kind.FORGOTTEN, Kind.EXACT, Kind.SYNCHRONIZED))
 """The frames that set an option of the next SUBSCRIBE."""
-_CAPPED_AGE = 10_000
-"""The milliseconds that the oldest releases state for any older subscription, however long connecting took."""
+_UNTRUE_AGES = (0, 10_000)
+"""Earlier releases state 0 ms for a subscription that resumes after this node's exit, and the oldest of them state 10 s
+for any older one, however long connecting took."""
 
 
 class OldSubscriber(Adapter):
@@ -127,8 +128,8 @@ class OldSubscriber(Adapter):
         is_synchronized = Kind.SYNCHRONIZED in options
         if flags & IS_EARLY or is_synchronized:
             sent_at = self._content.time_of_request(self, 0, is_synchronized=False)
-        reach = now if age == _CAPPED_AGE else age * 10**6
-        is_plausible = sent_at - reach < since <= now and not flags & WANTS_HISTORY
+        reach = now if age in _UNTRUE_AGES else age * 10**6
+        is_plausible = max(0, sent_at - reach) < since <= now and not flags & WANTS_HISTORY
         earliest = max(1, (now if is_synchronized else sent_at) - age * 10**6)
         lookback = 1000 * options.get(Kind.ENTERING, 0)
         return Start(since if is_plausible else earliest, lookback, is_keeper=is_keeper)

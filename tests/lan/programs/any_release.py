@@ -66,8 +66,9 @@ class Member:
                 self.stopped_peers.add(message.sender.name)
 
     async def listen(self):
-        """Wait until numbers flow from every peer."""
-        await until(lambda: all(len(numbers) > 10 for numbers in self.numbers.values()))
+        """Wait until further numbers have come from every peer."""
+        before = {peer: len(numbers) for peer, numbers in self.numbers.items()}
+        await until(lambda: all(len(self.numbers[peer]) > count + 10 for peer, count in before.items()))
         return {"source": covey.__file__}
 
     async def ask(self):

@@ -150,6 +150,7 @@ async def test_releases_go_on_in_order_after_an_outage_whose_losses_only_a_warni
     await command(members, "overflow")
     await asyncio.sleep(9)  # Publishers disconnect from a machine that acknowledges nothing.
     hosts["current"].heal()
+    await command(members, "listen")
     for name, report in (await command(members, "stop")).items():
         for peer, numbers in report["numbers"].items():
             assert numbers == sorted(set(numbers)), f"from {peer} to {name}"
