@@ -1,5 +1,6 @@
 """The blocking API in programs that gevent or a GUI toolkit controls, or whose main thread has ended."""
 
+import signal
 import subprocess
 import sys
 
@@ -92,6 +93,33 @@ with covey.Node(secret=covey.Secret.generate(), interface="lo"):
     print([name for name in preload.CONNECTING + preload.PROTECTED + preload.MDNS if name not in sys.modules])
 """
     assert run(PATCH + program) == "[]\n"
+
+
+@pytest.mark.needs("gevent")
+def test_under_gevent_a_forked_child_has_its_own_node_and_ends_quietly():
+    program = """
+import os, sys, warnings, covey.blocking as covey
+warnings.simplefilter("ignore", DeprecationWarning)
+with covey.Node(secret=covey.Secret.generate(), interface="lo"):
+    if not (child := os.fork()):
+        with covey.Node(secret=covey.Secret.generate(), interface="lo") as node:
+            node.wait_settled()
+        sys.exit(3)
+    print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+    assert run(PATCH + program) == "3\n"
+
+
+@pytest.mark.needs("gevent")
+def test_under_gevent_ctrl_c_ends_a_thread_that_waits_for_a_message():
+    program = """
+import sys, threading, covey.blocking as covey
+sys.excepthook = lambda *_: None
+node = covey.Node(secret=covey.Secret.generate(), interface="lo").open()
+threading.Thread(target=list, args=(node.subscribe("nothing").open(),)).start()
+raise KeyboardInterrupt
+"""
+    run(PATCH + program, status=-signal.SIGINT)
 
 
 def test_its_first_use_may_be_in_a_thread_that_outlives_the_main_thread():

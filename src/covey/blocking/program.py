@@ -22,6 +22,7 @@ from covey import timers
 from covey.errors import ResourceError, StateError
 from covey.internals import call_at_end_of_child
 from covey.marks import role_of
+from covey.system import greenlets
 from covey.system.signals import is_failure
 from covey.system.threads import run_in_thread
 from covey.unexpected import contained, note
@@ -82,7 +83,8 @@ class Program(Loop):
         self.main_blocks: set[int] = set()
         with self.lock:
             self.hand_to_helper()  # Other event loops may use it before any thread does.
-        threading.Thread(target=self._watch_main_thread, name="covey exit watcher", daemon=True).start()
+        # A `Thread` of gevent would live on in a forked child, and fail there with a traceback.
+        greenlets.start_worker(self._watch_main_thread, "covey exit watcher")
         call_at_end_of_child(self, Program._send_held)
 
     def _send_held(self) -> None:
