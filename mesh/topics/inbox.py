@@ -1,11 +1,10 @@
-"""The queue behind each subscription, into which publishers' messages are put."""
+"""The inside of each subscription: publishers' messages are put into it, and the application's task takes them out."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import time
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
@@ -30,28 +29,14 @@ from .callback import CallbackRunner, check_callback
 from .current import is_deletion
 from .ledger import Ledger
 from .losses import Losses
-from .message import Messages, T, TopicMessage, overhead_of, size_of
+from .message import Messages, T, TopicMessage
+from .message_queue import MESSAGES_LIMIT, MessageQueue
 from .pattern import PrefixWarnings, TopicPattern
 from .wire import WANTS_HISTORY, WANTS_KEPT
 
 _log = logging.getLogger(__name__)
-MESSAGES_LIMIT = 100_000
-_MAX_QUEUED_BYTES = 256 << 20
-"""Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted."""
-_HIGH_WATER_MARK = MESSAGES_LIMIT // 4
-"""Queue length above which publishers with `wait=True` are paused."""
-_MAX_UNREAD_FACTOR = 1.4
-_EXTRA_MESSAGES = 3
-"""While it is not being read, a subscription takes `wait=True` messages up to this multiple of its size, plus a few of
-the largest. Programs rely on being able to publish 320 MiB before they start to read."""
-_MAX_RELIABLE_BYTES = 640 << 20
-"""The hard limit for `wait=True` messages. It leaves room for the whole queue of one publisher, which fills while this
-process is blocked."""
-_BYTES_IN_FLIGHT = 24 << 20
-"""Bytes that may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels'
-buffers."""
 MAX_DELAY = 5.0
-"""Seconds by which a subscription may fall behind before that causes a warning."""
+"""Seconds by which a subscription may fall behind before that causes a warning. A passing stall is shorter."""
 _TIME_SLICE = 0.01
 """Seconds for which queued messages are returned before other tasks get to run."""
 _WAKE_RETRY_DELAY = 0.1
@@ -60,7 +45,7 @@ _numbers = count(1)
 
 
 @asynchronous
-class Inbox(Generic[T]):
+class Inbox(MessageQueue, Generic[T]):
     """The queue of one subscription, and what the protocol knows of it.
 
     Applications see it only through a `Subscription`, which documents the counters. covey's own readers use it
@@ -70,7 +55,6 @@ class Inbox(Generic[T]):
     latest: bool = False
     max_age: float | None = None
     missed: int = 0
-    dropped: int = 0
     rejected: int = 0
     skipped: int = 0
     expired: int = 0
@@ -87,6 +71,7 @@ class Inbox(Generic[T]):
         max_age: float | None = None,
         since: int = 0,
     ) -> None:
+        super().__init__()
         check_duration("max_age", max_age, above=0)
         self.max_age = None if max_age is None or max_age == inf else float(max_age)
         self.pattern = pattern
@@ -96,7 +81,6 @@ class Inbox(Generic[T]):
         self.own = own
         self.number = next(_numbers)
         """Identifies the subscription to publishers."""
-        self.max_bytes = _MAX_QUEUED_BYTES
         self.since = since
         """Keepers send all messages from this time on, in nanoseconds; 0 for only the newest values."""
         self.wants = WANTS_KEPT | WANTS_HISTORY if since else WANTS_KEPT
@@ -124,25 +108,7 @@ class Inbox(Generic[T]):
         self._closed = closed
         self._is_open = False
         self._ended = False
-        self._batches: deque[tuple[Messages, int, bool]] = deque()
-        """Messages that arrived together, the size of their data, and whether they were sent with `wait=True`."""
-        self._reserved: deque[tuple[Messages, int]] = deque()
-        """`wait=True` messages that were moved out of the full queue instead of being dropped. They are read first."""
-        self._reserved_count = 0
-        self._reserved_bytes = 0
-        self._reserved_overhead = 0
-        self._largest = 0
-        """The size of the largest `wait=True` message so far."""
-        self._batches_read = 0
-        self._queued_since = 0.0
-        """The monotonic time since which the queue has not been empty."""
         self._has_warned_of_delay = False
-        self._waiting = 0
-        """Number of queued messages."""
-        self._bytes = 0
-        """The size of their data."""
-        self.drain_callbacks: list[Callable[[], None]] = []
-        """Functions to call once when `is_backlogged` becomes false."""
         self._taken: list[TopicMessage[T]] = []
         """The messages to return next, in reverse order."""
         self._is_expected = False
@@ -168,8 +134,6 @@ class Inbox(Generic[T]):
         self._callback: CallbackRunner | None = None
         self._lost_before_new = Losses()
         """Messages that were lost in transit, and are still to be reported."""
-        self._lost_before_queued = Losses()
-        """The same for messages that were dropped from the queue."""
         self._lost_before_expired = Losses()
         """Losses that expired messages were going to report."""
         self._readers = ResumingQueue()
@@ -219,19 +183,6 @@ class Inbox(Generic[T]):
         except Exception as error:
             self._wake_later(error)
 
-    def _queue(self, messages: Messages, *, waits: bool) -> None:
-        size = size_of(messages)
-        if not self._waiting:
-            self._queued_since = time.monotonic()
-        waiting = self._waiting + len(messages)
-        self._batches.append((messages, size, waits))
-        self._waiting = waiting
-        self._bytes += size
-        if waits and size > self._largest:
-            self._largest = max(self._largest, size // len(messages))
-        if self._bytes > self.max_bytes or waiting > MESSAGES_LIMIT:
-            self._make_room()
-
     def _wake_later(self, error: Exception) -> None:
         """Schedule another attempt to wake waiting tasks."""
         asyncio.get_running_loop().call_later(_WAKE_RETRY_DELAY, self.wake_readers)
@@ -241,39 +192,6 @@ class Inbox(Generic[T]):
         """Wake waiting tasks if there are messages, in case an error prevented that earlier."""
         if self._waiting or self._taken:
             self._readers.wake_all()
-
-    def _make_room(self) -> None:
-        """Drop or reserve the oldest messages until the queue is within its limits."""
-        while self._batches:
-            messages, size, waits = self._batches[0]
-            excess_bytes = self._bytes - self._reserved_bytes - self.max_bytes
-            excess = self._waiting - self._reserved_count - MESSAGES_LIMIT
-            excess_by_size = excess_bytes * len(messages) // max(1, size)
-            count = min(len(messages), max(excess, excess_by_size))
-            if count <= 0:
-                return
-            if waits:
-                messages = self._report_dropped(messages)
-                self._reserved.append((messages, size))
-                self._reserved_overhead += overhead_of(messages)
-                self._reserved_count += len(messages)
-                self._reserved_bytes += size
-                self._batches.popleft()
-                continue
-            evicted = messages[:count]
-            rest = messages[count:]
-            freed = size_of(evicted)
-            self._lost_before_queued.add_all(evicted)
-            self.dropped += count
-            self._waiting -= count
-            self._bytes -= freed
-            if rest:
-                self._batches[0] = rest, size - freed, False
-            else:
-                self._batches.popleft()
-
-    def _report_dropped(self, messages: Messages) -> Messages:
-        return self._lost_before_queued.report(messages) if self._lost_before_queued else messages
 
     def put_replayed(
         self, messages: list[TopicMessage[Any]], position: int, *, ignore_position: bool, waits: bool
@@ -438,13 +356,13 @@ class Inbox(Generic[T]):
     def _read_batch(self) -> list[TopicMessage[T]]:
         """Remove the next messages from the queue, and return those with the expected type."""
         is_reserved = bool(self._reserved)  # A reserved batch already reports the losses before it.
+        if self._batches and not is_reserved and time.monotonic() > self._queued_since + MAX_DELAY:
+            self._check_age()
         batch = self._next_batch()
         try:
             if self._lost_before_queued and not is_reserved:
                 batch = self._lost_before_queued.report(batch)
-            taken = [*batch]
-            if self._converts:
-                taken = self._read_all(taken)
+            taken = self._read_all(batch) if self._converts else batch
             if self.drain_callbacks:
                 self._notify_drained()
         except BaseException:
@@ -456,27 +374,11 @@ class Inbox(Generic[T]):
         """Let other tasks run once."""
         await asyncio.sleep(0)
 
-    def _next_batch(self) -> Messages:
-        """Remove the next messages from the queue, and return them."""
-        if self._reserved:
-            taken, size = self._reserved.popleft()
-            self._reserved_count -= len(taken)
-            self._reserved_bytes -= size
-            self._reserved_overhead -= overhead_of(taken)
-        else:
-            if time.monotonic() > self._queued_since + MAX_DELAY and not self._has_warned_of_delay:
-                self._check_age()
-            taken, size, _ = self._batches.popleft()
-        self._batches_read += 1
-        self._waiting -= len(taken)
-        self._bytes -= size
-        return taken
-
     def _check_age(self) -> None:
         """Warn if the next queued message is old, unless its publisher waits for this subscription."""
         messages, _, waits = self._batches[0]
         message = messages[0]
-        if waits or message.kept:
+        if waits or message.kept or self._has_warned_of_delay:
             return
         age = time.time() - message.sent
         if age > MAX_DELAY:
@@ -529,50 +431,12 @@ class Inbox(Generic[T]):
 
     def _clear(self) -> None:
         self._taken = []
-        self._batches.clear()
-        self._reserved.clear()
-        self._waiting = 0
-        self._bytes = 0
-        self._reserved_count = 0
-        self._reserved_bytes = 0
-        self._reserved_overhead = 0
-        self._notify_drained()
-
-    @property
-    def is_backlogged(self) -> bool:
-        """Whether the queue is above its high-water mark, so that publishers with `wait=True` should pause."""
-        return self._waiting > _HIGH_WATER_MARK or self._bytes > self.max_bytes // 4
-
-    @property
-    def is_full(self) -> bool:
-        """Whether there is no room even for messages that must not be dropped."""
-        return self._reliable_bytes > _MAX_RELIABLE_BYTES
-
-    @property
-    def has_spare_room(self) -> bool:
-        """Whether it can accept `wait=True` messages above its high-water mark until the application reads."""
-        in_flight = _BYTES_IN_FLIGHT * len(self.drain_callbacks)  # Each publisher that waits has a callback.
-        limit = min(_MAX_UNREAD_FACTOR * self.max_bytes, _MAX_RELIABLE_BYTES - in_flight)
-        return self._reliable_bytes < limit
-
-    @property
-    def _reliable_bytes(self) -> int:
-        return self._bytes + self._reserved_overhead - _EXTRA_MESSAGES * self._largest
+        super()._clear()
 
     @property
     def read_position(self) -> tuple[int, int]:
         """A value that changes whenever the application takes a queued message."""
         return self._batches_read, len(self._taken)
-
-    def _notify_drained(self) -> None:
-        while self.drain_callbacks and not self.is_backlogged:
-            callback = self.drain_callbacks.pop()
-            try:
-                callback()
-            except Exception as error:
-                self.drain_callbacks.append(callback)  # The next read retries it.
-                note("a subscription that is read again", error)
-                return
 
     async def aclose(self) -> None:
         """Unsubscribe. Queued messages are dropped, and a running callback gets its `drain` time to finish."""

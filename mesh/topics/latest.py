@@ -13,8 +13,9 @@ from covey.system.loops import check_loop
 from covey.unexpected import note
 
 from .current import is_state
-from .inbox import MESSAGES_LIMIT, Inbox
+from .inbox import Inbox
 from .message import Messages, TopicMessage
+from .message_queue import MESSAGES_LIMIT
 
 T = TypeVar("T")
 _SLOW_READ_GAP = 0.002

@@ -128,7 +128,7 @@ class Topics:
     # -- publishing
 
     def start_publishing(self) -> Batcher:
-        """Return the table on which messages are published. The first call makes subscribers connect."""
+        """Return what takes published messages. The first call makes subscribers connect."""
         if not self._is_publishing:
             self._is_publishing = True
             self._host.announce_publishing()
@@ -138,15 +138,15 @@ class Topics:
 
     async def publish_many(self, topic: str, runs: Sequence[tuple[int, list[bytes]]], *, wait: bool) -> int:
         """Implement `Node.publish_many`; each run is an encoding and the consecutive messages that use it."""
-        table = self.start_publishing()
+        batcher = self.start_publishing()
         if wait:
             size = sum(sum(map(len, run)) for _, run in runs)
             await self.wait_for_room(topic, size, sum(len(run) for _, run in runs))
         flags = WAITED if wait else 0
         count = 0
         for kind, run in runs:
-            count = table.publish_many(topic, run, kind | flags)
-        if table.must_yield:
+            count = batcher.publish_many(topic, run, kind | flags)
+        if batcher.must_yield:
             await asyncio.sleep(0)
         return count
 
@@ -154,17 +154,17 @@ class Topics:
         """Implement `Node.keep`; the message is given as encoding and content."""
         if sent is not None and not 0 < sent < inf:
             raise OptionError("sent", f"must be a Unix time in seconds; got {sent}")
-        table = self.start_publishing()
+        batcher = self.start_publishing()
         now = time.time_ns()
         timestamp = None if sent is None else int(sent * 1e9)
         is_future = timestamp is not None and rank(timestamp) < 0
         if is_future and self.publication.kept_at(topic):
             return
         kind, content = with_marks(*message, restored_mark(timestamp, now))
-        table_now = table.now()
-        step = table_now - now  # The table's clock does not follow steps of the system clock.
+        log_now = batcher.now()
+        step = log_now - now  # The log's clock does not follow steps of the system clock.
         if timestamp is None:
-            timestamp = table_now
+            timestamp = log_now
         elif abs(step) > SAME_TIME * 1e9:
             timestamp = max(1, timestamp + step)
         self.publication.keep(topic, content, kind, timestamp)

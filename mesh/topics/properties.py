@@ -1,7 +1,7 @@
 """Message attributes (all metadata besides the value), and their codec.
 
 Two flags in the encoding byte announce them, and the encoded properties precede the data (`docs/wire/topics.md`).
-Properties and data together are called *content* here. Batches, kept values, the replay buffer and keepers' files treat
+Properties and data together are called *content* here. Batches, kept values and keepers' files treat
 content as opaque. Most messages have no flags, and their content is their data.
 """
 
@@ -22,7 +22,7 @@ _HAS_PROPERTIES: Final = 0x80
 FLAGS: Final = KEEP | _HAS_PROPERTIES
 """An encoding without flags is numerically less than either flag."""
 WAITED: Final = 0x100
-"""A flag internal to `TopicTable`: the publisher waited until all queues had room, so the message must not be
+"""A flag above the encoding byte: the publisher waited until all queues had room, so the message must not be
 dropped."""
 _RESERVED: Final = "$covey/"
 """Properties with this prefix belong to covey. Applications do not see them."""

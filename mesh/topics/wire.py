@@ -9,32 +9,26 @@ The frames that deliver messages are in `log/frames.py`.
                   sent(8) MESSAGE
     HISTORY   23  subscription(4) MessagePack                   many messages from a keeper
     COMPLETE  11  subscription(4) [failed(1)]                   ends the stored messages
-    COUNTERS  13  subscription(4) time(8) MessagePack           counters of topics, once a second
-    NODE      14  subscription(4) time(8) MessagePack           counters of the node, once a second
+    TRAFFIC   84  subscription(4) time(8) MessagePack           a `TrafficReport`, once a second
     TOMBSTONE 27  until(8) uuid(16) [proof] topic FF [proof] name   a tombstone of any node (`tombstones.py`)
     ANSWER    81  version(8) time(8) invites(1)                 answers INTEREST (`interest.py`)
 
     from the subscriber
     INTEREST  85  MessagePack                                   asks whether it needs a connection
 
-The other kinds below 48 are for nodes of earlier releases (`publishing/old_nodes.py`, `subscribing/old_nodes.py`).
+    in whispers (`confirmations.py`)
+    CONFIRM   82  time(8) topic                                 asks whether a keeper holds a message
+    CONFIRMED 83  time(8) held(1)
+
+The other kinds are for nodes of earlier releases (`old_wire.py`).
 """
 
 from __future__ import annotations
 
 import enum
-import sys
-from array import array
-from collections.abc import Iterator
-from itertools import repeat
-from operator import add
 from struct import Struct
 from typing import Final
 from uuid import UUID
-
-import msgspec
-
-from covey.transports.zmtp.runs import split_bodies
 
 from ..headers import MAX_FRAME_SIZE
 
@@ -95,7 +89,7 @@ class Kind(enum.IntEnum):
     ANSWER = 81
     CONFIRM = 82
     CONFIRMED = 83
-    HELD_VALUES = 84
+    TRAFFIC = 84
     INTEREST = 85
 
 
@@ -103,23 +97,11 @@ HEAD = Struct("!BH")
 """Kind and length of the topic."""
 STAMP = Struct("!QB")
 """Time and encoding."""
-BLOCK = Struct("!BQI")
-"""Encoding, begin and size of a block."""
 REPORT = Struct("!BIQ")
 """Kind, subscription and time."""
 WITH_NUMBER = Struct("!BI")
 WITH_LONG_NUMBER = Struct("!BQ")
 """A kind followed by a 4-byte or an 8-byte number."""
-CLOCK = Struct("!QQ")
-HELLO = Struct("!16sQQQ")
-SUBSCRIBE = Struct("!IBQI")
-"""The fields after the kind in these frames."""
-
-
-_TIME_SIZE: Final = 8
-"""The bytes of each timestamp in a block."""
-_UINT64: Final = "L" if array("L").itemsize == _TIME_SIZE else "Q"
-"""The array type for timestamps. Python converts to "L" in less than half the time, where that has 8 bytes."""
 
 
 def nearby_name(uuid: UUID) -> str:
@@ -127,71 +109,9 @@ def nearby_name(uuid: UUID) -> str:
     return f"ipc://@covey-topics-{uuid.hex}"
 
 
-class Block(msgspec.Struct, frozen=True, gc=False):
-    """The messages of a BLOCK frame, or a consecutive range of them.
-
-    Attributes:
-        begin: the origin of the timestamps in the frame, as Unix time in nanoseconds.
-        size: bytes of content in each message.
-        times_at, contents_at: the offsets of the first timestamp and the first content in the frame.
-    """
-
-    frame: bytes | memoryview
-    encoding: int
-    begin: int
-    size: int
-    count: int
-    times_at: int
-    contents_at: int
-
-    def part(self, first: int, end: int) -> Block:
-        """Return the messages from index `first` up to but excluding `end`."""
-        times_at = self.times_at + _TIME_SIZE * first
-        contents_at = self.contents_at + self.size * first
-        return Block(self.frame, self.encoding, self.begin, self.size, end - first, times_at, contents_at)
-
-    @property
-    def last_time(self) -> int:
-        """The timestamp of the last message."""
-        end = self.times_at + _TIME_SIZE * self.count
-        return self.begin + int.from_bytes(self.frame[end - _TIME_SIZE : end])
-
-    def times(self) -> Iterator[int]:
-        """Return the timestamps of the messages."""
-        column = array(_UINT64)
-        column.frombytes(self.frame[self.times_at : self.times_at + _TIME_SIZE * self.count])
-        if sys.byteorder == "little":
-            column.byteswap()
-        return map(add, column, repeat(self.begin)) if self.begin else iter(column)
-
-    def contents(self) -> list[bytes]:
-        """Return the contents of the messages."""
-        if not self.size:
-            return [b""] * self.count
-        contents = split_bodies(self.frame, self.contents_at, 0, self.size, self.count)
-        del contents[self.count :]
-        return contents
-
-
-def read_block(frame: bytes | memoryview, end: int) -> Block:
-    """Return the block in a frame whose topic ends at `end`.
-
-    Raises:
-        ValueError: its length does not match the stated size of messages.
-    """
-    encoding, begin, size = BLOCK.unpack_from(frame, end)
-    times_at = end + BLOCK.size
-    count, surplus = divmod(len(frame) - times_at, size + _TIME_SIZE)
-    if not count or surplus:
-        raise ValueError(f"a block of {len(frame)} bytes does not match messages of {size}")
-    return Block(frame, encoding, begin, size, count, times_at, times_at + _TIME_SIZE * count)
-
-
 WANTS_KEPT: Final = 1
 WANTS_HISTORY: Final = 2
 WANTS_COUNTERS: Final = 4
-HAS_ALL_KEPT: Final = 8
-IS_EARLY: Final = 16
 WANTS_VALUES: Final = 32
 WANTS_LARGE: Final = 64
 WANTS_NODE: Final = 128
@@ -201,8 +121,6 @@ WANTS_BATCHES: Final = WANTS_VALUES
 WANTS_KEPT: send kept values.
 WANTS_HISTORY: send everything that keepers have stored since the given time.
 WANTS_COUNTERS: send counters instead of messages.
-HAS_ALL_KEPT: the subscriber has the values that were kept before the given time.
-IS_EARLY: the request was sent right after connecting, or before the first CLOCK arrived.
 WANTS_VALUES, WANTS_LARGE: with the counters, send the newest values if they are small, or of any size.
 WANTS_NODE: also send the counters of the node.
 WANTS_BATCHES: without WANTS_COUNTERS, send HISTORY frames instead of STORED.

@@ -79,7 +79,7 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     Kind.FORGOTTEN: Action.PUBLISH,
     Kind.MISSED: Action.PUBLISH,
     Kind.COUNTERS: Action.PUBLISH,
-    Kind.HELD_VALUES: Action.PUBLISH,
+    Kind.TRAFFIC: Action.PUBLISH,
     Kind.CONFIRM: None,  # It asks only about a message of its sender, which has passed the check.
     Kind.CONFIRMED: None,
     Kind.TOMBSTONE: None,  # Every member may pass it on; the node that signed it must be permitted to publish.

@@ -27,8 +27,8 @@ class Pose:
 
 @pytest.fixture
 def short_queues(monkeypatch):
-    monkeypatch.setattr("covey.mesh.topics.inbox._HIGH_WATER_MARK", 50)
-    monkeypatch.setattr("covey.mesh.topics.inbox.MESSAGES_LIMIT", 200)
+    monkeypatch.setattr("covey.mesh.topics.message_queue._HIGH_WATER_MARK", 50)
+    monkeypatch.setattr("covey.mesh.topics.message_queue.MESSAGES_LIMIT", 200)
 
 
 async def values(subscription, count):

@@ -12,7 +12,8 @@ addition, the messages of each topic have *numbers*, from 1 on, which show how m
 | module | holds |
 | --- | --- |
 | `batch.py` | messages that are encoded once for all subscriptions |
-| `log.py` | the topics (`topic.py`) and the recent batches; it appends each new one to the cursors that match |
+| `log.py` | the topics (`topic.py`); it appends each new batch to the cursors that match |
+| `recent.py` | the newest batches, for subscriptions that have no cursor yet |
 | `catch_up.py` | the batches with which a new cursor begins |
 | `cursor.py` | the batches that one subscription lacks: the only queue of a publisher |
 | `link.py` | the cursors of one connection, which take turns within its window |

@@ -15,19 +15,24 @@ from .cursor import Cursor
 from .frames import Ack, Data, Poll, encode
 
 _PIECES_PER_WINDOW: Final = 8
+"""A window of about 20 ms is sent in this many pieces, so a cursor waits a few milliseconds for each other one."""
 _IDLE_POLLS_PER_WINDOW: Final = 2
-"""While batches wait, a window has `_PIECES_PER_WINDOW` polls. Otherwise it has only this many."""
+"""While batches wait, a window has `_PIECES_PER_WINDOW` polls. Otherwise it has only this many, because each
+answer wakes the publisher."""
 _MAX_PIECE_BYTES: Final = 512 << 10
+"""Larger pieces would save no noticeable work, and only lengthen the turns of a fast path."""
 _POLL_BYTES: Final = 1 << 20
 """Without a window, a poll follows this many bytes, so that the cursors can release them."""
 _FLUSH_BYTES: Final = 128 << 10
-"""After this many bytes, the link finds out whether the kernel takes more."""
+"""After this many bytes, the link finds out whether the kernel takes more. Frames that it has written beyond
+that could not be overtaken or dropped."""
 _FRAME_OVERHEAD: Final = 60
 """The bytes that a frame takes on the path besides its piece."""
 _MAX_MISSES: Final = 64
 """The search for cursors at the same piece ends after this many others, so that it takes no quadratic time. Cursors
 that are in step stay next to each other, and any that it misses get another copy."""
 _WHOLE: Final = 1 << 62
+"""A size of pieces that divides no batch."""
 
 
 class Carrier(Protocol):

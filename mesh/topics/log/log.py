@@ -40,12 +40,14 @@ T = TypeVar("T", bound=Topic)
 
 _MAX_TOPICS = 100_000
 _MAX_UNKEPT_NAME_BYTES = 8 << 20
-"""Beyond this many topics, or this length of the names without a kept value, the oldest of those are evicted."""
+"""Beyond this many topics, or this length of the names without a kept value, the oldest of those are evicted.
+A program that puts an identifier into each topic then takes some tens of megabytes, instead of ever more."""
 _EVICTED_SHARE: Final = 100
 """One in this many topics is evicted at once, so that subscriptions need few batches to learn of it."""
 _MAX_DELETIONS = 10_000
 _MAX_DELETED_NAME_BYTES = 8 << 20
-"""The number of deletions that are remembered for absent subscribers, and the total length of their topics."""
+"""The number of deletions that are remembered for absent subscribers, and the total length of their topics. They
+match the limits of the tombstones, which keepers get."""
 _FIELDS: Final = 4
 """The items that each message takes in the list of pending ones."""
 

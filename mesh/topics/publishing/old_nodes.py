@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from uuid import UUID
 
+from msgspec import msgpack
+
 from covey.errors import ProtocolError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
@@ -17,17 +19,14 @@ from ..log.batch import EARLIER, ENCODING, FORGET, Columns, Reason, Row
 from ..log.catch_up import Start
 from ..log.frames import Will
 from ..log.reader import Gap
+from ..old_wire import CLOCK, HAS_ALL_KEPT, HELLO, IS_EARLY, SUBSCRIBE
 from ..pattern import TopicPattern
 from ..properties import WAITED, split
 from ..wire import (
-    CLOCK,
-    HAS_ALL_KEPT,
     HEAD,
-    HELLO,
-    IS_EARLY,
     LARGE,
+    REPORT,
     STAMP,
-    SUBSCRIBE,
     WANTS_BATCHES,
     WANTS_COUNTERS,
     WANTS_HISTORY,
@@ -37,6 +36,7 @@ from ..wire import (
 )
 from .adapters import Adapter, is_old_deletion
 from .content import Content
+from .reporter import TrafficReport
 
 _OPTIONS = frozenset((Kind.ENTERING, Kind.FORGOTTEN, Kind.EXACT, Kind.SYNCHRONIZED))
 """The frames that set an option of the next SUBSCRIBE."""
@@ -195,6 +195,12 @@ class OldSubscriber(Adapter):
         if self.is_legacy:
             return bytes((Kind.FORGET,)) + name.encode()
         return WITH_LONG_NUMBER.pack(Kind.FORGOTTEN, until) + name.encode()
+
+    def send_report(self, number: int, time: int, report: TrafficReport) -> None:
+        """Implement `Recipient.send_report`. Such a node knows no reports of kept values."""
+        self.send_control(REPORT.pack(Kind.COUNTERS, number, time) + msgpack.encode(report.counters))
+        if report.node is not None:
+            self.send_control(REPORT.pack(Kind.NODE, number, time) + msgpack.encode(report.node))
 
     def send_will(self, will: Will) -> None:
         """Send last words behind the messages, because the deletion of a topic also deletes its last words."""

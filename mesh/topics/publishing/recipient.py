@@ -9,6 +9,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
+from msgspec import msgpack
+
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
@@ -16,7 +18,9 @@ from covey.transports.stream import StreamLink
 from ..log.cursor import MAX_QUEUED_BYTES, Cursor, Owner
 from ..log.frames import Will
 from ..pattern import TopicPattern
+from ..wire import REPORT, Kind
 from .progress import delivered_by
+from .reporter import TrafficReport
 
 if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns
@@ -24,7 +28,8 @@ if TYPE_CHECKING:
 ANONYMOUS: Final = UUID(int=0)
 """Stands for a subscriber that does not say which node it is."""
 MAX_WAITED_BYTES = 16 << 20
-"""A publisher waits while a cursor has this many unsent bytes with `wait=True`."""
+"""A publisher waits while a cursor has this many unsent bytes with `wait=True`. That is the largest window, so a
+link stays busy while the program waits."""
 FROZEN_AFTER: Final = 1.0
 """A subscriber that reads nothing for this many seconds may be waiting for the publisher, and gets the whole queue."""
 _DELAY_LIFETIME: Final = 3.0
@@ -127,6 +132,10 @@ class Recipient(Owner, ABC):
         """Send a frame ahead of all unsent batches."""
         self.write(frame)
         self.flush()
+
+    def send_report(self, number: int, time: int, report: TrafficReport) -> None:
+        """Send a report for one of its traffic watches, ahead of all unsent batches."""
+        self.send_control(REPORT.pack(Kind.TRAFFIC, number, time) + msgpack.encode(report))
 
     @abstractmethod
     def receive(self, requests: list[Message]) -> None:

@@ -228,7 +228,7 @@ class Delivery:
         self._backpressure.apply(subscription)
 
     def handle_report(self, subscription: Inbox[Any], frame: bytes) -> None:
-        """Handle a COUNTERS or NODE frame."""
+        """Handle a TRAFFIC frame."""
         if isinstance(subscription, TrafficWatch):
             subscription.handle_report(
                 self._peer, frame, self._progress.clock.shift, self._reader.access.may_receive

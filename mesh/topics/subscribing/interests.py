@@ -43,7 +43,7 @@ class Interests:
         self.version = 1
         self._host = host
         self._on_silence = on_silence
-        self._entries: dict[Inbox[Any], tuple[tuple[str, int], int]] = {}
+        self._added: dict[Inbox[Any], tuple[tuple[str, int], int]] = {}
         """For each subscription, its pattern with its `Use`, and the first version that has it."""
         self._patterns = Counter[tuple[str, int]]()
         self._size = _FRAME_OVERHEAD
@@ -70,7 +70,7 @@ class Interests:
             use |= Use.SNAPSHOT
         pattern = subscription.pattern, use
         self._next_version()
-        self._entries[subscription] = pattern, self.version
+        self._added[subscription] = pattern, self.version
         if _needs_all_publishers(subscription):
             self._eager += 1
         if pattern not in self._patterns:
@@ -79,7 +79,7 @@ class Interests:
 
     def remove(self, subscription: Inbox[Any], publishers: Iterable[UUID]) -> None:
         """Remove a subscription, and tell the unconnected `publishers` if they would invite this node for it."""
-        pattern, _ = self._entries.pop(subscription)
+        pattern, _ = self._added.pop(subscription)
         self._next_version()
         if _needs_all_publishers(subscription):
             self._eager -= 1
@@ -113,7 +113,7 @@ class Interests:
 
     def covered_by(self, version: int) -> list[Inbox[Any]]:
         """Return the subscriptions that were already part of a version."""
-        return [subscription for subscription, (_, added_in) in self._entries.items() if added_in <= version]
+        return [subscription for subscription, (_, added_in) in self._added.items() if added_in <= version]
 
     def frame(self) -> bytes:
         """Return the INTEREST frame."""

@@ -37,16 +37,16 @@ class OwnTopics(Protocol):
 
 
 class LocalDelivery:
-    """Listens to the node's topic table for as long as at least one subscription wants its messages.
+    """Listens to the node's own messages for as long as at least one subscription wants its messages.
 
     Args:
-        table: the topics that this node publishes.
+        topics: the topics that this node publishes.
         wills: the last words of peers, which a newer message of this node supersedes.
         host: names this node as the sender.
     """
 
-    def __init__(self, table: OwnTopics, wills: WillRegistry, host: TopicHost) -> None:
-        self._table = table
+    def __init__(self, topics: OwnTopics, wills: WillRegistry, host: TopicHost) -> None:
+        self._topics = topics
         self._wills = wills
         self._host = host
         self._subscriptions: PatternIndex[Inbox[Any]] = PatternIndex()
@@ -56,20 +56,20 @@ class LocalDelivery:
         # A snapshot never begins, so it needs no new messages.
         if not subscription.is_snapshot:
             self._subscriptions.add(subscription, subscription.matcher)
-            self._table.local_sink = self._deliver
-            self._table.tap_matching(subscription.matcher)
-        for kept in self._table.kept(subscription.matcher):
+            self._topics.local_sink = self._deliver
+            self._topics.tap_matching(subscription.matcher)
+        for kept in self._topics.kept(subscription.matcher):
             _put(subscription, as_kept(self._message(*kept)))
 
     def remove(self, subscription: Inbox[Any]) -> None:
         """Stop delivering to a subscription."""
         self._subscriptions.remove(subscription)
         if not self._subscriptions:
-            self._table.local_sink = None
+            self._topics.local_sink = None
 
     def _message(self, topic: str, data: bytes, encoding: int, published: int) -> TopicMessage[Any]:
-        # The table's clock does not follow steps of the system clock.
-        shift = time.time_ns() - self._table.now()
+        # The log's clock does not follow steps of the system clock.
+        shift = time.time_ns() - self._topics.now()
         if abs(shift) <= SAME_TIME * 1e9:
             shift = 0
         return message_of(topic, data, self._host.as_peer(), published, shift, encoding)

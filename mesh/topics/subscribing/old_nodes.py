@@ -11,6 +11,8 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
+from msgspec import Raw, msgpack
+
 from covey.messaging.pipe import Pipe
 from covey.system.clocks import MONOTONIC_STEP
 from covey.transports.link import Message
@@ -22,19 +24,9 @@ from ..inbox import Inbox
 from ..log.batch import Reason
 from ..log.reader import Gap
 from ..message import Messages, TopicMessage, message_of
+from ..old_wire import CLOCK, HAS_ALL_KEPT, HELLO, IS_EARLY, SUBSCRIBE, read_block
 from ..pattern import PatternIndex
-from ..wire import (
-    CLOCK,
-    HAS_ALL_KEPT,
-    HEAD,
-    HELLO,
-    IS_EARLY,
-    SUBSCRIBE,
-    WITH_LONG_NUMBER,
-    WITH_NUMBER,
-    Kind,
-    read_block,
-)
+from ..wire import HEAD, REPORT, WITH_LONG_NUMBER, WITH_NUMBER, Kind
 from .progress import Progress, Stream
 from .protocol import Protocol
 from .sinks import Subscriptions, lose_skipped
@@ -199,6 +191,8 @@ class OldProtocol(_Unaddressed):
                 self._reader.handle_will(self._delivery.read_message(head[1:], body))
             elif kind in (Kind.FORGET, Kind.FORGOTTEN):
                 self._handle_deletion(head)
+            elif kind in (Kind.COUNTERS, Kind.NODE):
+                self._handle_shared(_as_traffic(head))
             elif body is not SKIPPED:
                 self._handle_shared(head)
 
@@ -207,12 +201,10 @@ class OldProtocol(_Unaddressed):
             return [self._delivery.read_message(frame, body)]
         end = HEAD.size + HEAD.unpack_from(frame)[1]
         topic = frame[HEAD.size : end].decode()
-        block = read_block(frame, end)
+        encoding, times, contents = read_block(frame, end)
         shift = self._progress.clock.shift
-        rows = zip(block.contents(), block.times(), strict=True)
-        return [
-            message_of(topic, data, self._peer, published, shift, block.encoding) for data, published in rows
-        ]
+        rows = zip(contents, times, strict=True)
+        return [message_of(topic, data, self._peer, published, shift, encoding) for data, published in rows]
 
     def _handle_live(self, head: bytes, body: bytes | None) -> None:
         if body is SKIPPED:
@@ -274,3 +266,11 @@ class OldProtocol(_Unaddressed):
 
 def _topic_in(frame: bytes) -> str:
     return frame[HEAD.size : HEAD.size + HEAD.unpack_from(frame)[1]].decode(errors="replace")
+
+
+def _as_traffic(frame: bytes) -> bytes:
+    """Translate a COUNTERS or NODE frame, each of which has one field of a `TrafficReport`."""
+    kind, number, now = REPORT.unpack_from(frame)
+    content = Raw(frame[REPORT.size :])
+    fields = [content] if kind == Kind.COUNTERS else [[], [], content]
+    return REPORT.pack(Kind.TRAFFIC, number, now) + msgpack.encode(fields)

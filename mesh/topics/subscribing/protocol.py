@@ -163,7 +163,7 @@ class Protocol(ABC):
             subscription.answered_by[self._peer.uuid] = self._peer.name
 
     def _handle_shared(self, frame: bytes) -> None:
-        """Handle a frame of a keeper or of a traffic report, which all releases send alike. Ignore any other."""
+        """Handle a frame of a keeper, a tombstone or a traffic report. Ignore any other."""
         kind = frame[0]
         if kind == Kind.TOMBSTONE:
             self._reader.handle_tombstone(frame, self._peer)
@@ -171,7 +171,7 @@ class Protocol(ABC):
         subscription = self._reader.by_number.get(int.from_bytes(frame[1 : WITH_NUMBER.size]))
         if subscription is None:
             return
-        if kind in (Kind.COUNTERS, Kind.NODE, Kind.HELD_VALUES):
+        if kind == Kind.TRAFFIC:
             self._delivery.handle_report(subscription, frame)
         elif kind in (Kind.STORED, Kind.HISTORY):
             self._note_answer(subscription)
@@ -180,8 +180,7 @@ class Protocol(ABC):
             stream = self._progress.stream(subscription)
             has_failed = len(frame) > WITH_NUMBER.size
             if has_failed and not stream.is_complete:
-                subscription.missed += (
-                    1  # The keeper could not read everything, and does not know how much is missing.
-                )
+                # The keeper could not read everything, and does not know how much is missing.
+                subscription.missed += 1
             self.has_keeper = True
             self._go_live(stream, is_complete=True)

@@ -9,9 +9,9 @@ from uuid import UUID
 
 import pytest
 
-import covey.mesh.topics.inbox as inbox_module
 import covey.mesh.topics.subscribing.backpressure as backpressure
 from covey.mesh.peer import Peer
+from covey.mesh.topics import message_queue
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.latest import LatestSubscription
 from covey.mesh.topics.log import cursor
@@ -27,8 +27,8 @@ PEER = Peer(UUID(int=1), "a", "")
 
 @pytest.fixture
 def short_queues(monkeypatch):
-    monkeypatch.setattr(inbox_module, "_HIGH_WATER_MARK", 10)
-    monkeypatch.setattr(inbox_module, "MESSAGES_LIMIT", 40)
+    monkeypatch.setattr(message_queue, "_HIGH_WATER_MARK", 10)
+    monkeypatch.setattr(message_queue, "MESSAGES_LIMIT", 40)
 
 
 @pytest.fixture
@@ -162,7 +162,7 @@ async def test_an_idle_subscription_leaves_room_for_the_messages_in_flight(
 
 @pytest.mark.usefixtures("short_queues")
 async def test_the_connection_pauses_at_the_hard_limit_instead_of_dropping(subscribe, publisher, monkeypatch):
-    monkeypatch.setattr(inbox_module, "_MAX_RELIABLE_BYTES", 2000)
+    monkeypatch.setattr(message_queue, "_MAX_RELIABLE_BYTES", 2000)
     heard, found = await subscribe("t"), []
     publish_numbers(publisher, "t", 500, flags=WAITED)
     await until(lambda: heard.is_full)

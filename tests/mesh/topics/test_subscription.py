@@ -13,8 +13,9 @@ import msgspec
 import pytest
 
 from covey.mesh.peer import Peer
-from covey.mesh.topics.inbox import MESSAGES_LIMIT, Inbox
+from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.message_queue import MESSAGES_LIMIT
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.values.codec import Encoding
 from tests.waiting import until

@@ -354,7 +354,7 @@ async def test_a_file_that_opens_after_its_keeper_was_cancelled_is_closed(
 async def test_a_keeper_that_cannot_subscribe_releases_its_file_and_subscriptions(
     enter, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("covey.mesh.topics.subscribing.reader.MAX_SUBSCRIPTIONS", 2)
+    monkeypatch.setattr("covey.mesh.topics.subscribing.registry.MAX_SUBSCRIPTIONS", 2)
     node = await enter("one")
     refused = node.keeper(["a", "b", "c"], tmp_path / "a.db")
     with pytest.raises(OptionError, match="at most 2 subscriptions"):

@@ -1,0 +1,163 @@
+"""The messages that a subscription has received and not returned yet, and the limits for them. No I/O."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Callable
+
+from covey.unexpected import note
+
+from .losses import Losses
+from .message import Messages, overhead_of, size_of
+
+MESSAGES_LIMIT = 100_000
+_MAX_QUEUED_BYTES = 256 << 20
+"""Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted."""
+_HIGH_WATER_MARK = MESSAGES_LIMIT // 4
+"""Queue length above which publishers with `wait=True` are paused. The rest is room for what is on its way."""
+_MAX_UNREAD_FACTOR = 1.4
+_EXTRA_MESSAGES = 3
+"""While it is not being read, a subscription takes `wait=True` messages up to this multiple of its size, plus a few of
+the largest. Programs rely on being able to publish 320 MiB before they start to read."""
+_MAX_RELIABLE_BYTES = 640 << 20
+"""The hard limit for `wait=True` messages. It leaves room for the whole queue of one publisher, which fills while this
+process is blocked."""
+_BYTES_IN_FLIGHT = 24 << 20
+"""Bytes that may still arrive from each publisher after it was asked to pause: its usual queue, and the kernels'
+buffers."""
+
+
+class MessageQueue:
+    """Drops its oldest messages when it is full, except for those with `wait=True`, whose publishers are paused.
+
+    Attributes:
+        dropped: the number of messages that it has dropped.
+        max_bytes: the limit for the size of their data.
+    """
+
+    dropped: int = 0
+
+    def __init__(self) -> None:
+        self.max_bytes = _MAX_QUEUED_BYTES
+        self._batches: deque[tuple[Messages, int, bool]] = deque()
+        """Messages that arrived together, the size of their data, and whether they were sent with `wait=True`."""
+        self._reserved: deque[tuple[Messages, int]] = deque()
+        """`wait=True` messages that were moved out of the full queue instead of being dropped. They are read first."""
+        self._reserved_count = 0
+        self._reserved_bytes = 0
+        self._reserved_overhead = 0
+        self._largest = 0
+        """The size of the largest `wait=True` message so far."""
+        self._batches_read = 0
+        self._queued_since = 0.0
+        """The monotonic time since which the queue has not been empty."""
+        self._waiting = 0
+        """Number of queued messages."""
+        self._bytes = 0
+        """The size of their data."""
+        self._lost_before_queued = Losses()
+        """Dropped messages that are still to be reported."""
+        self.drain_callbacks: list[Callable[[], None]] = []
+        """Functions to call once when `is_backlogged` becomes false."""
+
+    def _queue(self, messages: Messages, *, waits: bool) -> None:
+        size = size_of(messages)
+        if not self._waiting:
+            self._queued_since = time.monotonic()
+        waiting = self._waiting + len(messages)
+        self._batches.append((messages, size, waits))
+        self._waiting = waiting
+        self._bytes += size
+        if waits and size > self._largest:
+            self._largest = max(self._largest, size // len(messages))
+        if self._bytes > self.max_bytes or waiting > MESSAGES_LIMIT:
+            self._make_room()
+
+    def _make_room(self) -> None:
+        """Drop or reserve the oldest messages until the queue is within its limits."""
+        while self._batches:
+            messages, size, waits = self._batches[0]
+            excess_bytes = self._bytes - self._reserved_bytes - self.max_bytes
+            excess = self._waiting - self._reserved_count - MESSAGES_LIMIT
+            excess_by_size = excess_bytes * len(messages) // max(1, size)
+            count = min(len(messages), max(excess, excess_by_size))
+            if count <= 0:
+                return
+            if waits:
+                messages = self._report_dropped(messages)
+                self._reserved.append((messages, size))
+                self._reserved_overhead += overhead_of(messages)
+                self._reserved_count += len(messages)
+                self._reserved_bytes += size
+                self._batches.popleft()
+                continue
+            evicted = messages[:count]
+            rest = messages[count:]
+            freed = size_of(evicted)
+            self._lost_before_queued.add_all(evicted)
+            self.dropped += count
+            self._waiting -= count
+            self._bytes -= freed
+            if rest:
+                self._batches[0] = rest, size - freed, False
+            else:
+                self._batches.popleft()
+
+    def _report_dropped(self, messages: Messages) -> Messages:
+        return self._lost_before_queued.report(messages) if self._lost_before_queued else messages
+
+    def _next_batch(self) -> Messages:
+        """Remove the next messages from the queue, and return them."""
+        if self._reserved:
+            taken, size = self._reserved.popleft()
+            self._reserved_count -= len(taken)
+            self._reserved_bytes -= size
+            self._reserved_overhead -= overhead_of(taken)
+        else:
+            taken, size, _ = self._batches.popleft()
+        self._batches_read += 1
+        self._waiting -= len(taken)
+        self._bytes -= size
+        return taken
+
+    def _clear(self) -> None:
+        self._batches.clear()
+        self._reserved.clear()
+        self._waiting = 0
+        self._bytes = 0
+        self._reserved_count = 0
+        self._reserved_bytes = 0
+        self._reserved_overhead = 0
+        self._notify_drained()
+
+    @property
+    def is_backlogged(self) -> bool:
+        """Whether the queue is above its high-water mark, so that publishers with `wait=True` should pause."""
+        return self._waiting > _HIGH_WATER_MARK or self._bytes > self.max_bytes // 4
+
+    @property
+    def is_full(self) -> bool:
+        """Whether there is no room even for messages that must not be dropped."""
+        return self._reliable_bytes > _MAX_RELIABLE_BYTES
+
+    @property
+    def has_spare_room(self) -> bool:
+        """Whether it can accept `wait=True` messages above its high-water mark until the application reads."""
+        in_flight = _BYTES_IN_FLIGHT * len(self.drain_callbacks)  # Each publisher that waits has a callback.
+        limit = min(_MAX_UNREAD_FACTOR * self.max_bytes, _MAX_RELIABLE_BYTES - in_flight)
+        return self._reliable_bytes < limit
+
+    @property
+    def _reliable_bytes(self) -> int:
+        return self._bytes + self._reserved_overhead - _EXTRA_MESSAGES * self._largest
+
+    def _notify_drained(self) -> None:
+        while self.drain_callbacks and not self.is_backlogged:
+            callback = self.drain_callbacks.pop()
+            try:
+                callback()
+            except Exception as error:
+                self.drain_callbacks.append(callback)  # The next read retries it.
+                note("a subscription that is read again", error)
+                return

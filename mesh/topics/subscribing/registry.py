@@ -1,0 +1,122 @@
+"""The open subscriptions of a node, and what concerns all that match a topic, whichever publisher it comes from."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+from uuid import UUID
+
+from covey.errors import OptionError
+
+from ...peer import Peer
+from ..host import AccessPolicy, TopicHost
+from ..inbox import Inbox
+from ..pattern import PatternIndex, PrefixWarnings
+from ..tombstones import TombstoneLog
+from ..wire import MAX_SUBSCRIPTIONS, MAX_TOTAL_PATTERN_BYTES, MAX_WATCHES
+from .traffic import TrafficWatch
+from .wills import WillRegistry
+
+
+class Registry:
+    """Indexes, limits and announces the subscriptions. `TopicReader` adds the connections to publishers."""
+
+    def __init__(self, host: TopicHost, access: AccessPolicy, tombstones: TombstoneLog) -> None:
+        self.host = host
+        self.access = access
+        self.tombstones = tombstones
+        self.wills = WillRegistry()
+        self.by_number: dict[int, Inbox[Any]] = {}
+        self._index: PatternIndex[Inbox[Any]] = PatternIndex()
+        self._prefix_warnings = PrefixWarnings()
+        self._pattern_bytes = 0
+        self._dropped = 0
+        """Messages that closed subscriptions dropped."""
+
+    @property
+    def subscriptions(self) -> Iterable[Inbox[Any]]:
+        """All open subscriptions."""
+        return self.by_number.values()
+
+    def _register(self, subscription: Inbox[Any]) -> None:
+        self.check_limits(subscription)
+        if not isinstance(subscription, TrafficWatch):
+            self._announce(subscription)
+        self._pattern_bytes += subscription.matcher.size
+        self.by_number[subscription.number] = subscription
+        self._index.add(subscription, subscription.matcher)
+        subscription.prefix_warnings = self._prefix_warnings
+        self._replay_tombstones(subscription)
+
+    def _unregister(self, subscription: Inbox[Any]) -> None:
+        del self.by_number[subscription.number]
+        self._index.remove(subscription)
+        self._pattern_bytes -= subscription.matcher.size
+        if not isinstance(subscription, TrafficWatch) and not self._has_message_subscription():
+            self.host.announce_subscribing(subscribes=False)
+        self._dropped += subscription.dropped
+
+    def _announce(self, subscription: Inbox[Any]) -> None:
+        """Let new publishers know that they must wait for this node, and for which topics."""
+        if not self._has_message_subscription():
+            self.host.announce_subscribing(subscribes=True)
+        if subscription.is_snapshot or subscription.is_barrier:
+            return  # It wants no future messages.
+        self.host.announce_prefix(subscription.matcher.prefix, subscription.matcher.suffix)
+
+    def check_limits(self, subscription: Inbox[Any]) -> None:
+        """Refuse a subscription for which publishers would disconnect this node.
+
+        Raises:
+            OptionError: the node has too many subscriptions, or their patterns are too long.
+        """
+        advice = "close some, or combine them into fewer patterns"
+        if len(self.by_number) >= MAX_SUBSCRIPTIONS:
+            raise OptionError(
+                "pattern", f"a node can have at most {MAX_SUBSCRIPTIONS} subscriptions; {advice}"
+            )
+        if self._pattern_bytes + subscription.matcher.size > MAX_TOTAL_PATTERN_BYTES:
+            limit = MAX_TOTAL_PATTERN_BYTES >> 20
+            raise OptionError("pattern", f"the patterns of a node can take at most {limit} MiB; {advice}")
+        is_watch = isinstance(subscription, TrafficWatch)
+        if is_watch and sum(isinstance(other, TrafficWatch) for other in self.subscriptions) >= MAX_WATCHES:
+            raise OptionError("pattern", f"a node can have at most {MAX_WATCHES} traffic watches; {advice}")
+
+    def _has_message_subscription(self) -> bool:
+        return any(not isinstance(subscription, TrafficWatch) for subscription in self.subscriptions)
+
+    def dropped(self) -> int:
+        """Return the number of messages that subscriptions dropped."""
+        return self._dropped + sum(subscription.dropped for subscription in self.subscriptions)
+
+    # -- deletions and last words
+
+    def _replay_tombstones(self, subscription: Inbox[Any]) -> None:
+        """Pass the known tombstones to a keeper's new subscription."""
+        if subscription.forgotten is not None:
+            for publisher, topic, until, _ in self.tombstones.entries():
+                if subscription.matcher.matches(topic):
+                    subscription.forgotten(topic.decode(), publisher, until)
+
+    def notify_forgotten(self, publisher: UUID, topic: bytes, until: int) -> None:
+        """Notify subscriptions that a node has deleted what it published on a topic up to a timestamp."""
+        for subscription in [*self._index.find(topic)]:
+            self.forget_for(subscription, publisher, topic.decode(), until)
+
+    def forget_for(self, subscription: Inbox[Any], publisher: UUID, topic: str, until: int) -> None:
+        """Notify one subscription of such a deletion."""
+        subscription.ledger.forget(topic, publisher, until)
+        if subscription.forgotten is not None:
+            subscription.forgotten(topic, publisher, until)
+
+    def handle_tombstone(self, frame: bytes, sender: Peer) -> None:
+        """Handle a TOMBSTONE frame."""
+        tombstone = self.tombstones.accept(frame, sender, self.access.may_receive)
+        if tombstone is not None:
+            self.notify_forgotten(tombstone.publisher, tombstone.topic, tombstone.until)
+
+    def note_successors(self, uuid: UUID) -> None:
+        """Protect the values of a peer's successors from its last words, which are about to be delivered."""
+        for topic, successors in self.wills.successors_of(uuid).items():
+            for subscription in self._index.find(topic.encode()):
+                subscription.ledger.note_successors(topic, uuid, successors)
