@@ -73,7 +73,7 @@ class Publisher(Publication):
 
     def release_recent(self):
         """Leave nothing to replay for a subscription without a cursor."""
-        self.log.release(self.log.now())
+        self.log.recent.release(self.log.now())
 
 
 def new_reader(tasks, **options):
