@@ -155,7 +155,11 @@ def message_overtakes_its_loss_report():
 
 @_bug("count", "--nodes 2 --trial first-catch-up")
 def losses_in_a_first_catch_up_are_not_counted():
-    _wrap("covey.mesh.topics.log.reader:Reader._skip_to", lambda skip, *arguments: skip(*arguments)[:0])
+    def count_unless_first(count, delivery, stream, *arguments):
+        if stream.is_complete:
+            count(delivery, stream, *arguments)
+
+    _wrap("covey.mesh.topics.subscribing.delivery:Delivery.count", count_unless_first)
 
 
 @_bug("waiting", "--drills full-queue")
