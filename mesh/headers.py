@@ -49,6 +49,11 @@ MAX_HEADERS = 256
 MAX_DETAILS = 60_000
 """Maximum bytes in a node's details for the catalog."""
 
+IDENTITY_PREFIX = b"\x01"
+"""Precedes the 16-byte UUID in a DEALER's routing ID, because libzmq reserves IDs that start with zero."""
+IDENTITY_LENGTH = 17
+"""Length of a routing ID in bytes."""
+
 SERVICE_PREFIX = b"\0covey services 1"
 """First frame of the whispers that carry the service protocol. Hidden from applications."""
 TOPICS_PREFIX = b"\0covey topics 1"

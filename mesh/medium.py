@@ -30,8 +30,6 @@ class MediaCodecs(Protocol):
 
     rekeyed: asyncio.Event
     """Set when the mesh starts to seal with another secret. The node clears it, and renews its stored records."""
-    on_new_key: Callable[[], None]
-    """Set by the node: called when the codecs may be able to open records that they have refused so far."""
 
     def beacons(self) -> BeaconCodec:
         """Return a codec for datagrams, mDNS, gossip and introductions."""

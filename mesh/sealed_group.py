@@ -21,7 +21,6 @@ from covey.system.loops import check_loop, check_loop_to_close
 from .events import AnyEvent, Exited, Joined, Left, Whisper
 from .headers import SEALED_GROUP_PREFIX
 from .peer import Peer
-from .zre.messages import ShoutMessage
 
 if TYPE_CHECKING:
     from .streams import EventBus
@@ -214,7 +213,7 @@ class NodeGroup:
             if authorization is None:
                 self._enqueue(self.keys.take(str(peer.uuid), message, now))
             elif authorization.permissions.permits(Key, self._group, *who):
-                may_send = partial(authorization.permissions.permits, ShoutMessage, self._group, *who)
+                may_send = partial(authorization.permissions.permits_shout, self._group, *who)
                 self._enqueue(self.keys.take(str(peer.uuid), message, now, may_speak=may_send))
             else:  # Accepting the key would let an unauthorized peer send to the group.
                 self.refused += 1

@@ -26,9 +26,11 @@ from covey.transports.transport import ListeningSocket
 from covey.unexpected import keep_running
 
 from .events import AnyEvent, Entered, Exited, Offered, Withdrew
+from .trust_mode import TrustListener
 
 if TYPE_CHECKING:
     from .node import Node
+    from .peer import ExitReason
     from .services.server import Call, Serving
     from .trust_mode import Trust
 
@@ -49,7 +51,7 @@ def _post(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *arg
         loop.call_soon_threadsafe(function, *arguments)
 
 
-class SocketNames:
+class SocketNames(TrustListener):
     """Advertises and resolves socket names for one node. Its coroutines run in the node's event loop, `loop`.
 
     Each callback runs in the event loop that was passed with it.
@@ -75,8 +77,8 @@ class SocketNames:
         """Follows the trust's files and clock for the sockets that outlive their node."""
         node._bus.add_interceptor(self._on_event)
         if node._config.has_long_term_keys and (authorization := node._running.authorization) is not None:
-            authorization.permissions.watchers.append(self._recheck)
-            authorization.on_stop = self._watch_alone
+            authorization.permissions.watchers.append(self.certificate_changed)
+            authorization.stopped.add_done_callback(self._watch_alone)
 
     @classmethod
     async def of(cls, node: Node) -> SocketNames:
@@ -187,19 +189,20 @@ class SocketNames:
 
     # -- changes of trust
 
-    def _recheck(self, *_change: object) -> None:
+    def expel(self, public_key: bytes, reason: ExitReason) -> None:
+        """Make all sockets check their connections."""
+        self.certificate_changed(public_key)
+
+    def certificate_changed(self, public_key: bytes | None) -> None:
         """Make all sockets check their connections. Their peers need not be peers of the node any more."""
         for _, recheck in self._own.values():
             recheck()
         self._schedule_refresh()
 
-    def _watch_alone(self) -> None:
+    def _watch_alone(self, _stopped: object) -> None:
         trust = self._trust
         if self.is_used and trust is not None:
-            trust.changed = self._recheck
-            trust.added = lambda: None
-            trust.list_changed = lambda: None
-            watch = partial(trust.watch, self._recheck, self.node._config.timings)
+            watch = partial(trust.watch, self, self.node._config.timings)
             self._watching = self.loop.create_task(keep_running("the membership watcher", watch))
 
     def _on_event(self, event: AnyEvent) -> bool:

@@ -12,10 +12,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
 
+from .headers import IDENTITY_LENGTH, IDENTITY_PREFIX
 from .medium import MediaCodecs
 
 if TYPE_CHECKING:
     from covey.discovery.announce.announcer import Announcer
+    from covey.discovery.announce.host import AnnouncerHost
     from covey.discovery.announce.listener import AnnouncementListener
     from covey.security.curve.keys import CurveKeys
     from covey.security.mechanism import AuthenticationRequest, Security
@@ -28,8 +30,38 @@ _ID_SIZE = 16
 _IDENTITY = "Identity"
 """Metadata property: the routing id that the connecting socket asks for."""
 
-Expel: TypeAlias = "Callable[[bytes, ExitReason], None]"
-"""Takes a public key that is no longer accepted, and the reason."""
+MayClaim: TypeAlias = Callable[[UUID, bytes], bool]
+"""Returns whether the owner of a key may use a UUID."""
+
+
+def any_claim(_uuid: UUID, _public_key: bytes) -> bool:
+    """Allow every claim. This suits sockets whose clients are not identified by a UUID."""
+    return True
+
+
+class TrustListener:
+    """Applies the changes that a security mode reports. This default ignores them."""
+
+    def expel(self, public_key: bytes, reason: ExitReason) -> None:
+        """Handle a key that is no longer accepted."""
+
+    def certificate_changed(self, public_key: bytes | None) -> None:
+        """Handle a member that has a new certificate; None means this node."""
+
+    def members_added(self) -> None:
+        """Handle further members that are now trusted."""
+
+    def members_digest_changed(self) -> None:
+        """Handle a new `Trust.members_digest`."""
+
+    def list_changed(self) -> None:
+        """Send the peers a new list that has not come from one of them."""
+
+    def sealing_key_added(self) -> None:
+        """Handle a key with which the codecs may open records that they have refused so far."""
+
+
+NO_LISTENER = TrustListener()
 
 
 class Trust(MediaCodecs, ABC):
@@ -48,21 +80,10 @@ class Trust(MediaCodecs, ABC):
 
     def __init__(self) -> None:
         self.rekeyed = asyncio.Event()
-        self.on_new_key = lambda: None
         self.generation = 0
         """Changes whenever permissions may have changed."""
-        self.may_claim: Callable[[UUID, bytes], bool] = lambda _uuid, _key: True
-        """Set by the node: returns whether the owner of a key may use a uuid."""
-        self.added: Callable[[], None] = lambda: None
-        """Set by the node: called when more members are trusted."""
-        self.changed: Callable[[bytes | None], object] = lambda _key: None
-        """Set by the node: called with the key of a member that has a new certificate; None means this node."""
-        self.list_changed: Callable[[], None] = lambda: None
-        """Set by the node: called for every new list that did not come through `apply_list`."""
         self.members_digest = ""
         """A digest of the keys that this node accepts; empty if all members accept the same ones by design."""
-        self.members_changed: Callable[[], None] = lambda: None
-        """Set by the node: called when `members_digest` has changed."""
 
     def check(self) -> None:
         """Raise OptionError if this node's certificate is not valid."""
@@ -89,16 +110,16 @@ class Trust(MediaCodecs, ABC):
         """Return the authenticated name for a key; empty if there is none."""
         return ""
 
-    async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
-        """Keep the members' shared list in sync until cancelled. `connect` opens the connections that carry it."""
+    async def follow(self, listener: TrustListener, timings: Timings) -> None:
+        """Keep the members' shared list in sync until cancelled."""
 
-    async def watch(self, expel: Expel, timings: Timings) -> None:
-        """Watch for changes, and call `expel` for members that are no longer accepted, until cancelled."""
+    async def watch(self, listener: TrustListener, timings: Timings) -> None:
+        """Watch for changes of members and certificates, and report them, until cancelled."""
 
     # -- connections and announcements
 
     @abstractmethod
-    def server_security(self) -> Security:
+    def server_security(self, may_claim: MayClaim = any_claim) -> Security:
         """Return the security settings for listening sockets."""
 
     @abstractmethod
@@ -112,7 +133,12 @@ class Trust(MediaCodecs, ABC):
 
     @abstractmethod
     def announcer(
-        self, uuid: UUID, listener: AnnouncementListener, sequence: int, refused: Callable[[str, str], None]
+        self,
+        uuid: UUID,
+        listener: AnnouncementListener,
+        host: AnnouncerHost,
+        sequence: int,
+        refused: Callable[[str, str], None],
     ) -> Announcer:
         """Return the announcer, which announces this node and receives the announcements of others.
 
@@ -192,7 +218,9 @@ class Trust(MediaCodecs, ABC):
         """The authority's key rotation proof; empty if it has never rotated its key, or there is no authority."""
         return b""
 
-    def apply_list(self, data: bytes, rotation: bytes = b"") -> bool:
+    def apply_list(
+        self, data: bytes, rotation: bytes = b"", *, listener: TrustListener = NO_LISTENER
+    ) -> bool:
         """Apply a peer's list and the authority's key rotation proof; return whether the list is new.
 
         Raises:
@@ -204,7 +232,6 @@ class Trust(MediaCodecs, ABC):
 def claimed_ids(request: AuthenticationRequest) -> list[UUID]:
     """Return the UUIDs that a node claims when it connects to a mailbox or to topics; other programs claim none."""
     from .topics.wire import NODE_PROPERTY
-    from .zre.identity import IDENTITY_LENGTH, IDENTITY_PREFIX
 
     identity = request.metadata.get(_IDENTITY, b"")
     subscriber = request.metadata.get(NODE_PROPERTY, b"")

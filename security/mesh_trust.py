@@ -23,6 +23,7 @@ from .secret import Secret
 from .z85 import encode_z85
 
 if TYPE_CHECKING:
+    from .mechanism import Authenticator
     from .noise.mechanism import NoiseClientMechanism
 
 
@@ -48,7 +49,10 @@ class MeshTrust:
 
     def server_security(self) -> NoiseServer:
         """Return the security settings for sockets that accept members."""
-        return NoiseServer(self.keys, self, psk=self.psks()[0], psks=self.psks)
+        return self._noise_server(self)
+
+    def _noise_server(self, authenticator: Authenticator) -> NoiseServer:
+        return NoiseServer(self.keys, authenticator, psk=self.psks()[0], psks=self.psks)
 
     def client_security(self, server_key: bytes) -> NoiseClient:
         """Return the security settings for a socket that connects to the member with `server_key` (32 bytes).

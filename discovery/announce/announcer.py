@@ -24,11 +24,11 @@ from covey.rtt import RttEstimator
 from ..sighting import Place, announces
 from . import wire
 from .census import CensusExchange
+from .host import NO_HOST, AnnouncerHost
 from .listener import AnnouncementListener
 from .precautions import Challenge, Claim, DepartedNodes, ProvenNode, Quorum, Tokens
 from .retry_schedule import RetrySchedule
 from .round_trips import RoundTripTimer
-from .topics_listener import TopicsListener
 from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, PathFlag, Suspicion
 
 _MAX_CHALLENGES = 1024
@@ -67,9 +67,6 @@ class Announcer:
         is_open: whether the mesh has no secret, and plain beacons are sent too.
         census: which members a new node has yet to find.
         reports: the reports that have yet to be broadcast.
-        on_heal: called with the time when several lost nodes are back, which suggests that a partition has healed.
-        on_off_ring: called with the time when a node is met that is not on the ring.
-        topics: supplies and receives the frames about topics.
     """
 
     def __init__(
@@ -79,17 +76,17 @@ class Announcer:
         listener: AnnouncementListener,
         first_sequence: int,
         random: Callable[[int], bytes],
+        *,
+        host: AnnouncerHost = NO_HOST,
     ) -> None:
+        self._host = host
         self.is_open = isinstance(sealing, wire.OpenSealing)
         self.advertisement: Advertisement | None = None
         self.census = CensusExchange(listener)
         self.rtt = RttEstimator()
         self.retries = RetrySchedule()
-        self.on_heal: Callable[[float], None] = lambda _now: None
-        self.on_off_ring: Callable[[float], None] = lambda _now: None
         self._returned = Quorum()
         self._dropped_by = Quorum()
-        self.topics = TopicsListener()
         self._meeting: UUID | None = None
         self._unsent_answer = b""
         """The node whose proof of presence is being handled, and the answer to the frames that came with it."""
@@ -118,19 +115,12 @@ class Announcer:
         self._flags = 0
         self._census_room = 0
         self._room = wire.MAX_BODY
-        self._transmit: Callable[[], None] | None = None
-        self._repeat: Callable[[], None] | None = None
-
-    def attach(self, transmit: Callable[[], None] | None, repeat: Callable[[], None] | None) -> None:
-        """Set or remove the callbacks: `transmit` sends queued datagrams, `repeat` announces a change."""
-        self._transmit = transmit
-        self._repeat = repeat
 
     def transmit(self) -> None:
         """Send the datagrams that other methods have queued."""
         has_queued = self._outgoing or self.reports
-        if has_queued and self._transmit is not None:
-            self._transmit()
+        if has_queued and (carrier := self._host.carrier()) is not None:
+            carrier.transmit()
 
     def repeat(self) -> None:
         """Broadcast a changed advertisement now, and again shortly after. Off-link nodes have to be pinged."""
@@ -138,8 +128,8 @@ class Announcer:
         self._tokens.rotate()
         # Most programs subscribe or publish before they have met anybody, and others learn of that when they meet.
         may_be_known = bool(self._known or self._challenges)
-        if self._repeat is not None and may_be_known:
-            self._repeat()
+        if may_be_known and (carrier := self._host.carrier()) is not None:
+            carrier.announce_change()
 
     # -- sending
 
@@ -179,7 +169,7 @@ class Announcer:
     @property
     def is_served(self) -> bool:
         """Whether datagrams can be sent."""
-        return self._transmit is not None
+        return self._host.carrier() is not None
 
     def is_off_link(self, uuid: UUID) -> bool:
         """Whether a known node does not receive our broadcasts."""
@@ -369,8 +359,8 @@ class Announcer:
     def returned(self, uuid: UUID, now: float) -> None:
         """Count a node that is back after it was unreachable, or after it had dropped us."""
         have_several_returned = self._returned.count(uuid, now)
-        if have_several_returned:
-            self.on_heal(now)
+        if have_several_returned and (carrier := self._host.carrier()) is not None:
+            carrier.healed(now)
 
     def request_dial_back(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
         """Ask a known node to connect to this one; return False if it is unknown."""
@@ -639,7 +629,7 @@ class Announcer:
             return  # It was meant for our port's previous owner.
         if notice.sequence > known.last_topics_frame:
             known.last_topics_frame = notice.sequence
-            self.topics.received(notice.uuid, notice.content)
+            self._host.topics_listener().received(notice.uuid, notice.content)
 
     def _challenged_again(self, known: ProvenNode, place: Place, now: float) -> None:
         """Handle a challenge from a known node. It has dropped us, unless the two are still settling on a path."""
@@ -717,14 +707,17 @@ class Announcer:
         self._raw_known[uuid.bytes] = known
         if not advertisement.probe_interval:
             self._off_ring.add(uuid)
-            self.on_off_ring(now)
+            if (carrier := self._host.carrier()) is not None:
+                carrier.met_off_ring(now)
         self.census.handle_census(notice, self.link_of(uuid), now, is_relayed=place.relay is not None)
 
         is_accepted = self.listener.met(uuid, advertisement, place, partial=bool(notice.flags & wire.PARTIAL))
         if not is_accepted:
             self.forget(uuid, now)
             return
-        self._unsent_answer = self.topics.met(uuid, notice.frames, is_silent=advertisement.is_silent)
+        self._unsent_answer = self._host.topics_listener().met(
+            uuid, notice.frames, is_silent=advertisement.is_silent
+        )
         if self.has_met(uuid):
             self.returned(uuid, now)
         was_answered = challenge is not None and challenge.was_heard  # Our challenge has echoed its token.
@@ -805,7 +798,7 @@ class Announcer:
                 known.content = notice.content
             listener.heard(uuid, advertisement, partial=bool(notice.flags & wire.PARTIAL))
             for frame in notice.frames:
-                self.topics.received(uuid, frame)
+                self._host.topics_listener().received(uuid, frame)
             if notice.wants_reply and self._reply_limit.take(now):
                 self._send_advertisement(uuid, known.place, 0, notice.token, now)
         elif notice.kind == wire.KIND_DIAL_BACK and notice.echo in (NO_TOKEN, self._raw[: wire.TOKEN_SIZE]):
@@ -900,7 +893,7 @@ class Announcer:
         room = wire.frames_room(self._content, self._room) - len(self._unsent_answer)
         if room < 0:
             return b""
-        offer = self.topics.offer(uuid, room)
+        offer = self._host.topics_listener().offer(uuid, room)
         if offer is None:
             return b""
         answer = self._unsent_answer

@@ -18,6 +18,7 @@ from covey.security.trust.node_ids import belongs_to
 from ..sighting import Place, announces
 from . import wire
 from .announcer import Announcer
+from .host import NO_HOST, AnnouncerHost
 from .listener import AnnouncementListener
 from .precautions import Challenge, ProvenNode
 from .wire import BRIEF, KIND_ADVERTISEMENT, NO_TOKEN, WANTS_REPLY, Advertisement, Notice
@@ -63,8 +64,9 @@ class MemberAnnouncer(Announcer):
         random: Callable[[int], bytes],
         *,
         refused: Callable[[str, str], None],
+        host: AnnouncerHost = NO_HOST,
     ) -> None:
-        super().__init__(uuid, sealing, listener, first_sequence, random)
+        super().__init__(uuid, sealing, listener, first_sequence, random, host=host)
         self._members = sealing
         self._refused = refused
         self._keys: BoundedTable[UUID, bytes] = BoundedTable(_MAX_KEYS)

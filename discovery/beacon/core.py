@@ -85,9 +85,6 @@ class BeaconCore:
         self._codec = codec
         self._settings = settings
         self._pace = Pace(settings, phase_of(announcement.uuid))
-        if self._announcer is not None:
-            self._announcer.on_heal = self._healed
-            self._announcer.on_off_ring = self._speed_up
         self._replay = ReplayGuard(settings.known)
         self._audience = Audience(settings.known)
         self._unknown_nodes = RateLimits(
@@ -234,6 +231,19 @@ class BeaconCore:
         """Whether the announcer counts and answers a node, within its own rate limits."""
         return self._announcer is not None and announces(uuid)
 
+    def healed(self, now: float) -> None:
+        """Announce again soon, because a partition seems to have healed."""
+        self._count_nodes()
+        self._pace.healed(now)
+
+    def speed_up(self, now: float) -> None:
+        """Return to frequent announcements, which a node that is not on the ring needs to detect failures."""
+        before = self._pace.interval
+        self._count_nodes()
+        if self._pace.interval < before:
+            self._pace.shorten(now)
+            self._advertise_intervals()
+
     def send_failed(self) -> None:
         """Count a datagram that the kernel refused."""
         self._counts["send_errors"] += 1
@@ -284,18 +294,6 @@ class BeaconCore:
         current = announcer.advertisement
         probe_interval = self._settings.interval if current.probe_interval else 0.0
         announcer.update(replace(current, interval=self._pace.interval, probe_interval=probe_interval))
-
-    def _healed(self, now: float) -> None:
-        self._count_nodes()
-        self._pace.healed(now)
-
-    def _speed_up(self, now: float) -> None:
-        """Return to frequent announcements, which a node that is not on the ring needs to detect failures."""
-        before = self._pace.interval
-        self._count_nodes()
-        if self._pace.interval < before:
-            self._pace.shorten(now)
-            self._advertise_intervals()
 
     def _announce(self, routes: Iterable[BeaconRoute], *, departing: bool = False) -> None:
         """Queue one datagram per route; each is sealed separately, so that the second does not look like a replay."""

@@ -130,7 +130,7 @@ class BeaconService:
         self._sockets = BeaconSockets(
             port,
             self._receive,
-            self._transmit,
+            self.transmit,
             own_port=announcement.port if self._announcer is not None else None,
             anywhere=not interfaces,
             hears_broadcasts=not is_unicast,
@@ -166,7 +166,6 @@ class BeaconService:
             self._use_routes(self._routes)
         self._watch_later.set(self._clock() + _WATCH_DELAY)
         if self._announcer is not None:
-            self._announcer.attach(self._transmit, lambda: self._change.set(self._sent_at + _CHANGE_DEBOUNCE))
             self._query_bridges()
             self._bridge_timer.set(self._clock() + _BRIDGE_QUERY_INTERVAL)
         return self
@@ -197,13 +196,13 @@ class BeaconService:
             self._watch.stop()
             self._watch = None
         if self._announcer is not None:
-            self._announcer.attach(None, None)
             # The goodbye beacons do not reach these nodes, which would take the exit for a crash.
-            if places := self._announcer.off_link_places(self._is_on_listen_route):
-                for datagram, place in product(self._core.goodbyes(), places):
-                    self._sockets.answer(datagram, place)
+            places = self._announcer.off_link_places(self._is_on_listen_route)
+            goodbyes = self._core.goodbyes() if places else []
+            for datagram, place in product(goodbyes, places):
+                self._sockets.answer(datagram, place)
         self._core.leave()
-        self._transmit()
+        self.transmit()
         for timer in self._timers:
             timer.cancel()
         self._sockets.close()
@@ -234,7 +233,7 @@ class BeaconService:
         self._changed_at = now
         self._sent_at = now
         self._core.start(self._beacon_routes(), now)
-        self._transmit()
+        self.transmit()
 
     def _plan(self) -> tuple[BeaconRoute, ...]:
         """Return the current routes. Raises InterfaceError if there are none."""
@@ -366,11 +365,26 @@ class BeaconService:
                 self._core.handle_timeout(now)
                 if self._announcer is not None:
                     self._announcer.handle_timeout(now)
-                self._transmit()
+                self.transmit()
         if self._timer.handle is None:
             self._timer.set(now + _ERROR_RETRY_DELAY)
 
-    def _transmit(self) -> None:
+    # -- `Carrier`, for the node's announcer
+
+    def announce_change(self) -> None:
+        """Broadcast a changed advertisement soon."""
+        self._change.set(self._sent_at + _CHANGE_DEBOUNCE)
+
+    def healed(self, now: float) -> None:
+        """Announce again soon, because a partition seems to have healed."""
+        self._core.healed(now)
+
+    def met_off_ring(self, now: float) -> None:
+        """Return to frequent announcements."""
+        self._core.speed_up(now)
+
+    def transmit(self) -> None:
+        """Send the queued datagrams, and set the timer."""
         core = self._core
         announcer = self._announcer
         retry_at = inf

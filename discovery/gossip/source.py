@@ -295,15 +295,8 @@ class GossipSource:
 
     async def _bind(self) -> None:
         """Bind the hub's endpoint. Unless `must_bind` is set, carry on without a hub if the port is in use."""
-        router = Router(
-            backlog=_BACKLOG,
-            router_mandatory=True,
-            router_notify=_NOTIFY_DISCONNECT,
-            metadata={hubs.PROCESS: self._process, hubs.UPSTREAM: self.hubs.upstream},
-            **hubs.CONNECTION_OPTIONS,
-        )
-        router.warns_of_unsent = False  # The next session repeats all gossip.
-        relay = None if self._relays is None else _attach_relay(router, self._relays)
+        router = _HubRouter({hubs.PROCESS: self._process, hubs.UPSTREAM: self.hubs.upstream}, self._relays)
+        relay = router.relay
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(router)
             try:
@@ -439,21 +432,32 @@ async def _bind_ipv6(router: Router, endpoint: str) -> None:
     router.use_fd = -1
 
 
-def _attach_relay(router: Router, relays: RelayClient) -> RelayHub:
-    """Create a relay on a hub's socket, and offer it in the handshake."""
-    from ..relay.hub import RelayHub
+class _HubRouter(Router):
+    """A hub's socket. With `relays`, it shares its port with a relay, which it offers in the handshake."""
 
-    silence = partial(unanswered_for, router)
-    backlog = partial(queue_length, router)
-    relay = RelayHub(
-        relays.own,
-        lambda *frames: router.send_multipart_nowait(list(frames)),
-        silence,
-        backlog,
-        extend_maxrt=partial(extend_maxrt, router),
-    )
-    node = relays.datagrams.listener
-    forwarding = {hubs.FORWARDS: node.mesh_name} if node.accepts_datagrams else {}
-    router.metadata = {**router.metadata, hubs.RELAY: relay.nonce, **forwarding}
-    router.shares_port = RELAYED, relay.accept
-    return relay
+    warns_of_unsent = False  # The next session repeats all gossip.
+    relay: RelayHub | None = None
+
+    def __init__(self, metadata: dict[str, bytes], relays: RelayClient | None) -> None:
+        super().__init__(
+            backlog=_BACKLOG,
+            router_mandatory=True,
+            router_notify=_NOTIFY_DISCONNECT,
+            metadata=metadata,
+            **hubs.CONNECTION_OPTIONS,
+        )
+        if relays is None:
+            return
+        from ..relay.hub import RelayHub
+
+        self.relay = RelayHub(
+            relays.own,
+            lambda *frames: self.send_multipart_nowait(list(frames)),
+            partial(unanswered_for, self),
+            partial(queue_length, self),
+            extend_maxrt=partial(extend_maxrt, self),
+        )
+        node = relays.datagrams.listener
+        forwarding = {hubs.FORWARDS: node.mesh_name} if node.accepts_datagrams else {}
+        self.metadata = {**metadata, hubs.RELAY: self.relay.nonce, **forwarding}
+        self.shares_port = RELAYED, self.relay.accept

@@ -67,7 +67,7 @@ class Browser:
 
     def __init__(self, service_type: str, interfaces: str | Sequence[str] = ()) -> None:
         self._pins = as_pins(interfaces)
-        self._zone = Zone(self._pins)
+        self._zone = Zone(self._pins, on_interfaces_changed=self._query_again)
         self._watcher = ServiceWatcher(self._zone, browsed_type(service_type), self._put)
         self._events: deque[ServiceEvent] = deque(maxlen=_MAX_EVENTS)
         self._has_events = asyncio.Event()
@@ -75,6 +75,9 @@ class Browser:
         self._is_open: bool | None = None
         """None before it is entered."""
         self._loop: asyncio.AbstractEventLoop | None = None
+
+    async def _query_again(self) -> None:
+        await self._watcher.query_again()
 
     @property
     def services(self) -> list[Service]:
@@ -171,6 +174,7 @@ class ServiceWatcher:
         """Instances whose records changed while they were being resolved."""
         self._limit = asyncio.Semaphore(_MAX_CONCURRENT_RESOLVES)
         self._browser: AsyncServiceBrowser | None = None
+        self._is_open = False
 
     @property
     def services(self) -> list[Service]:
@@ -184,13 +188,13 @@ class ServiceWatcher:
 
     async def __aenter__(self) -> Self:
         await self._query()
-        self._zone.on_interfaces_changed = self._query
+        self._is_open = True
         if not self._query_type.startswith("_"):
             self._watch_subtype()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._zone.on_interfaces_changed = None
+        self._is_open = False
         if self._browser is not None:
             await self._browser.async_cancel()
         tasks = list(self._resolving.values())
@@ -198,8 +202,12 @@ class ServiceWatcher:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
+    async def query_again(self) -> None:
+        """Query on the zone's new interfaces, unless this watcher has yet to start or has stopped."""
+        if self._is_open:
+            await self._query()
+
     async def _query(self) -> None:
-        """Query for the type, and again after the interfaces changed."""
         from zeroconf.asyncio import AsyncServiceBrowser
 
         if self._browser is not None:

@@ -202,11 +202,20 @@ class MdnsSource:
 
     async def _run_until_flooded(self) -> None:
         """Register and browse until mDNS is flooded."""
-        self._zone = Zone(self._pins, ipv6=False)
-        self._zone.refresh_properties = lambda: self._codec.encode(self._announcement)[1]
+
+        async def query_again() -> None:
+            await watcher.query_again()
+
+        self._zone = Zone(
+            self._pins,
+            ipv6=False,
+            on_interfaces_changed=query_again,
+            refresh_properties=lambda: self._codec.encode(self._announcement)[1],
+        )
+        watcher = ServiceWatcher(self._zone, browsed_type(SERVICE_TYPE), self._on_event)
         async with self._zone as zone:
             zone.watch_packets(self._count_records)
-            async with ServiceWatcher(zone, browsed_type(SERVICE_TYPE), self._on_event):
+            async with watcher:
                 port, properties = self._codec.encode(self._announcement)
                 service = Service(self.name, SERVICE_TYPE, port, properties=properties)
                 self.name = (await zone.register(service, is_unique=True)).name

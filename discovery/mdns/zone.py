@@ -57,26 +57,33 @@ class Zone:
     Args:
         pins: names or addresses of interfaces; empty for all suitable ones.
         ipv6: use IPv6 alongside IPv4; otherwise only where there is no IPv4.
+        on_interfaces_changed: called when the interfaces in use change.
+        refresh_properties: returns the properties to announce after such a change; None to keep them.
 
     Attributes:
         interfaces: one row for each address in use.
-        on_interfaces_changed: called when the interfaces in use change, or None.
-        refresh_properties: returns the properties to announce after such a change; None to keep them.
 
     Raises:
         InterfaceError: on entry, if the interface does not exist or is down.
         ResourceError: on entry, if the mDNS port (UDP 5353) cannot be shared.
     """
 
-    def __init__(self, pins: Sequence[str] = (), *, ipv6: bool = True) -> None:
+    def __init__(
+        self,
+        pins: Sequence[str] = (),
+        *,
+        ipv6: bool = True,
+        on_interfaces_changed: Callable[[], Awaitable[None]] | None = None,
+        refresh_properties: Callable[[], Mapping[str, bytes]] | None = None,
+    ) -> None:
         self._pins = tuple(pins)
         self._ipv6: bool | None = ipv6 or None
         self.responder: AsyncZeroconf
         self._service: Service | None = None
         self._task: asyncio.Task[None] | None = None
         self.interfaces: tuple[Interface, ...] = ()
-        self.on_interfaces_changed: Callable[[], Awaitable[None]] | None = None
-        self.refresh_properties: Callable[[], Mapping[str, bytes]] | None = None
+        self._on_interfaces_changed = on_interfaces_changed
+        self._refresh_properties = refresh_properties
 
     async def __aenter__(self) -> Self:
         current = current_interfaces(self._pins, ipv6=self._ipv6)
@@ -240,15 +247,17 @@ class Zone:
         if is_same and (self._service is None or self._service.addresses == self._addresses()):
             return
         if (service := self._service) is not None:
-            properties = service.properties if self.refresh_properties is None else self.refresh_properties()
+            properties = (
+                service.properties if self._refresh_properties is None else self._refresh_properties()
+            )
             service = replace(service, addresses=self._addresses(), properties=properties)
             self._service = service
             self.zeroconf.registry.async_update(_info(service))
         await self.responder.async_update_interfaces(**self._socket_arguments())
         if service is not None:
             await self._announce(_info(service))
-        if self.on_interfaces_changed is not None:
-            await self.on_interfaces_changed()
+        if self._on_interfaces_changed is not None:
+            await self._on_interfaces_changed()
 
     async def announce_properties(self, properties: Mapping[str, bytes]) -> None:
         """Replace the properties of the registered service."""

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from covey.discovery.relay.answers import Answers
     from covey.discovery.relay.client import RelayClient
 
+    from ..topics.manager import Topics
     from ..zre.core import ZreCore
 
 _BACKLOG_TIME = 10.0
@@ -48,7 +49,7 @@ class PeerDriver(MembershipHost, ABC):
     """Runs the timer, and performs what the membership requests. An error in one action or event stops no other.
 
     Attributes:
-        is_open: whether the node has its connection machinery, and with it `core`.
+        is_open: whether the node has its connection machinery, and with it `core` and `topics`.
         core: the ZRE protocol, which wraps the table's actions and timeouts.
         arrivals: the nodes that are announced, but not reached yet.
         publishers: the peers whose topics are read.
@@ -56,6 +57,7 @@ class PeerDriver(MembershipHost, ABC):
     """
 
     core: ZreCore
+    topics: Topics
 
     def __init__(
         self,
@@ -76,7 +78,7 @@ class PeerDriver(MembershipHost, ABC):
         self.table = self.membership.table
         self.announcer = self.membership.announcer
         self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL)
-        self.publishers = Publishers(self.table)
+        self.publishers = Publishers(self.table, lambda: self.topics if self.is_open else None)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
         self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)
 
@@ -99,6 +101,10 @@ class PeerDriver(MembershipHost, ABC):
             self.relays.close()
         if self.membership.forwarding is not None:
             self.membership.forwarding.close()
+
+    def may_claim(self, uuid: UUID, public_key: bytes) -> bool:
+        """Whether the owner of a key may use a UUID, which belongs to the first key that has claimed it."""
+        return not self.is_open or self.core.may_claim(uuid, public_key)
 
     def _spawn(self, kind: str, key: object, work: Callable[[], Awaitable[None]], limit: float = inf) -> None:
         """Run a task until the node stops, unless one of its kind has the same key, or `limit` of them are running."""
@@ -253,9 +259,7 @@ class PeerDriver(MembershipHost, ABC):
             return True
         if public_key is None:
             return False
-        if self.is_open and not self.core.may_claim(uuid, public_key):
-            return False
-        return trust.sighted(uuid, public_key)
+        return self.may_claim(uuid, public_key) and trust.sighted(uuid, public_key)
 
     def is_local(self, host: str) -> bool:
         return is_local_address(host)

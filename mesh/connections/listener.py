@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import socket as system
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Protocol
 from uuid import UUID
 
+from covey.discovery.relay.wire import MAGIC
 from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
 from covey.messaging import Router
@@ -35,26 +36,34 @@ KEEPALIVE: dict[str, Any] = {
 """TCP keepalive options that close connections to vanished hosts after a minute."""
 
 
+class MailboxReader(Protocol):
+    """Takes what arrives at a mailbox."""
+
+    def intercept(self, batch: list[list[bytes]]) -> bool:
+        """Return whether messages that have just arrived were handled; otherwise they are queued."""
+
+    def accept_relay_message(self, sock: system.socket) -> None:
+        """Take ownership of a connection that starts with a message of the relay protocol."""
+
+
 class Mailbox(Router):
-    """The ROUTER of a node.
+    """The ROUTER of a node, which shares its port with the relay protocol."""
 
-    Attributes:
-        intercept: gets messages as they arrive, and returns whether it has handled them; otherwise they are queued.
-    """
-
-    plain_attributes = Router.plain_attributes | {"intercept"}
-    intercept: Callable[[list[list[bytes]]], bool] | None = None
+    def __init__(self, reader: MailboxReader, **options: Any) -> None:
+        super().__init__(**options)
+        self._mailbox_reader = reader
+        self.shares_port = MAGIC, reader.accept_relay_message
 
     def has_connection(self, routing_id: bytes) -> bool:
         """Whether a peer is connected to this socket."""
         return routing_id in self._routes
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
-        """Return the messages that `intercept` has left."""
+        """Return the messages that the reader has not intercepted."""
         received = super().pipe_received(pipe, messages)
         if not pipe.identity:  # An abandoned connection with a late handshake may have replaced this one.
             self.pipe_refused(pipe, "another connection has its routing id")
-        if self.intercept is not None and self.intercept(received):
+        if self._mailbox_reader.intercept(received):
             return []
         return received
 
@@ -62,9 +71,12 @@ class Mailbox(Router):
 class PeerListener:
     """The two sockets of a node that others connect to. The owner must close it. `security` is the ROUTER's."""
 
-    def __init__(self, uuid: UUID, security: Security | None, publisher: Socket) -> None:
+    def __init__(
+        self, uuid: UUID, security: Security | None, publisher: Socket, reader: MailboxReader
+    ) -> None:
         self._uuid = uuid
         self.router = Mailbox(
+            reader,
             security=security,
             router_handover=True,
             rcvhwm=_INBOX_LIMIT,

@@ -41,7 +41,6 @@ from .wifi import LINK_HEADERS, link_headers
 if TYPE_CHECKING:
     from ..peers.directory import PeerDirectory
     from ..peers.record import PeerRecord
-    from ..topics.manager import Topics
     from .dialer import Dialer
     from .listener import PeerListener
     from .outgoing import OutgoingConnections
@@ -69,7 +68,6 @@ class Connections(PeerDriver):
     # These exist once `is_open`.
     listener: PeerListener
     outgoing: OutgoingConnections
-    topics: Topics
     dialer: Dialer
     zre_io: ZreIo
     _reading: asyncio.Task[None]
@@ -126,7 +124,7 @@ class Connections(PeerDriver):
                 self.is_open = False
                 raise
             self.restart_settling()  # Peers that entered during loading get the usual time to subscribe.
-            self.publishers.start(self.topics, is_in_cluster=own.cluster is not None)
+            self.publishers.start(is_in_cluster=own.cluster is not None)
         return self
 
     @property
@@ -177,6 +175,18 @@ class Connections(PeerDriver):
             listener.router.adopt(sock, address)
         else:
             listener.publisher.adopt(sock, address)
+
+    def accept_relay_message(self, sock: socket.socket) -> None:
+        """Implement `MailboxReader.accept_relay_message`."""
+        from covey.discovery.relay.port_owner import answer_owner_query
+
+        was_query = answer_owner_query(sock, self.config.uuid)
+        if not was_query:
+            self.answers.accept(sock)
+
+    def intercept(self, batch: list[list[bytes]]) -> bool:
+        """Implement `MailboxReader.intercept`."""
+        return self.is_open and self.zre_io.intercept(batch)
 
     def unreached(self) -> dict[str, str]:
         """Return why nodes that were announced cannot be reached, by endpoint."""

@@ -7,6 +7,7 @@ because every node reports its counters.
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -23,31 +24,30 @@ _log = logging.getLogger("covey.mesh.publishers")  # Programs configure it by th
 
 
 class Publishers:
-    """The peers whose topics a node reads. It connects to none before `start`."""
+    """The peers whose topics a node reads. It connects to none while `topics` returns None."""
 
-    def __init__(self, table: PeerTable) -> None:
+    def __init__(self, table: PeerTable, topics: Callable[[], Topics | None]) -> None:
         self._table = table
-        self._topics: Topics | None = None
+        self._topics = topics
         self._is_in_cluster = False
         self._watchers = 0
 
-    def start(self, topics: Topics, *, is_in_cluster: bool = False) -> None:
+    def start(self, *, is_in_cluster: bool = False) -> None:
         """Connect to the current peers that publish; `is_in_cluster` says whether this node can use TIPC."""
-        self._topics = topics
         self._is_in_cluster = is_in_cluster
         for record in list(self._table.peers.values()):
             self.connect(self._table.value(record))
 
     def connect(self, peer: Peer) -> None:
         """Connect to the topics of a peer that entered or moved, unless it announces that it is silent."""
-        if self._topics is None:
+        if (topics := self._topics()) is None:
             return
         record = self._table.records.get(peer.uuid)
         if record is not None and record.is_silent and not self._watchers:
             return
         endpoint = topics_endpoint(peer, is_in_cluster=self._is_in_cluster)
         if endpoint is not None:
-            self._topics.peer_entered(peer, endpoint)
+            topics.peer_entered(peer, endpoint)
 
     def mark_publishing(self, uuid: UUID) -> None:
         """Connect to a peer that has started to publish, or whose announcements may no longer arrive."""

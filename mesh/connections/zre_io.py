@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import TYPE_CHECKING
@@ -11,15 +10,14 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.discovery.relay.port_owner import answer_owner_query
-from covey.discovery.relay.wire import MAGIC, Target
+from covey.discovery.relay.wire import Target
 from covey.unexpected import note
 
 from ..config import NodeConfig
-from ..headers import HEADER_KEY
+from ..headers import HEADER_KEY, IDENTITY_PREFIX
 from ..peers.actions import Action, Connect, Redial
 from ..zre.core import ZreCore
-from ..zre.identity import IDENTITY_PREFIX, OwnNode
+from ..zre.identity import OwnNode
 from .addresses import OwnAddresses
 from .dialer import Dialer
 from .outgoing import OutgoingConnections
@@ -69,12 +67,10 @@ class ZreIo:
         self._table = driver.table
         self._listener = listener
         self._topics = topics
-        self._has_backlog = False
-        """Whether messages wait in the ROUTER's queue. New ones are then queued too, so that they stay in order."""
+        self._has_backlog = True
+        """Whether messages may wait in the ROUTER's queue. New ones are then queued too, so that they stay in order."""
         core = ZreCore(own, config.timings, self._table, driver.membership.own_groups, self._post)
         self.core = core
-        if config.trust is not None:
-            config.trust.may_claim = core.may_claim
         self.dialer = Dialer(driver)
         self.outgoing = OutgoingConnections(
             tasks,
@@ -89,28 +85,21 @@ class ZreIo:
             readdress=core.outbound.readdress,
         )
         core.outbound.set_subscribing(subscribes=False)
-        listener.router.shares_port = MAGIC, self._accept_relay_message
-
-    def _accept_relay_message(self, sock: socket.socket) -> None:
-        was_query = answer_owner_query(sock, self._table.own)
-        if not was_query:
-            self._driver.answers.accept(sock)
 
     async def read_mailbox(self) -> None:
         """Listen on the node's ports, and feed the messages of peers to the core until cancelled."""
         router = self._listener.router
         await self._listener.open(self._driver.ports)
         self._has_backlog = router.can_receive
-        router.intercept = self._intercept
         try:
             while True:
                 self._receive(await router.recv_many(_RECEIVE_BATCH))
                 self._has_backlog = router.can_receive
                 await asyncio.sleep(0)
         finally:
-            router.intercept = None
+            self._has_backlog = True
 
-    def _intercept(self, batch: list[list[bytes]]) -> bool:
+    def intercept(self, batch: list[list[bytes]]) -> bool:
         """Handle a few messages as they arrive, which saves two iterations of the event loop; queue a flood."""
         if self._has_backlog or len(batch) > _RECEIVE_BATCH:
             self._has_backlog = True

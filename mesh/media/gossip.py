@@ -112,10 +112,9 @@ class PeerExchange(GossipUser):
         """The addresses of the hubs that have relayed for this node, which needs them again after an outage."""
         self._queries: dict[UUID, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        if context.sealing is not None:
-            context.sealing.on_new_key = self._reread
 
-    def _reread(self) -> None:
+    def reread(self) -> None:
+        """Try again to open the records that were refused, because there is a new key."""
         for source in list(self._sources):
             source.reread()
 

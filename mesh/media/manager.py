@@ -55,6 +55,8 @@ class Sources:
         self._added_seeds: set[str] = set()
         self.exchange: PeerExchange | None = None
         """None until gossip is used, so that other nodes never import it."""
+        self.beacons: BeaconService | None = None
+        """The backend that carries the announcer's datagrams, while it runs."""
         self._running: list[Any] = []
 
     async def announce(self, stack: AsyncExitStack, media: Sequence[Medium]) -> None:
@@ -66,6 +68,9 @@ class Sources:
             try:
                 source = await stack.enter_async_context(medium(self._announcement, self._sighted))
                 self._use(source)
+                if isinstance(source, BeaconService):
+                    self.beacons = source
+                    stack.callback(self._forget_beacons)
                 if not isinstance(source, DelayedMdns):  # mDNS may still fail later.
                     working += 1
             except InterfaceError as error:
@@ -77,6 +82,9 @@ class Sources:
         if (sealing := self._context.sealing) is not None:
             following = self._renew_on_change(sealing.rekeyed, media, renewed)
             stack.push_async_callback(stop_task, asyncio.create_task(following, name="sealed records"))
+
+    def _forget_beacons(self) -> None:
+        self.beacons = None
 
     async def _renew_on_change(
         self, rekeyed: asyncio.Event, media: Sequence[Medium], stack: AsyncExitStack

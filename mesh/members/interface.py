@@ -9,6 +9,7 @@ from uuid import UUID
 
 from ..completeness.tracker import Completeness
 from ..headers import HEADER_DETAILS
+from ..peers.directory import ChangeStream, Known
 from ..peers.record import ConnectionState
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
     from ..events import Event
     from ..peer import ExitReason, Peer
 
-__all__ = ["Completeness", "Members", "PeerPath"]
+__all__ = ["ChangeStream", "Completeness", "Known", "Members", "PeerPath"]
 
 
 class PeerPath(NamedTuple):
@@ -217,6 +218,11 @@ class Members:
 
     def set_header(self, header: str, text: str) -> None:
         """Add a header to announcements, alongside the application's headers."""
+        self._connections.set_header(header, text)
+
+    def set_hello_header(self, header: str, text: str) -> None:
+        """Add a header to announcements and to HELLO. The connection machinery must exist."""
+        self._connections.core.outbound.own.headers[header] = text
         self._connections.set_header(header, text)
 
     def announce_services(self, services: Sequence[str], details: str) -> None:

@@ -66,8 +66,6 @@ class NodeTopicHost(TopicHost):
         """Called with the source and a description of forged traffic."""
         self.multicast = connections.config.multicast
         self.is_protected = connections.config.trust is not None
-        if connections.config.trust is not None:
-            connections.config.trust.members_changed = self._announce_prefixes
 
     # ruff: noqa: D102
 
@@ -209,9 +207,10 @@ class NodeTopicHost(TopicHost):
         prefixes = with_prefix(self._prefixes, prefix, suffix)
         if prefixes != self._prefixes:
             self._prefixes = prefixes
-            self._announce_prefixes()
+            self.announce_prefixes()
 
-    def _announce_prefixes(self) -> None:
+    def announce_prefixes(self) -> None:
+        """Announce the subscribed prefixes. Their header also depends on the keys that this node accepts."""
         advertisement = self._connections.announcer.advertisement
         is_announced = advertisement is not None and HEADER_PREFIXES in advertisement.headers
         if self._prefixes or is_announced:

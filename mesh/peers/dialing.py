@@ -60,7 +60,7 @@ class Dialing:
         head_start = timeouts.HEAD_START.at(self._table.round_trip(uuid))
         if self._host.clock() < last_direct_at + _SHORT_LIVED:
             # The last direct connection may have led to another machine, so a hub gets the head start.
-            direct_delay = 0.0 if self._detector.hubs is None else head_start
+            direct_delay = 0.0 if self._detector.hubs() is None else head_start
             return direct_delay, 0.0
         record = self._table.records.get(uuid)
         if record is None:
@@ -241,13 +241,13 @@ class Dialing:
         """Whether a failed lookup shows that a peer is dead. With stalled hubs it fails too, but only after `due`."""
         if self._host.clock() < due:
             return True
-        hubs = self._detector.hubs
+        hubs = self._detector.hubs()
         return hubs is not None and hubs.has_hub
 
     def found_at_hub(self, record: PeerRecord) -> None:
         """Handle a peer whose port is closed although a hub knows it. A firewall may have begun to reject this node."""
-        if self._detector.hubs is not None:
-            self._detector.hubs.try_detour(record)
+        if (hubs := self._detector.hubs()) is not None:
+            hubs.try_detour(record)
 
 
 def _hub_port(record: PeerRecord) -> int | None:

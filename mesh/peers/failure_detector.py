@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Protocol
 from uuid import UUID
@@ -130,10 +130,10 @@ class FailureDetector:
         own: this node's UUID, which is its position on the ring.
         rtt: estimates the round-trip time; when replies are slow, all peers get longer.
         host: knows of the calls, connections and topics that can excuse a silence.
+        hubs: returns None until this node uses one.
 
     Attributes:
         wake_at: when `handle_timeout` is due.
-        hubs: None until this node uses one.
     """
 
     def __init__(
@@ -144,10 +144,11 @@ class FailureDetector:
         intervals: OwnIntervals,
         rtt: RttEstimator,
         host: MembershipHost,
+        hubs: Callable[[], Hubs | None],
     ) -> None:
         self.wake_at = inf
         self.host = host
-        self.hubs: Hubs | None = None
+        self.hubs = hubs
         self.ring = Ring(own)
         self._peers = peers
         self._timings = timings
@@ -437,7 +438,8 @@ class FailureDetector:
     def _is_hub_or_backend(self, reporter: UUID | str) -> bool:
         if isinstance(reporter, str):
             return True
-        return self.hubs is not None and self.hubs.is_hub(reporter)
+        hubs = self.hubs()
+        return hubs is not None and hubs.is_hub(reporter)
 
     def _start_verification(self, record: PeerRecord, suspicion: Suspicion, now: float) -> None:
         """Ping a reported peer at once, and plan its probe."""
@@ -553,8 +555,8 @@ class FailureDetector:
     def _try_detour(self, record: PeerRecord) -> None:
         if record.silence.is_open:
             return  # A probe has reached it, so its path works.
-        if self.hubs is not None:
-            self.hubs.try_detour(record)
+        if (hubs := self.hubs()) is not None:
+            hubs.try_detour(record)
 
     def _port_open(self, record: PeerRecord, now: float) -> None:
         """Handle a silent peer whose process exists. It gets the time of a stalled one."""
@@ -670,7 +672,8 @@ class FailureDetector:
         if record.silence.is_closed:
             return -inf
         until = self.grace.ends_at(record)
-        return until if self.hubs is None else max(until, self.hubs.kept_until(record))
+        hubs = self.hubs()
+        return until if hubs is None else max(until, hubs.kept_until(record))
 
     def _verdict(self, record: PeerRecord, now: float) -> Verdict | None:
         """Return the rule by which enough probes and pings have failed; None if the peer stays for now."""

@@ -16,6 +16,7 @@ A node that gets a connection enters when its HELLO arrives (`zre/core.py`). So 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING
@@ -55,12 +56,17 @@ _PEER_LOOKUPS = (0.2, 8.0) # rate, burst of the lookups that also go to peers th
 
 
 class Finder:
-    """Makes all attempts to reach other nodes. `forwarding` is None until a hub is used."""
+    """Makes all attempts to reach other nodes. `hubs` returns None until this node uses one."""
 
     def __init__(
-        self, table: PeerTable, announcer: Announcer, selector: PathSelector, host: MembershipHost
+        self,
+        table: PeerTable,
+        announcer: Announcer,
+        selector: PathSelector,
+        host: MembershipHost,
+        hubs: Callable[[], Forwarding | None],
     ) -> None:
-        self.forwarding: Forwarding | None = None
+        self._hubs = hubs
         self.retries = announcer.retries
         self.lost = LostNodes(table, announcer, self)
         self._table = table
@@ -90,12 +96,16 @@ class Finder:
         self._peer_lookups = TokenBucket(*_PEER_LOOKUPS)
 
     @property
+    def _forwarding(self) -> Forwarding | None:
+        return self._hubs()
+
+    @property
     def has_hub(self) -> bool:
         """Whether a responsive hub forwards datagrams for this node."""
-        return self.forwarding is not None and self.forwarding.has_hub
+        return self._forwarding is not None and self._forwarding.has_hub
 
     def _can_forward_to(self, uuid: UUID) -> bool:
-        return self.forwarding is not None and self.forwarding.can_forward_to(uuid)
+        return self._forwarding is not None and self._forwarding.can_forward_to(uuid)
 
     def _note(self, uuid: UUID, attempt: Attempt) -> None:
         if (path := self._table.paths.get(uuid)) is not None:
@@ -271,7 +281,7 @@ class Finder:
         """Make a node that has proved its presence a peer, once it is known how to connect to it."""
         self._host.expect(record.uuid)
         was_unreachable = record.is_off_link and record.path.is_indirect
-        if was_unreachable and self.forwarding is not None:
+        if was_unreachable and self._forwarding is not None:
             self._use_hub(record)
             return
         if record.path.hub is not None:
@@ -352,7 +362,7 @@ class Finder:
         if number >= _MAX_QUERIES:
             self.not_met(uuid)
             return
-        if self.forwarding is None or not self.forwarding.datagrams.hubs:
+        if self._forwarding is None or not self._forwarding.datagrams.hubs:
             self.not_met(uuid)
             return
         if number > 0:
@@ -361,7 +371,7 @@ class Finder:
         path = self._table.paths.get(uuid)
         if path is not None and path.sightings:
             key = path.sightings[0].public_key
-        self.forwarding.query(uuid, key, now)
+        self._forwarding.query(uuid, key, now)
 
     def _accept_udp_answer(self, uuid: UUID, now: float) -> None:
         """Let a node enter without its answer through a hub. One that hears us on its link answers only by UDP."""
@@ -377,13 +387,13 @@ class Finder:
         uuid = record.uuid
         path = record.path
         now = self._clock()
-        if self.forwarding is None:
+        if self._forwarding is None:
             return False
         if not record.is_off_link:
             return False  # Its datagrams arrive on the link, where they need no hub.
 
         if path.hub is None:
-            if self.forwarding.datagrams.is_client(uuid):
+            if self._forwarding.datagrams.is_client(uuid):
                 self._table.detector.monitor(record, now)  # The pings also keep its NAT mapping alive.
             elif path.is_indirect:
                 # A returning peer enters at once: after a partition, it answers by UDP before it is back at a hub.
@@ -562,7 +572,7 @@ class Finder:
             return is_unheard and announces(path.uuid)
         if path.hub is None:
             return False  # There are no datagrams to move away from a hub.
-        if self.forwarding is not None and self.forwarding.is_hub(path.uuid):
+        if self._forwarding is not None and self._forwarding.is_hub(path.uuid):
             return True  # Between a hub and its client, the client tries.
         if path.is_indirect:
             return False

@@ -98,7 +98,6 @@ class Forwarding(DatagramListener):
         self._silent_relays: dict[UUID, float] = {}
         """The evasive peers that relay topics, and when to move those."""
         self._undeliverable: dict[UUID, None] = {}
-        self._detector.hubs = self
 
     def close(self) -> bool:
         """Say goodbye to the peers that are reached through hubs, and answer no more; return False if none is."""

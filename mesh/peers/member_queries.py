@@ -88,7 +88,7 @@ class MemberQueries:
 
     def _candidates(self, *, is_selective: bool) -> list[PeerRecord]:
         """Return the peers to ask. A hub would add nothing to its tuples, and a public peer knows the most members."""
-        hubs = self._table.detector.hubs
+        hubs = self._table.detector.hubs()
         is_present = self._announcer.is_present
         peers = [one for one in self._table.peers.values() if is_present(one.uuid) and not one.is_suspect]
         if hubs is not None:

@@ -71,13 +71,13 @@ class Membership(AnnouncementListener):
         retries = announcer.retries
         intervals = OwnIntervals()
         self._intervals = intervals
-        self.table = PeerTable(mesh, timings, intervals, host, rtt, own=own, retries=retries)
+        self.forwarding: Forwarding | None = None
+        self.table = PeerTable(mesh, timings, intervals, host, rtt, own=own, retries=retries, hubs=self._hubs)
         self.own_groups = OwnGroups()
         self._selector = PathSelector(self.table, announcer, host)
-        self.finder = Finder(self.table, announcer, self._selector, host)
+        self.finder = Finder(self.table, announcer, self._selector, host, self._hubs)
         self.dialing = Dialing(self.table, announcer, host)
         self._path_reviews = retries.better_path
-        self.forwarding: Forwarding | None = None
         self._timings = timings
         self._host = host
         self._clock = host.clock
@@ -119,7 +119,9 @@ class Membership(AnnouncementListener):
         from .forwarding import Forwarding
 
         self.forwarding = Forwarding(self.table, self.announcer, self.finder, self._host)
-        self.finder.forwarding = self.forwarding
+        return self.forwarding
+
+    def _hubs(self) -> Forwarding | None:
         return self.forwarding
 
     # -- for applications

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from math import inf
 from types import MappingProxyType
 from uuid import UUID
@@ -46,7 +46,7 @@ from ..headers import (
 from ..peer import ExitReason, Liveness, Peer, Timings
 from .actions import Action, Disconnect
 from .departures import FINAL_REASONS, Departures
-from .failure_detector import FailureDetector
+from .failure_detector import FailureDetector, Hubs
 from .host import MembershipHost
 from .meeting import Attempt
 from .path import Datagrams, Path
@@ -73,6 +73,7 @@ class PeerTable:
     Args:
         host: the node around the table.
         own: this node's UUID, which is its position on the ring.
+        hubs: returns None until this node uses one.
 
     Attributes:
         peers: the records that have entered, in that order.
@@ -91,6 +92,7 @@ class PeerTable:
         *,
         own: UUID = _NOBODY,
         retries: RetrySchedule | None = None,
+        hubs: Callable[[], Hubs | None] = lambda: None,
     ) -> None:
         if intervals is None:
             intervals = OwnIntervals()
@@ -108,7 +110,7 @@ class PeerTable:
         self.changes: deque[tuple[PeerRecord, PeerState, ExitReason | None]] = deque()
         self.paths: BoundedTable[UUID, Path] = BoundedTable(_MAX_PATHS)
         self.peers: dict[UUID, PeerRecord] = {}
-        self.detector = FailureDetector(self, own, timings, intervals, rtt, host)
+        self.detector = FailureDetector(self, own, timings, intervals, rtt, host, hubs)
         self.departures = Departures(self.records, self.actions, timings, self.detector, self._exit)
         self.own = own
         self._mesh = mesh

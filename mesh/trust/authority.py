@@ -31,7 +31,7 @@ from covey.system.accounts import own_uid
 from covey.system.shell import shell_command
 
 from ..peer import Timings
-from ..trust_mode import Expel
+from ..trust_mode import NO_LISTENER, TrustListener
 from .directory_watch import DirectoryWatch
 from .node_keys import KeyTrust
 
@@ -64,7 +64,8 @@ class AuthorityTrust(KeyTrust):
         self._registry = MemberRegistry(documents.authority, mesh, documents.revocations, documents.rotation)
         self._epochs = EpochKeys(documents.secret, mesh, self._registry)
         super().__init__(authority, mesh, self._epochs)
-        self._expel: Expel = lambda _key, _reason: None
+        self._watcher = NO_LISTENER
+        """The listener of `watch`. Any handshake or announcement may bring a new certificate while that runs."""
         self._timings = Timings()
         self._warned: set[tuple[str, bytes]] = set()
         """Warnings already logged, each with the certificate or list it concerns."""
@@ -84,7 +85,7 @@ class AuthorityTrust(KeyTrust):
         """Signatures of every list that has been in effect since startup."""
         self._own_permissions = -1, _NO_PERMISSIONS
         """The generation of this node's permissions, and the permissions."""
-        self._load_guests(documents.guests)
+        self._load_guests(documents.guests, NO_LISTENER)
 
     def check(self) -> None:
         certificate = self.certificate.encode()
@@ -162,7 +163,7 @@ class AuthorityTrust(KeyTrust):
         if isinstance(found, Certificate):
             self.generation += 1
             if before is not None and before != found:
-                self.changed(public_key)
+                self._watcher.certificate_changed(public_key)
         return found
 
     def refusal_of(self, public_key: bytes, certificate: bytes | None) -> str:
@@ -251,7 +252,9 @@ class AuthorityTrust(KeyTrust):
     def rotation(self) -> bytes:
         return b"" if self._registry.rotation is None else self._registry.rotation.data
 
-    def apply_list(self, data: bytes, rotation: bytes = b"") -> bool:
+    def apply_list(
+        self, data: bytes, rotation: bytes = b"", *, listener: TrustListener = NO_LISTENER
+    ) -> bool:
         """Apply the authority's key rotation proof, then a revocation list; return whether the list is new."""
         dropped = self._registry.follow(rotation) if rotation else None
         if dropped is not None:
@@ -259,7 +262,7 @@ class AuthorityTrust(KeyTrust):
             _log.info("the authority of mesh %r has a new key", self._mesh)
             for key in dropped:
                 self._registry.forget(key)
-                self._expel(key, "certificate not kept")
+                listener.expel(key, "certificate not kept")
         revoked = self._registry.apply_revocations(data)
         if revoked is None:
             return False
@@ -269,7 +272,7 @@ class AuthorityTrust(KeyTrust):
         self._record_signed_time(self.certificate.not_before)
         _log.info("revocation list %d of mesh %r is now in effect", self.list_number, self._mesh)
         self._must_save.set()
-        self._add_secret(secret_in(self._registry.revocations, self.keys))
+        self._add_secret(secret_in(self._registry.revocations, self.keys), listener)
         if self._registry.revocations.revokes_key(self.keys.public_bytes):
             _log.warning("this node's own key was revoked; the members of mesh %r refuse it", self._mesh)
         elif self._registry.revocations.revokes_certificate(self.certificate):
@@ -280,33 +283,33 @@ class AuthorityTrust(KeyTrust):
                 self._authority.directory,
             )
         for key in revoked:
-            self._expel(key, "revoked")
+            listener.expel(key, "revoked")
         for key in self._registry.replaced():
-            self.changed(key)  # It has no permissions until it presents its new certificate.
+            listener.certificate_changed(key)  # It has no permissions until it presents its new certificate.
         return True
 
-    def _add_secret(self, secret: EpochSecret | None) -> None:
+    def _add_secret(self, secret: EpochSecret | None, listener: TrustListener) -> None:
         """Accept announcements sealed with a new secret now, and switch our own to it after a delay."""
         if secret is not None:
             if self._epochs.learn(secret):
-                self.on_new_key()
+                listener.sealing_key_added()
             self._has_new_secret.set()
 
     # -- changes
 
-    async def watch(self, expel: Expel, timings: Timings) -> None:
-        self._expel = expel
+    async def watch(self, listener: TrustListener, timings: Timings) -> None:
+        self._watcher = listener
         self._timings = timings
         try:
-            await self._watch()
+            await self._watch(listener)
         finally:
             await self._save_list()  # A short command may leave as soon as a list has arrived.
 
-    async def _watch(self) -> None:
+    async def _watch(self, listener: TrustListener) -> None:
         has_changes = self._has_changes
         started = time.monotonic()
         async with DirectoryWatch(self._authority.directory, has_changes.set), asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._expire(), name="expiring certificates")
+            tasks.create_task(self._expire(listener), name="expiring certificates")
             tasks.create_task(self._save(), name="saving revocations")
             tasks.create_task(self._change_secret(), name="a new announcement secret")
             has_changes.set()
@@ -314,13 +317,13 @@ class AuthorityTrust(KeyTrust):
                 while True:
                     await has_changes.wait()
                     has_changes.clear()
-                    await self._reload()
+                    await self._reload(listener)
             finally:
                 # Short commands exit before the periodic check has run.
                 if time.monotonic() - started > _LIST_TIMEOUT:
                     self._warn_if_list_withheld()
 
-    async def _reload(self) -> None:
+    async def _reload(self, listener: TrustListener) -> None:
         try:
             documents = await asyncio.to_thread(self._authority.read)
         except (KeyFileError, OptionError) as error:
@@ -329,19 +332,19 @@ class AuthorityTrust(KeyTrust):
                 _log.warning("%s; covey continues with the files that it read before", error)
             return
         self._read_error = ""
-        self._renew(documents)
-        self._add_secret(documents.secret)
+        self._renew(documents, listener)
+        self._add_secret(documents.secret, listener)
         # Apply the new certificate before the list is sent to others.
         await asyncio.sleep(0)
-        self._load_guests(documents.guests)
+        self._load_guests(documents.guests, listener)
         found = documents.revocations
         rotation = b"" if documents.rotation is None else documents.rotation.data
         try:
-            is_new = self.apply_list(found.encode(), rotation)
+            is_new = self.apply_list(found.encode(), rotation, listener=listener)
         except ProtocolError:  # signed with a retired key, by a stale copy of the authority
             is_new = False
         if is_new:
-            self.list_changed()
+            listener.list_changed()
         elif found != self._registry.revocations:
             self._restore_list(found)
 
@@ -357,7 +360,7 @@ class AuthorityTrust(KeyTrust):
             )
         self._must_save.set()
 
-    def _load_guests(self, guests: Mapping[str, bytes]) -> None:
+    def _load_guests(self, guests: Mapping[str, bytes], listener: TrustListener) -> None:
         """Accept the guest certificates in this node's directory; libzmq programs cannot send their own."""
         keys: set[bytes] = set()
         for name, data in guests.items():
@@ -371,9 +374,9 @@ class AuthorityTrust(KeyTrust):
         self.generation += 1
         for key in removed:
             self._registry.forget(key)
-            self._expel(key, "no guest any more")
+            listener.expel(key, "no guest any more")
 
-    def _renew(self, documents: MemberDocuments) -> None:
+    def _renew(self, documents: MemberDocuments, listener: TrustListener) -> None:
         """Switch to this node's renewed certificate; if it is not valid yet, retry in a few seconds."""
         renewed = documents.membership.certificate
         if renewed == self.certificate:
@@ -392,7 +395,7 @@ class AuthorityTrust(KeyTrust):
             return
         self._documents = documents
         self.generation += 1
-        self.changed(None)
+        listener.certificate_changed(None)
         _log.info("certificate renewed until %s", _date(found.not_after))
 
     async def _save(self) -> None:
@@ -440,7 +443,7 @@ class AuthorityTrust(KeyTrust):
             await asyncio.sleep(self._timings.new_secret)
             self._epochs.sealing_number = newest
 
-    async def _expire(self) -> None:
+    async def _expire(self, listener: TrustListener) -> None:
         expired = frozenset[bytes]()
         last_missing = 0
         while True:
@@ -456,7 +459,7 @@ class AuthorityTrust(KeyTrust):
                 if key == self.keys.public_bytes:
                     self._warn_expired()
                 else:
-                    self._expel(key, "certificate expired")
+                    listener.expel(key, "certificate expired")
             self._warn_if_list_stale()
             if self.certificate.renew_from <= self._now() <= self.certificate.not_after:
                 self._warn_once(

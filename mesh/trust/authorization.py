@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, MutableMapping, Sequence
-from functools import cached_property, partial
+from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING
 from uuid import UUID
 
@@ -28,7 +28,7 @@ from covey.unexpected import contained, keep_running
 
 from ..events import Entered, Event, Exited, Offence, Refused, Whisper
 from ..headers import SEALED_GROUP_PREFIX
-from ..peer import ExitReason, Peer, Timings
+from ..peer import ExitReason, Peer
 from ..streams import EventBus
 from ..topics.host import UNRESTRICTED, AccessPolicy
 from .audit import Audit
@@ -39,8 +39,7 @@ if TYPE_CHECKING:
     from ..members.interface import Members
     from ..services.dispatcher import ServiceDispatcher
     from ..statistics import NodeStatistics
-    from ..trust_mode import Trust
-    from ..zre.identity import OwnNode
+    from ..trust_mode import Trust, TrustListener
     from .permissions import PermissionChecks
     from .renewals import Renewals
 
@@ -55,20 +54,30 @@ class Authorization:
     """Runs in the event loop's thread from `start` to `stop`, and emits `Refused` events to `bus`.
 
     Args:
+        listener: receives the changes that the security mode reports, and passes them to `recheck` and `send_list`.
+        dispatcher: returns the node's service dispatcher, if it has one.
         on_new_permissions: called when the certificate of this node or of a peer has been replaced.
     """
 
     def __init__(
-        self, trust: Trust, bus: EventBus, timings: Timings, on_new_permissions: Callable[[], None]
+        self,
+        trust: Trust,
+        members: Members,
+        bus: EventBus,
+        *,
+        listener: TrustListener,
+        dispatcher: Callable[[], ServiceDispatcher | None],
+        on_new_permissions: Callable[[], None],
     ) -> None:
+        self._members = members
+        self._listener = listener
+        self._dispatcher = dispatcher
         self._on_new_permissions = on_new_permissions
         self.trust = trust
-        self._timings = timings
+        self._timings = members.config.timings
         self._bus = bus
         self._loop = asyncio.get_running_loop()
         self._audit = Audit(self._report)
-        self._headers: MutableMapping[str, str] = {}
-        self._groups: Callable[[], Collection[str]] = tuple
         self._exchange: RevocationExchange | None = None
         self._renewals: Renewals | None = None
         self._streams: list[SocketEvents] = []
@@ -76,7 +85,8 @@ class Authorization:
         self.refused_by: set[str] = set()
         """Endpoints of nodes that refused this node's key; only the first few dozen."""
         self.has_received_list = False
-        self.on_stop: Callable[[], None] = lambda: None
+        self.stopped: asyncio.Future[None] = self._loop.create_future()
+        """Done once this node no longer watches its security mode."""
 
     @cached_property
     def permissions(self) -> PermissionChecks:
@@ -99,26 +109,11 @@ class Authorization:
 
         return CertifiedAccess(self.trust, self.permissions)
 
-    def protect(self, own: OwnNode) -> OwnNode:
-        """Return a copy of `own` that checks permissions of peers; its headers are kept up to date."""
-        self._headers = dict(own.headers)
-        own = replace(own, headers=self._headers, admits=self.trust.admits)
-        return replace(own, permits=self.permissions.permits) if self.trust.enforces_permissions else own
-
-    def start(
-        self,
-        tasks: asyncio.TaskGroup,
-        members: Members,
-        dispatcher: Callable[[], ServiceDispatcher | None],
-    ) -> None:
+    def start(self, tasks: asyncio.TaskGroup) -> None:
         """Start watching members, certificates and revocations for a running node."""
         trust = self.trust
-        self._groups = lambda: members.groups
-
-        def set_header(header: str, text: str) -> None:
-            """Add a header to HELLO and announcements, alongside the application's headers."""
-            self._headers[header] = text
-            members.set_header(header, text)
+        members = self._members
+        set_header = members.set_hello_header
 
         def whisper(uuid: UUID, frames: list[bytes]) -> None:
             members.send(uuid, frames)
@@ -126,17 +121,13 @@ class Authorization:
         if trust.enforces_permissions:
             from .renewals import Renewals
 
-            self._renewals = Renewals(self.permissions, members, dispatcher, set_header)
+            self._renewals = Renewals(self.permissions, members, self._dispatcher, set_header)
         if trust.shares_list:
             self._exchange = RevocationExchange(
-                trust, members.peers, whisper, set_header, self._report_invalid_list
+                trust, self._listener, members.peers, whisper, set_header, self._report_invalid_list
             )
-            trust.list_changed = self._exchange.changed
 
-        recheck = partial(self._recheck, members)
-        # Deferred, because a certificate may arrive during a handshake or while the core is handling a message.
-        trust.changed = partial(self._loop.call_soon, recheck)
-        watching = keep_running("the membership watcher", lambda: trust.watch(recheck, self._timings))
+        watching = keep_running("the membership watcher", lambda: trust.watch(self._listener, self._timings))
         self._workers = [tasks.create_task(watching, name="the membership watcher")]
         if trust.machine:
             set_header(HEADER_MACHINE, trust.machine)
@@ -151,11 +142,9 @@ class Authorization:
             worker.cancel()
         for stream in self._streams:
             stream.close()
-        self.on_stop()
+        self.stopped.set_result(None)
 
-    def _recheck(
-        self, members: Members, public_key: bytes | None, expulsion: ExitReason | None = None
-    ) -> None:
+    def recheck(self, public_key: bytes | None, expulsion: ExitReason | None = None) -> None:
         """Apply a change of trust to everything that is open. Every such change comes through here.
 
         Args:
@@ -163,7 +152,7 @@ class Authorization:
             expulsion: why its key is no longer accepted; None if it has a new certificate.
         """
         if public_key is not None and expulsion is not None:
-            members.expel(public_key, expulsion)
+            self._members.expel(public_key, expulsion)
         elif self._renewals is not None:
             self._on_new_permissions()
             self._renewals.apply(public_key)
@@ -173,6 +162,11 @@ class Authorization:
 
     # -- revocations
 
+    def send_list(self) -> None:
+        """Send the peers a list that has changed on this machine."""
+        if self._exchange is not None:
+            self._exchange.changed()
+
     def intercept(self, event: Event) -> bool:
         """Intercept internal and unauthorized whispers; return True to hide the event from the application."""
         if not isinstance(event, Whisper):
@@ -181,7 +175,7 @@ class Authorization:
         may_have_magic = MAGIC.startswith(first[: len(MAGIC)])  # It may continue in the next frame.
         if may_have_magic and (sealed_group := group_of(event.data)) is not None:
             # A key message: the group consumes it if this node is a member. Applications must never see it.
-            return SEALED_GROUP_PREFIX + sealed_group.decode(errors="replace") not in self._groups()
+            return SEALED_GROUP_PREFIX + sealed_group.decode(errors="replace") not in self._members.groups
         if self._exchange is None:
             return False
         if self._renewals is not None:
@@ -279,7 +273,7 @@ class Authorization:
                 else:
                     self._disconnected(event)
 
-    def handle_outgoing_event(self, members: Members, event: SocketEvent) -> None:
+    def handle_outgoing_event(self, event: SocketEvent) -> None:
         """Handle events of outgoing connections; a non-member may be listening on a member's endpoint."""
         if not isinstance(event, HandshakeFailure):
             self._disconnected(event)
@@ -287,15 +281,15 @@ class Authorization:
             self._log_refused_by(event.endpoint)
             # With a list, a refusal may only mean that the peer lacks the newest one, and a new secret ends the rest.
             if self.trust.has_long_term_keys and not self.trust.shares_list:
-                self._loop.call_soon(self._drop_refuser, members, event.endpoint)
+                self._loop.call_soon(self._drop_refuser, event.endpoint)
         elif not _is_benign(event.error):
             self._handshake_failed(event)
 
-    def _drop_refuser(self, members: Members, endpoint: str) -> None:
+    def _drop_refuser(self, endpoint: str) -> None:
         """Remove the peer at a mailbox's endpoint, because it has unpinned this node."""
-        public_key = members.key_at(endpoint)
+        public_key = self._members.key_at(endpoint)
         if public_key is not None:
-            self._recheck(members, public_key, "refused")
+            self.recheck(public_key, "refused")
 
     def _log_refused_by(self, endpoint: str) -> None:
         """Log the first refusal from each member, so that a revoked node learns why it has no peers."""

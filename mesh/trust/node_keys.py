@@ -6,12 +6,14 @@ import os
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Mapping
+from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.host import AnnouncerHost
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.member_announcer import MemberAnnouncer
 from covey.security.choice import ServerChoice
@@ -24,7 +26,7 @@ from covey.security.trust.signed_seal import MemberAnnouncements, SealingKeys, S
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 from covey.security.z85 import encode_z85
 
-from ..trust_mode import Trust, claimed_ids
+from ..trust_mode import MayClaim, Trust, any_claim, claimed_ids
 
 if TYPE_CHECKING:
     from covey.discovery.beacon.codec import BeaconCodec
@@ -127,25 +129,30 @@ class KeyTrust(Trust):
 
     # -- connections
 
-    def server_security(self) -> Security:
+    def server_security(self, may_claim: MayClaim = any_claim) -> Security:
         """Return server security that accepts members over NOISE and, if there are any, guests over CURVE."""
         psk = self.psk_of(self.keys.public_bytes)
-        noise = KeyNoiseServer(self.keys, self, psk, self.handshake_metadata)
-        return ServerChoice(noise, GuestServer(self.keys, self), offers_second=lambda: bool(self.guests))
+        authenticator = partial(self, may_claim=may_claim)
+        noise = KeyNoiseServer(self.keys, authenticator, psk, self.handshake_metadata)
+        return ServerChoice(
+            noise, GuestServer(self.keys, authenticator), offers_second=lambda: bool(self.guests)
+        )
 
     def client_security(self, server_key: bytes) -> Security:
         return KeyNoiseClient(
             self.keys, server_key, self.psk_of(server_key), self.verdict, self.handshake_metadata
         )
 
-    def __call__(self, request: AuthenticationRequest, /) -> AuthenticationReply:
+    def __call__(
+        self, request: AuthenticationRequest, /, may_claim: MayClaim = any_claim
+    ) -> AuthenticationReply:
         """Decide whether to accept a connection whose key has been authenticated."""
         (key,) = request.credentials
         if reason := self.verdict(key, request.metadata):
             return AuthenticationReply(400, reason)
         if request.mechanism == GuestServer.mechanism and key not in self.guests:
             return AuthenticationReply(400, "a member that uses CURVE instead of NOISE")
-        if not all(belongs_to(uuid, key) and self.may_claim(uuid, key) for uuid in claimed_ids(request)):
+        if not all(belongs_to(uuid, key) and may_claim(uuid, key) for uuid in claimed_ids(request)):
             return AuthenticationReply(400, "this identity belongs to another member")
         return AuthenticationReply(200, "OK", user_id=encode_z85(key))
 
@@ -172,13 +179,15 @@ class KeyTrust(Trust):
     # -- announcements, signed and sealed
 
     def announcer(
-        self, uuid: UUID, listener: AnnouncementListener, sequence: int, refused: Callable[[str, str], None]
+        self,
+        uuid: UUID,
+        listener: AnnouncementListener,
+        host: AnnouncerHost,
+        sequence: int,
+        refused: Callable[[str, str], None],
     ) -> Announcer:
-        """Return the announcer, which announces this node again whenever more keys become trusted."""
         sealing = self.announcements()
-        announcer = MemberAnnouncer(uuid, sealing, listener, sequence, os.urandom, refused=refused)
-        self.added = announcer.repeat
-        return announcer
+        return MemberAnnouncer(uuid, sealing, listener, sequence, os.urandom, refused=refused, host=host)
 
     def beacons(self) -> BeaconCodec:
         from covey.discovery.beacon.sealed import SignedBeacons

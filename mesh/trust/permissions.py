@@ -162,6 +162,10 @@ class PermissionChecks:
 
     # -- peers: refusals are reported
 
+    def permits_shout(self, group: str, endpoint: str, name: str, public_key: bytes | None) -> bool:
+        """Whether a peer may send to a group."""
+        return self.permits(zre.ShoutMessage, group, endpoint, name, public_key)
+
     def permits(
         self, request: type | Kind, subject: str, endpoint: str, name: str, public_key: bytes | None
     ) -> bool:

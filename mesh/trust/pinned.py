@@ -15,7 +15,7 @@ from covey.security.trust.pinned import Pin, PinKeys, Pinned, pinned_psk
 from covey.security.z85 import encode_z85
 
 from ..peer import Timings
-from ..trust_mode import Expel
+from ..trust_mode import TrustListener
 from .directory_watch import DirectoryWatch
 from .node_keys import KeyTrust
 
@@ -60,16 +60,16 @@ class PinnedTrust(KeyTrust):
         pin = self._pins.get(public_key)
         return pin.name if pin is not None else ""
 
-    async def watch(self, expel: Expel, timings: Timings) -> None:
+    async def watch(self, listener: TrustListener, timings: Timings) -> None:
         changed = asyncio.Event()
         async with DirectoryWatch(self._pinned.directory, changed.set):
             changed.set()  # for changes since the node was created
             while True:
                 await changed.wait()
                 changed.clear()
-                await self._reload(expel)
+                await self._reload(listener)
 
-    async def _reload(self, expel: Expel) -> None:
+    async def _reload(self, listener: TrustListener) -> None:
         read_error = ""
         try:
             pins, faults = await asyncio.to_thread(self._pinned.read)
@@ -83,11 +83,14 @@ class PinnedTrust(KeyTrust):
         self._read_error = read_error
         removed = [key for key in self._pins if key not in pins and key != self.keys.public_bytes]
         has_new_keys = not pins.keys() <= self._pins.keys()
+        former_digest = self.members_digest
         self._apply_pins(pins, faults)
+        if self.members_digest != former_digest:
+            listener.members_digest_changed()
         if has_new_keys:
-            self.added()
+            listener.members_added()
         for key in removed:
-            expel(key, "unpinned")
+            listener.expel(key, "unpinned")
 
     def _apply_pins(self, pins: dict[bytes, Pin], faults: list[str]) -> None:
         for fault in faults:
@@ -99,7 +102,4 @@ class PinnedTrust(KeyTrust):
         # Certificates of covey nodes contain a signing key; those of libzmq programs do not.
         self.guests = frozenset(key for key, pin in pins.items() if pin.signing_key is None)
         members = (pins.keys() - self.guests) | {self.keys.public_bytes}
-        digest = blake2s(b"".join(sorted(members)), digest_size=8).hexdigest()
-        if digest != self.members_digest:
-            self.members_digest = digest
-            self.members_changed()
+        self.members_digest = blake2s(b"".join(sorted(members)), digest_size=8).hexdigest()

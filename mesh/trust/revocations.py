@@ -18,7 +18,7 @@ from ..peer import Peer
 from .key_checks import HEADER_MACHINE
 
 if TYPE_CHECKING:
-    from ..trust_mode import Trust
+    from ..trust_mode import Trust, TrustListener
 
 REVOCATIONS_PREFIX = b"\0covey revocations 1"
 """First frame of a whisper that carries a list in its second frame. Hidden from applications."""
@@ -31,6 +31,7 @@ class RevocationExchange:
     """Exchanges the revocation list with peers.
 
     Args:
+        listener: applies the changes that a peer's list causes.
         set_header: adds a header to HELLO and announcements.
         refused: called with a peer that sent an invalid list, and the reason.
     """
@@ -38,12 +39,14 @@ class RevocationExchange:
     def __init__(
         self,
         trust: Trust,
+        listener: TrustListener,
         peers: Callable[[], Sequence[Peer]],
         whisper: Callable[[UUID, list[bytes]], object],
         set_header: Callable[[str, str], None],
         refused: Callable[[Peer, str], None],
     ) -> None:
         self._trust = trust
+        self._listener = listener
         self._set_header = set_header
         self._peers = peers
         self._whisper = whisper
@@ -84,7 +87,7 @@ class RevocationExchange:
         if not is_list and not is_list_with_rotation:
             return False
         try:
-            is_new = self._trust.apply_list(*frames[1:])
+            is_new = self._trust.apply_list(*frames[1:], listener=self._listener)
         except ProtocolError as error:
             self._refused(peer, str(error))
             self._send_rotation(peer.uuid)

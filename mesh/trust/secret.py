@@ -8,10 +8,12 @@ import logging
 import os
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer
+from covey.discovery.announce.host import AnnouncerHost
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.beacon.sealed import SealedBeacons
@@ -26,13 +28,14 @@ from covey.security.trust.signing import Signer
 from covey.system.accounts import own_uid
 
 from ..peer import Timings
-from ..trust_mode import Trust, claimed_ids
+from ..trust_mode import NO_LISTENER, MayClaim, Trust, TrustListener, any_claim, claimed_ids
 
 if TYPE_CHECKING:
     from covey.discovery.etcd.records import RecordCodec
     from covey.discovery.relay.wire import HubSealing as RequestSeal
     from covey.discovery.tipc.core import ServiceNames
     from covey.security.mechanism import AuthenticationReply, AuthenticationRequest
+    from covey.security.noise.security import NoiseServer
 
 
 _log = logging.getLogger(__name__)
@@ -71,11 +74,17 @@ class SecretTrust(MeshTrust, Trust):
         """The node's own secret, which follows rotations while the node runs."""
         return self._secret
 
-    def __call__(self, request: AuthenticationRequest, /) -> AuthenticationReply:
+    def server_security(self, may_claim: MayClaim = any_claim) -> NoiseServer:
+        """Return server security that accepts the holders of the secret."""
+        return self._noise_server(partial(self, may_claim=may_claim))
+
+    def __call__(
+        self, request: AuthenticationRequest, /, may_claim: MayClaim = any_claim
+    ) -> AuthenticationReply:
         """Decide whether to accept a connection whose key has been authenticated."""
         reply = super().__call__(request)
         (key,) = request.credentials
-        if reply.status != 200 or all(self.may_claim(uuid, key) for uuid in claimed_ids(request)):
+        if reply.status != 200 or all(may_claim(uuid, key) for uuid in claimed_ids(request)):
             return reply
         from covey.security.mechanism import AuthenticationReply
 
@@ -85,10 +94,15 @@ class SecretTrust(MeshTrust, Trust):
         return make_id(self._signer.public_bytes, os.urandom(9))
 
     def announcer(
-        self, uuid: UUID, listener: AnnouncementListener, sequence: int, refused: Callable[[str, str], None]
+        self,
+        uuid: UUID,
+        listener: AnnouncementListener,
+        host: AnnouncerHost,
+        sequence: int,
+        refused: Callable[[str, str], None],
     ) -> Announcer:
         """Return the announcer; it never calls `refused`, as all holders of the secret are accepted."""
-        return Announcer(uuid, self.announcements(), listener, sequence, os.urandom)
+        return Announcer(uuid, self.announcements(), listener, sequence, os.urandom, host=host)
 
     def beacons(self) -> BeaconCodec:
         return SealedBeacons(BeaconSealer(self._secret, self._mesh), time.time_ns() // 1000)
@@ -128,18 +142,20 @@ class SecretTrust(MeshTrust, Trust):
         """The next secret, sealed with the current one."""
         return self._secret.tell_successor(time.time())
 
-    def apply_list(self, data: bytes, rotation: bytes = b"") -> bool:
+    def apply_list(
+        self, data: bytes, rotation: bytes = b"", *, listener: TrustListener = NO_LISTENER
+    ) -> bool:
         """Handle a peer's next secret; return whether it changed ours."""
         self._last_received = data
         now = time.time()
         if not self._secret.hear_successor(data, now):
             return False
-        self._advance_rotation(now)
+        self._advance_rotation(now, listener)
         self._has_news.set()
         _log.info("mesh %r has a next secret", self._mesh)
         return True
 
-    def _advance_rotation(self, now: float) -> None:
+    def _advance_rotation(self, now: float, listener: TrustListener) -> None:
         self._secret.advance_rotation(now)
         former = self._used
         self._used = self._secret.in_use
@@ -148,7 +164,7 @@ class SecretTrust(MeshTrust, Trust):
         if self._used[0] != former[0]:
             self.rekeyed.set()
         if any(secret not in former for secret in self._used):
-            self.on_new_key()
+            listener.sealing_key_added()
         self._remember(*self._used)
 
     def _remember(self, *secrets: Secret) -> None:
@@ -156,33 +172,32 @@ class SecretTrust(MeshTrust, Trust):
             if secret not in self._file_secrets:  # It is copied, because a rotation changes it in place.
                 self._file_secrets.append(Secret.read(secret.text(), "the secret"))
 
-    async def follow(self, connect: Callable[[], object], timings: Timings) -> None:
+    async def follow(self, listener: TrustListener, timings: Timings) -> None:
         """Switch to the next secret on time, and keep the secret's file and the peers in sync."""
         must_announce = True
         try:
             while True:
                 if must_announce and self.list_number:  # The number is 0 while this machine's clock is wrong.
                     must_announce = False
-                    connect()
-                    self.list_changed()
+                    listener.list_changed()
                 # This is cheaper than a timeout, which raises two exceptions each time.
                 timer = asyncio.get_running_loop().call_later(timings.secret_check, self._has_news.set)
                 try:
                     await self._has_news.wait()
                 finally:
                     timer.cancel()
-                must_announce |= self.apply_list(self._last_received)
+                must_announce |= self.apply_list(self._last_received, listener=listener)
                 self._has_news.clear()
-                must_announce |= await self._sync_file()
+                must_announce |= await self._sync_file(listener)
         finally:
             is_saved = self._secret.successor == self._saved == self._shared
             if not is_saved:  # A short command may leave at once.
-                await self._sync_file()
+                await self._sync_file(listener)
 
-    async def _sync_file(self) -> bool:
+    async def _sync_file(self, listener: TrustListener) -> bool:
         """Read the secret's file, then save what it lacks; return whether it had news for the peers."""
         self._modified, stored = await asyncio.to_thread(self._read)
-        is_news = self._merge(stored)
+        is_news = self._merge(stored, listener)
         if (successor := self._secret.successor) != self._saved:
             await asyncio.to_thread(self._save)
             self._saved = successor
@@ -210,11 +225,11 @@ class SecretTrust(MeshTrust, Trust):
                 return modified, Secret.load(self._secret.path)
         return self._modified, None
 
-    def _merge(self, stored: Secret | None) -> bool:
+    def _merge(self, stored: Secret | None, listener: TrustListener) -> bool:
         """Adopt what `covey secret rotate` has added, so that saving cannot undo it; return whether it is news."""
         now = time.time()
         is_news = stored is not None and self._secret.take_from(stored, now)
-        self._advance_rotation(now)
+        self._advance_rotation(now, listener)
         if stored is not None:
             self._is_replaced = stored not in self._file_secrets
             if self._secret.successor == stored.successor:

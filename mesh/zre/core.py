@@ -35,7 +35,7 @@ from covey.security.z85 import encode_z85
 from covey.unexpected import note
 
 from ..events import Shout, Whisper
-from ..headers import HEADER_KEY, HEADER_MESH
+from ..headers import HEADER_KEY, HEADER_MESH, IDENTITY_LENGTH, IDENTITY_PREFIX
 from ..peer import EVASIVE_AFTER, Peer, Timings
 from ..peers.actions import Action, Evidence, Introduce, Release, SendIndirectProbe, SendPing
 from ..peers.ping_schedule import has_fixed_times
@@ -43,7 +43,7 @@ from ..peers.record import ConnectionState, OwnGroups, PeerRecord
 from ..peers.session import FIRST_SEQUENCE, PeerSession
 from ..peers.table import PeerTable
 from .connector import MAX_CANDIDATES, Connector
-from .identity import IDENTITY_LENGTH, IDENTITY_PREFIX, MAX_PEERS, Claims, OwnNode, is_link_local
+from .identity import MAX_PEERS, Claims, OwnNode, is_link_local
 from .messages import (
     Goodbye,
     Hello,

@@ -6,7 +6,7 @@ member that presents the same UUID with a different key is an impostor.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from uuid import UUID
 
 from msgspec import field
@@ -16,13 +16,8 @@ from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError
 from covey.values import Value
 
-from ..headers import HEADER_MESH, HEADER_TOPICS
+from ..headers import HEADER_MESH, HEADER_TOPICS, IDENTITY_PREFIX
 from ..medium import ClusterEndpoints
-
-IDENTITY_PREFIX = b"\x01"
-"""Precedes the 16-byte UUID in a DEALER's routing ID, because libzmq reserves IDs that start with zero."""
-IDENTITY_LENGTH = 17
-"""Length of a routing ID in bytes."""
 
 SMALL_HELLO = 4096
 """HELLOs of up to this many bytes are always accepted."""
@@ -47,7 +42,8 @@ class OwnNode(Value):
     """Takes a peer's numeric address, and returns the address of this node that the peer can reach."""
     topics_port: int | None = None
     """The port of the publisher (XPUB)."""
-    headers: Mapping[str, str] = field(default_factory=dict)
+    headers: dict[str, str] = field(default_factory=dict)
+    """The headers of its HELLO. A protected node adds some while it runs."""
     secret: bool = False
     cluster: ClusterEndpoints | None = None
     """The endpoints for peers in the same TIPC cluster; None outside of one."""

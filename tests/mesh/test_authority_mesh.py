@@ -19,6 +19,7 @@ from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.trust.authority import AuthorityTrust
 from covey.mesh.trust.directory_watch import DirectoryWatch
 from covey.mesh.trust.revocations import REVOCATIONS_PREFIX
+from covey.mesh.trust_mode import NO_LISTENER
 from covey.security.trust.authority import MEMBERSHIP_FILE, REVOCATIONS_FILE, Authority
 from covey.security.trust.certificate import REVOCATIONS_TITLE, document_text
 from covey.security.trust.patterns import NOTHING, Patterns
@@ -596,7 +597,7 @@ async def test_a_missing_folder_is_reported_once(
     trust = AuthorityTrust(member, "lab")
     (ca.folder / "a").rename(ca.folder / "away")
     for _ in range(3):
-        await trust._reload()
+        await trust._reload(NO_LISTENER)
     assert caplog.text.count("continues with the files that it read before") == 1
 
 

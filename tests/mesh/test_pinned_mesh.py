@@ -15,6 +15,7 @@ from covey.errors import OptionError
 from covey.mesh import Entered, Exited, Joined, Node, Offence, Refused, Shout
 from covey.mesh.trust.directory_watch import DirectoryWatch
 from covey.mesh.trust.pinned import PinnedTrust
+from covey.mesh.trust_mode import NO_LISTENER
 from covey.messaging import Dealer, Sub
 from covey.security.curve.keys import CurveKeys
 from covey.security.curve.security import CurveClient
@@ -207,7 +208,7 @@ async def test_a_missing_directory_is_reported_once(pins: Pins, caplog: pytest.L
     trust = PinnedTrust(pins.member("a"), "lab")
     pins.pinned.rename(pins.keys / "away")
     for _ in range(3):
-        await trust._reload(lambda _key, _reason: None)
+        await trust._reload(NO_LISTENER)
     assert caplog.text.count("no node is accepted") == 1
 
 

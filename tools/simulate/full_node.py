@@ -8,6 +8,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from covey.discovery.announce.host import AnnouncerHost, Carrier
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.open_announcer import OpenAnnouncer
 from covey.discovery.announce.wire import PREFIX, Advertisement, OpenSealing, Suspicion
@@ -51,7 +52,7 @@ class _BeforeTheRing(Membership):
         pass
 
 
-class FullNode(MembershipHost):
+class FullNode(MembershipHost, AnnouncerHost):
     """Runs a `Membership` on a simulated host, which has probes but no connections. Implements `Process`.
 
     Args:
@@ -69,7 +70,7 @@ class FullNode(MembershipHost):
         on_ring: bool = True,
     ) -> None:
         def new_announcer(listener: AnnouncementListener) -> OpenAnnouncer:
-            return OpenAnnouncer(host.uuid, OpenSealing(), listener, 1, network.random.randbytes)
+            return OpenAnnouncer(host.uuid, OpenSealing(), listener, 1, network.random.randbytes, host=self)
 
         self.clock = lambda: network.schedule.now
         membership_type = Membership if on_ring else _BeforeTheRing
@@ -77,7 +78,6 @@ class FullNode(MembershipHost):
         self.table = self._membership.table
         self.announcer = self._membership.announcer
         self.announcer.update(ADVERTISEMENT if on_ring else replace(ADVERTISEMENT, probe_interval=0.0))
-        self.announcer.attach(lambda: None, lambda: None)
         self.core = BeaconCore(
             Announcement(host.uuid, PORT, announcer=self.announcer), OpenBeacons(), settings
         )
@@ -103,6 +103,26 @@ class FullNode(MembershipHost):
     def refer(self, other: Host) -> None:
         """Handle a seed's report of another node."""
         self._membership.sighted(Sighting(other.uuid, "gossip", other.place.endpoint(PORT)))
+
+    # -- the announcer's carrier
+
+    def carrier(self) -> Carrier:
+        """Return this node, which carries its announcer's datagrams itself."""
+        return self
+
+    def transmit(self) -> None:
+        """Do nothing, because the network collects the datagrams after each step."""
+
+    def announce_change(self) -> None:
+        """Do nothing, because a simulated node's advertisement stays the same."""
+
+    def healed(self, now: float) -> None:
+        """Announce again soon."""
+        self.core.healed(now)
+
+    def met_off_ring(self, now: float) -> None:
+        """Return to frequent announcements."""
+        self.core.speed_up(now)
 
     # -- the process
 

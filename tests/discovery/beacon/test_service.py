@@ -211,12 +211,12 @@ async def test_a_busy_node_does_not_postpone_due_timers(loopback: str) -> None:
     loop = asyncio.get_running_loop()
     async with beacon(SightingLog(), loopback) as service:
         service._check_at = loop.time() - 1.0
-        service._transmit()
+        service.transmit()
         timer = service._timer.handle
         assert timer is not None
         while loop.time() <= timer.when():
             """The event loop never gets to run."""
-        service._transmit()
+        service.transmit()
         assert service._timer.handle is timer
         assert not timer.cancelled()
 
@@ -226,7 +226,7 @@ async def test_beacons_continue_after_an_error_in_their_timer(
     loopback: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with beacon(SightingLog(), loopback) as service:
-        monkeypatch.setattr(service, "_transmit", Mock(side_effect=MemoryError))
+        monkeypatch.setattr(service, "transmit", Mock(side_effect=MemoryError))
         service._on_timer()
         monkeypatch.undo()
         timer = service._timer.handle

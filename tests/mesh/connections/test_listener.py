@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import ExitStack
+from unittest.mock import Mock
 from uuid import UUID
 
 from covey.mesh.connections.listener import Mailbox, PeerListener
@@ -15,7 +16,7 @@ from covey.messaging import Dealer, XPub
 async def test_listens_on_the_reserved_ports() -> None:
     ports = Ports(["127.0.0.1"])
     numbers = ports.port, ports.topics_port
-    listener = PeerListener(UUID(int=1), None, XPub())
+    listener = PeerListener(UUID(int=1), None, XPub(), Mock())
     await listener.open(ports)
     ports.close()
     for port in numbers:
@@ -26,7 +27,7 @@ async def test_listens_on_the_reserved_ports() -> None:
 
 async def test_the_kernel_accepts_the_probes_of_many_peers_while_the_process_is_busy():
     ports = Ports(["127.0.0.1"])
-    listener = PeerListener(UUID(int=1), None, XPub())
+    listener = PeerListener(UUID(int=1), None, XPub(), Mock())
     await listener.open(ports)
     with ExitStack() as stack:
         # The event loop does not run meanwhile, so a connection beyond the backlog would time out.
@@ -36,7 +37,10 @@ async def test_the_kernel_accepts_the_probes_of_many_peers_while_the_process_is_
 
 
 async def test_a_sender_that_was_replaced_by_an_abandoned_connection_is_heard_again():
-    async with Mailbox(router_handover=True) as mailbox, Dealer(routing_id=b"a") as current:
+    async with (
+        Mailbox(Mock(intercept=lambda _batch: False), router_handover=True) as mailbox,
+        Dealer(routing_id=b"a") as current,
+    ):
         endpoint = await mailbox.bind("tcp://127.0.0.1:*")
         await current.connect(endpoint)
         await current.send(b"first")

@@ -29,9 +29,9 @@ ONE, TWO = UUID(int=1), UUID(int=2)
 class Watch:
     """A table with a clock, and peers that answer or do not."""
 
-    def __init__(self, *, evasive: float = 5.0, interval: float = 1.0) -> None:
+    def __init__(self, *, evasive: float = 5.0, interval: float = 1.0, hubs: Mock | None = None) -> None:
         self.now = 100.0
-        self.table = PeerTable("lab", Timings(evasive=evasive), OwnIntervals(interval))
+        self.table = PeerTable("lab", Timings(evasive=evasive), OwnIntervals(interval), hubs=lambda: hubs)
         self.detector = self.table.detector
         self.asked = 0
         self.machine: tuple[Evidence, float] | None = None
@@ -771,8 +771,7 @@ ON_RING = replace(ADVERTISEMENT, probe_interval=1.0)
 
 def relayed_peer() -> Watch:
     """Return a watch of the peer `ONE`, whose datagrams `HUB` forwards."""
-    watch = Watch()
-    watch.detector.hubs = Mock(is_hub=HUB.__eq__, kept_until=lambda _record: -inf)
+    watch = Watch(hubs=Mock(is_hub=HUB.__eq__, kept_until=lambda _record: -inf))
     for uuid in (ONE, HUB):
         watch.meet(uuid, ON_RING, via="seed")
     watch.table.records[ONE].path.heard_by(Datagrams.HUB, HUB)

@@ -7,6 +7,7 @@ import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -37,7 +38,8 @@ async def run_until(
 ) -> None:
     """Run a member's watcher briefly, and until the keys that it has expelled satisfy a condition."""
     expelled: list[bytes] = []
-    task = asyncio.create_task(trust.watch(lambda key, _reason: expelled.append(key), Timings(**seconds)))
+    listener = Mock(expel=lambda key, _reason: expelled.append(key))
+    task = asyncio.create_task(trust.watch(listener, Timings(**seconds)))
     await asyncio.sleep(0.1)
     await until(lambda: condition(expelled))
     task.cancel()
@@ -219,7 +221,7 @@ async def test_a_certificate_is_adopted_when_it_becomes_valid(
     trust = AuthorityTrust(ca.member("robot", seconds=10 * DAY), "lab", lambda: clock[0])
     first = trust.certificate
     ca.certify("robot", seconds=20 * DAY, ago=-DAY)
-    watching = asyncio.create_task(trust.watch(lambda _key, _reason: None, Timings(certificate_check=0.02)))
+    watching = asyncio.create_task(trust.watch(Mock(), Timings(certificate_check=0.02)))
     await until(lambda: "not valid yet" in caplog.text)
     assert trust.certificate == first
     assert trust.permissions_of(None).publish.is_everything

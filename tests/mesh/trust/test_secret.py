@@ -6,6 +6,7 @@ import asyncio
 import time
 from contextlib import AsyncExitStack
 from pathlib import Path
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -31,25 +32,26 @@ def request(key: bytes, identity: bytes) -> AuthenticationRequest:
     return AuthenticationRequest("NOISE", (key,), {"Identity": identity})
 
 
+def authenticator(may_claim):
+    return SecretTrust(Secret.generate(), "lab").server_security(may_claim).authenticator
+
+
 def test_a_member_cannot_impersonate_another() -> None:
-    trust = SecretTrust(Secret.generate(), "lab")
-    trust.may_claim = lambda uuid, key: (uuid, key) == (UUID(int=5), KEY)
+    trust = authenticator(lambda uuid, key: (uuid, key) == (UUID(int=5), KEY))
     assert trust(request(KEY, NODE)).status == 200
     assert trust(request(OTHER, NODE)).status == 400
     assert trust(request(KEY, b"\x01" + UUID(int=6).bytes)).status == 400
 
 
 def test_a_subscriber_claims_no_other_members_uuid() -> None:
-    trust = SecretTrust(Secret.generate(), "lab")
-    trust.may_claim = lambda uuid, key: (uuid, key) == (UUID(int=5), KEY)
+    trust = authenticator(lambda uuid, key: (uuid, key) == (UUID(int=5), KEY))
     for uuid, status in ((UUID(int=5), 200), (UUID(int=6), 400)):
         claims = {"Identity": NODE, NODE_PROPERTY: uuid.bytes}
         assert trust(AuthenticationRequest("NOISE", (KEY,), claims)).status == status
 
 
 def test_connections_without_a_nodes_identity_need_membership_only() -> None:
-    trust = SecretTrust(Secret.generate(), "lab")
-    trust.may_claim = lambda uuid, key: False
+    trust = authenticator(lambda uuid, key: False)
     for identity in (b"", b"\x02" + bytes(16), b"\x01short"):
         assert trust(request(KEY, identity)).status == 200
 
@@ -108,8 +110,7 @@ async def test_a_next_secret_received_under_a_wrong_clock_is_adopted_later(
         assert not trust.apply_list(sender.tell_successor(now))
         assert trust.list_number == 0
     notified = asyncio.Event()
-    trust.list_changed = notified.set
-    task = asyncio.create_task(trust.follow(lambda: None, Timings(secret_check=0.05)))
+    task = asyncio.create_task(trust.follow(Mock(list_changed=notified.set), Timings(secret_check=0.05)))
     async with asyncio.timeout(60):
         await notified.wait()
         await until(lambda: Secret.load(path).successor is not None)
@@ -160,7 +161,7 @@ async def test_a_next_secret_is_saved_when_it_arrives_unless_the_file_was_replac
     sender, path, now = Secret(bytes(32)), tmp_path / "s", int(time.time())
     sender.save(path)
     trust = SecretTrust(Secret.load(path), "lab")
-    task = asyncio.create_task(trust.follow(lambda: None, Timings(secret_check=3600)))
+    task = asyncio.create_task(trust.follow(Mock(), Timings(secret_check=3600)))
     await asyncio.sleep(0)
     if is_replaced:
         Secret(b"R" * 32).save(path, overwrite=True)
