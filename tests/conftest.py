@@ -370,6 +370,7 @@ def _blockbuster() -> BlockBuster:
         function.can_block_in("blocking/program.py", "run_in_executor")  # At exit, no thread can start.
         function.can_block_in("system/linux_devices.py", "is_radio")  # sysfs is not on a disk.
         function.can_block_in("system/interface_snapshot.py", "_current_namespace")  # Nor is /proc.
+        function.can_block_in("system/ip_state.py", "filters_reverse_paths")
         # Loops in two threads may import the same module at once.
         function.can_block_in("<frozen importlib._bootstrap>", ("acquire", "release"))
         function.can_block_predicate = _or_outside_covey(function.can_block_predicate, excluded_paths)

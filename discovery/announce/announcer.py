@@ -362,9 +362,9 @@ class Announcer:
         if have_several_returned and (carrier := self._host.carrier()) is not None:
             carrier.healed(now)
 
-    def request_dial_back(self, callee: UUID, ticket: bytes, target: int, now: float) -> bool:
+    def request_dial_back(self, callee: UUID, request: wire.DialBack, now: float) -> bool:
         """Ask a known node to connect to this one; return False if it is unknown."""
-        return self.send(callee, wire.KIND_DIAL_BACK, wire.encode_reference(ticket, target), now)
+        return self.send(callee, wire.KIND_DIAL_BACK, request.encode(), now)
 
     def send_connecting(self, uuid: UUID, now: float) -> None:
         """Tell a known node that this one is connecting to it."""
@@ -802,7 +802,7 @@ class Announcer:
             if notice.wants_reply and self._reply_limit.take(now):
                 self._send_advertisement(uuid, known.place, 0, notice.token, now)
         elif notice.kind == wire.KIND_DIAL_BACK and notice.echo in (NO_TOKEN, self._raw[: wire.TOKEN_SIZE]):
-            listener.dial_back_requested(uuid, *wire.decode_reference(notice.content, maximum=1))
+            listener.dial_back_requested(uuid, wire.DialBack.decode(notice.content))
         elif notice.kind == wire.KIND_CONNECTING:
             recipient, _ = wire.decode_reference(notice.content)
             if recipient == self._raw:

@@ -6,7 +6,7 @@ from uuid import UUID
 
 from ..sighting import Place
 from .census import CensusListener
-from .wire import Advertisement, Notice, PathFlag, Suspicion
+from .wire import Advertisement, DialBack, Notice, PathFlag, Suspicion
 
 
 class AnnouncementListener(CensusListener):
@@ -80,7 +80,7 @@ class AnnouncementListener(CensusListener):
     def rejoined(self) -> None:
         """Handle a return after several nodes dropped this one. It may have missed reports meanwhile."""
 
-    def dial_back_requested(self, caller: UUID, ticket: bytes, target: int) -> None:
+    def dial_back_requested(self, caller: UUID, request: DialBack) -> None:
         """Handle a request for a dial-back from a known node that cannot connect to this one."""
 
     def connecting(self, uuid: UUID) -> None:

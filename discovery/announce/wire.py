@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from struct import Struct, pack, unpack
 from types import MappingProxyType
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 from uuid import UUID
 
 from covey.errors import ProtocolError
@@ -364,7 +364,7 @@ def decode_report(content: bytes) -> tuple[UUID, Suspicion]:
 
 
 def encode_reference(identifier: bytes, number: int) -> bytes:
-    """Encode a member with a `Suspicion` or an age in milliseconds, or a dial-back ticket with its target."""
+    """Encode a member with a `Suspicion` or an age in milliseconds."""
     return _ID_AND_NUMBER.pack(identifier, min(number, _MAX_NUMBER))
 
 
@@ -375,6 +375,27 @@ def decode_reference(content: bytes, maximum: int = _MAX_NUMBER) -> tuple[bytes,
         if number <= maximum:
             return identifier, number
     raise ProtocolError(f"a notice needs an identifier and a number up to {maximum}")
+
+
+class DialBack(NamedTuple):
+    """A request for a reverse connection."""
+
+    ticket: bytes
+    target: int
+    port: int = 0
+    """The port to connect to; 0 for the sender's mailbox."""
+
+    def encode(self) -> bytes:
+        """Return the content of the notice."""
+        return encode_reference(self.ticket, self.target) + (_SHORT.pack(self.port) if self.port else b"")
+
+    @classmethod
+    def decode(cls, content: bytes) -> DialBack:
+        """Return the request in a notice. Raises ProtocolError if it is malformed."""
+        ticket, target = decode_reference(content, maximum=1)
+        has_port = len(content) >= _ID_AND_NUMBER.size + _SHORT.size
+        (port,) = _SHORT.unpack_from(content, _ID_AND_NUMBER.size) if has_port else (0,)
+        return cls(ticket, target, port)
 
 
 def _text(text: str) -> bytes:

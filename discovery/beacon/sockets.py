@@ -19,6 +19,7 @@ from covey.system.readers import socket_watcher
 from covey.timers import EarliestTimer
 from covey.unexpected import note
 
+from ..link_local import is_automatic
 from ..sighting import Place
 from .routes import BeaconRoute, Mode
 from .udp import Datagram, UdpSocket
@@ -35,6 +36,8 @@ a backlog quickly, before it goes stale.
 _MAX_UNANSWERED = 2
 """Maximum datagrams sent to a silent host while the send buffer is congested."""
 _MAX_HOSTS = 4096
+_IPV6_HEAD_START = 3.0
+"""Seconds in which a neighbour that has IPv6 is met by it. That covers a beacon in each of the three modes."""
 
 _logger = logging.getLogger(__name__)
 
@@ -98,6 +101,8 @@ class BeaconSockets:
         self._interfaces: list[Interface] = []
         self._ambiguous: set[int] = set()
         """The indexes of the interfaces that share 169.254.0.0/16 with another one, and also have IPv6."""
+        self._misrouted: BoundedTable[tuple[str, int], float] = BoundedTable(_MAX_HOSTS)
+        """When each address and port was first heard on one of those interfaces, to which it is not routed."""
         self.refusals: dict[tuple[str, Mode], str] = {}
         """The error of the last failed send, by interface and mode."""
 
@@ -248,7 +253,7 @@ class BeaconSockets:
                 return len(sources)
             sources.append(datagram.source)
             self._unanswered.pop(datagram.source, None)
-            if datagram.index in self._ambiguous and self._is_misrouted(datagram):
+            if datagram.index in self._ambiguous and self._may_meet_by_ipv6(datagram):
                 continue
             place = self._place(datagram)
             if place is None and self.anywhere and udp in self._own.values():
@@ -261,16 +266,21 @@ class BeaconSockets:
         self._watch_flood(udp, sources)
         return _DATAGRAMS_PER_WAKEUP
 
-    def _is_misrouted(self, datagram: Datagram) -> bool:
-        """Whether the system would connect to a link-local IPv4 sender through another interface than its own.
+    def _may_meet_by_ipv6(self, datagram: Datagram) -> bool:
+        """Whether to ignore a new neighbour's automatic IPv4 address, which is routed through another interface.
 
-        Datagrams can choose their interface, so they would prove an address that no connection reaches. If they are
-        ignored, the two nodes meet over IPv6.
+        Each connection to it would need a dial-back, whereas an IPv6 address names its interface.
         """
-        if not datagram.source.startswith("169.254.") or datagram.source in self._addresses:
+        if not is_automatic(datagram.source) or datagram.source in self._addresses:
             return False
         _, index = self._addresses.get(route_source(datagram.source) or "", ("", 0))
-        return index != datagram.index
+        if index == datagram.index:
+            return False
+        now = asyncio.get_running_loop().time()
+        sender = datagram.source, datagram.port
+        first_heard_at = self._misrouted.get(sender, now)
+        self._misrouted[sender] = first_heard_at
+        return now < first_heard_at + _IPV6_HEAD_START
 
     def _place(self, datagram: Datagram) -> Place | None:
         """Return the source of a datagram, or None if it arrived on an interface that is not in use."""

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from covey import timers
 from covey.errors import CoveyError
 from covey.system.descriptors import closing_on_error
-from covey.system.sockets import open_socket
+from covey.system.sockets import open_socket, use_interface
 from covey.transports.lookup import SocketAddress
 
 from .wire import HEAD_SIZE, NONCE_SIZE, UNKNOWN_NONCE, CallAnswer, content_size
@@ -75,11 +75,17 @@ class Reception:
             task.cancel()
 
 
-async def connect(place: SocketAddress, first: bytes = b"") -> socket.socket:
-    """Return a connected, non-blocking socket on which `first` has been sent. Raises OSError if that fails."""
+async def connect(place: SocketAddress, first: bytes = b"", interface: str = "") -> socket.socket:
+    """Return a connected, non-blocking socket on which `first` has been sent. Raises OSError if that fails.
+
+    Args:
+        interface: the interface to use; empty to follow the routes.
+    """
     family, address = place
     sock = open_socket(family, socket.SOCK_STREAM)
     with closing_on_error(sock):
+        if interface:
+            use_interface(sock, interface)
         await asyncio.get_running_loop().sock_connect(sock, address)
         if first:
             await asyncio.get_running_loop().sock_sendall(sock, first)

@@ -7,9 +7,11 @@ import errno
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from covey.discovery.interfaces import explain_loopback_only, usable_interfaces
+from covey.discovery.link_local import explain_filtered_links, filtered_links, has_several_links
 from covey.errors import InterfaceError
 from covey.system.descriptors import descriptor_shortage
 from covey.system.interface import Flag
@@ -105,7 +107,14 @@ class Diagnosis:
         """Explain in one line why there are no peers and what to do; empty if it has peers or the cause is unknown."""
         if self._has_peers():
             return ""
-        for cause in (self._own_certificate, self._network, self._refusals, self._failed_connections):
+        causes = (
+            self._own_certificate,
+            self._network,
+            self._filtered_links,
+            self._refusals,
+            self._failed_connections,
+        )
+        for cause in causes:
             if explanation := cause():
                 return explanation
         return self._foreign_meshes()
@@ -124,6 +133,8 @@ class Diagnosis:
             self._report_unreached()
             if reason := self.explain():
                 self._log_once(reason, f"no other node found: {reason}")
+            if problem := self._filtered_links():  # It matters even if there are peers on other links.
+                self._log_once(problem, problem)
         self._backoff = min(2 * self._backoff, _MAX_BACKOFF)
         self._report_timer = asyncio.get_running_loop().call_later(self._backoff, self._report)
 
@@ -172,6 +183,12 @@ class Diagnosis:
         names = dict.fromkeys(interface.name for interface in used)
         return f"{' and '.join(names)} has no link; check the cable, the switch or the Wi-Fi"
 
+    def _filtered_links(self) -> str:
+        with suppress(InterfaceError, OSError):
+            if names := filtered_links(usable_interfaces(self._interfaces)):
+                return "; ".join(explain_filtered_links(names))
+        return ""
+
     def _refusals(self) -> str:
         refused = sorted(self._refused_by())
         if not refused:
@@ -214,13 +231,23 @@ def why_unreached(endpoint: str, failure: OSError | None, *, has_hub: bool) -> s
     if failure.errno == errno.ECONNREFUSED:
         return REFUSED
     if endpoint.startswith("tcp://169.254."):
-        # A system routes that network through only one of its interfaces. Either end may be the one with several.
-        return (
-            "does not answer at its automatic address; if either machine has several links with such addresses, "
-            "enable IPv6 on them or give each its own network; otherwise, check the firewalls"
-        )
+        return _why_unreached_on_link()
     if failure.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL):
         if endpoint.startswith("tcp://["):
             return f"has only an IPv6 address, which this machine cannot reach{seed}"
         return f"is on a network to which this machine has no route{seed}"
     return f"does not answer; a firewall, NAT or Wi-Fi client isolation is in the way{seed}"
+
+
+def _why_unreached_on_link() -> str:
+    """Explain an automatic address. Only a dial-back between nodes of this release reaches a link that routes miss."""
+    remedy = "enable IPv6 on them or give each its own network"
+    with suppress(OSError):
+        if has_several_links():
+            return (
+                f"does not answer, because this machine has several links with automatic addresses; {remedy}"
+            )
+    return (
+        f"does not answer at its automatic address; if its machine has several links with such addresses, {remedy}; "
+        "otherwise, check the firewalls"
+    )

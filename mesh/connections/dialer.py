@@ -1,15 +1,16 @@
 """Makes the dials and probes that `peers/dialing.py` plans. A connection gets the same options whichever route wins.
 
 A dial-back by datagram needs only working datagrams, and a caller whose mailbox the callee can reach. If neither side
-can connect, a hub must relay (`docs/wire/relay.md`).
+can connect, a hub must relay (`docs/wire/relay.md`). On a link that the routes miss (`discovery/link_local.py`), both
+ends of a dial-back are bound to their interfaces.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -18,10 +19,13 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey import timeouts, timers
+from covey.discovery.announce.wire import DialBack
+from covey.discovery.link_local import interface_to_bind
 from covey.discovery.relay.port_owner import has_other_owner
 from covey.discovery.relay.sockets import abandon, connect, first_connected
 from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
+from covey.system.acceptor import Acceptor
 from covey.system.descriptors import closing_on_error
 from covey.system.sockets import kernel_round_trip
 from covey.transports.lookup import lookup
@@ -88,24 +92,47 @@ class Dialer:
     async def _ask_by_datagram(
         self, uuid: UUID, target: Target, timeout: float
     ) -> tuple[socket.socket, Hub | None]:
-        with self.driver.answers.expect(confirm=False) as (ticket, answered):
-            is_known = self.driver.announcer.request_dial_back(uuid, ticket, target, self.driver.clock())
+        with self.driver.answers.expect(confirm=False) as (ticket, answered), self._port_for(uuid) as port:
+            request = DialBack(ticket, target, port)
+            is_known = self.driver.announcer.request_dial_back(uuid, request, self.driver.clock())
             self.driver.announcer.transmit()
             if not is_known:
                 raise ConnectionRefusedError("no datagram reaches the peer")
             async with timers.timeout(timeout):
                 return await answered, None
 
-    async def answer(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
-        """Connect to the mailbox of a caller that has asked by datagram."""
+    @contextmanager
+    def _port_for(self, uuid: UUID) -> Iterator[int]:
+        """Yield 0 if a peer can connect to the mailbox, and otherwise a port that answers on the peer's link."""
+        interface = self._interface_to_bind(uuid)
+        if not interface:
+            yield 0
+            return
+
+        def accept(sock: socket.socket, _source: object) -> bool:
+            self.driver.answers.accept(sock)
+            return True
+
+        with self.driver.ports.listen_on(interface) as listening:
+            acceptor = Acceptor(listening, accept)
+            try:
+                yield listening.getsockname()[1]
+            finally:
+                acceptor.stop()
+
+    def _interface_to_bind(self, uuid: UUID) -> str:
+        return interface_to_bind(self.driver.announcer.direct_place(uuid))
+
+    async def answer(self, caller: PeerRecord, request: DialBack) -> None:
+        """Connect to a caller that has asked by datagram."""
         if caller.is_on_tipc:
             return  # Its TCP port is unknown. Its own direct attempt is still running.
         address = parse_tcp(caller.endpoint, for_bind=False)
         with suppress(OSError):
             async with timers.timeout(timeouts.DIAL_BACK.at(self.driver.table.round_trip(caller.uuid))):
-                places = await lookup(address.host, address.port)
-                sock = await connect(places[0], encode(ticket))
-            self.driver.adopt(sock, target, str(address))
+                places = await lookup(address.host, request.port or address.port)
+                sock = await connect(places[0], encode(request.ticket), self._interface_to_bind(caller.uuid))
+            self.driver.adopt(sock, request.target, str(address))
 
     async def is_at_hub(
         self, uuid: UUID, *, asks_peers: bool, timeout: float | None = None, notified: _Notified | None = None

@@ -19,7 +19,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey import timeouts
-from covey.discovery.announce.wire import Advertisement
+from covey.discovery.announce.wire import Advertisement, DialBack
 from covey.discovery.sighting import Sighting
 from covey.errors import OptionError
 from covey.unexpected import keep_running
@@ -415,10 +415,10 @@ class Connections(PeerDriver):
             record.uuid
         )  # The endpoint may be the same, and only the route to it better.
 
-    def dial_back(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
+    def dial_back(self, caller: PeerRecord, request: DialBack) -> None:
         if self.config.relay:
-            answering = partial(self.open().dialer.answer, caller, ticket, target)
-            self._spawn("a reverse connection", ticket, answering, _MAX_DIAL_BACKS)
+            answering = partial(self.open().dialer.answer, caller, request)
+            self._spawn("a reverse connection", request.ticket, answering, _MAX_DIAL_BACKS)
 
     def ask_hubs(self, uuid: UUID, on_found: Callable[[], None], *, asks_peers: bool) -> None:
         async def ask() -> None:

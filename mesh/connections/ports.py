@@ -17,7 +17,7 @@ from covey.system.acceptor import Acceptor
 from covey.system.descriptors import closing_on_error
 from covey.system.interfaces import zone_number
 from covey.system.readers import socket_watcher
-from covey.system.sockets import bind_listener, bind_port, open_socket
+from covey.system.sockets import bind_listener, bind_port, open_socket, use_interface
 
 from ..port_range import ANY_PORT, PortRange, read_ports
 
@@ -89,6 +89,12 @@ class Ports:
             return self.range.bind(partial(_listen_together, self.addresses))
         except OSError as error:
             raise _resource_error(self.addresses, error) from error
+
+    def listen_on(self, interface: str) -> socket.socket:
+        """Return a socket that listens on a further IPv4 port, and answers through one interface. Raises OSError."""
+        return self.range.bind(
+            lambda port, may_reuse: _listen_at("", port, may_reuse=may_reuse, interface=interface)
+        )
 
     def start_accepting(self, adopt: Callable[[socket.socket, bool, str], None]) -> None:
         """Accept connections until `stop_accepting`: pass each to `adopt`.
@@ -244,12 +250,14 @@ def _listen_together(addresses: Sequence[str], port: int, may_reuse: bool) -> li
     return bound
 
 
-def _listen_at(address: str, port: int, *, may_reuse: bool = True) -> socket.socket:
+def _listen_at(address: str, port: int, *, may_reuse: bool = True, interface: str = "") -> socket.socket:
     sock = open_socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM)
     with closing_on_error(sock):
         close_in_children(sock)
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        if interface:
+            use_interface(sock, interface)
         host, _, zone = address.partition("%")
         where = (host, port, 0, zone_number(zone)) if zone else (host, port)
         bind_listener(sock, where, may_reuse=may_reuse)

@@ -7,7 +7,7 @@ from math import inf
 from uuid import UUID
 
 from covey.discovery.announce.census import CensusRequest
-from covey.discovery.announce.wire import Advertisement, Notice
+from covey.discovery.announce.wire import Advertisement, DialBack, Notice
 from covey.discovery.link_kinds import LinkKind
 from covey.discovery.sighting import Place, Sighting
 
@@ -75,7 +75,7 @@ class MembershipHost:
     def switch(self, record: PeerRecord, endpoint: str) -> None:
         """Replace the connections to a peer by ones to this endpoint, although they work."""
 
-    def dial_back(self, caller: PeerRecord, ticket: bytes, target: int) -> None:
+    def dial_back(self, caller: PeerRecord, request: DialBack) -> None:
         """Connect to a peer that cannot connect to this node."""
 
     def has_relays(self, besides: UUID | None = None) -> bool:

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.census import CensusRequest
 from covey.discovery.announce.listener import AnnouncementListener
-from covey.discovery.announce.wire import Advertisement, Notice, PathFlag, Suspicion
+from covey.discovery.announce.wire import Advertisement, DialBack, Notice, PathFlag, Suspicion
 from covey.discovery.sighting import Place, Sighting
 from covey.rate_limits import TokenBucket
 from covey.timeouts import SLOW_RTT
@@ -520,10 +520,10 @@ class Membership(AnnouncementListener):
         self._host.verified(sighting)
         self.sighted(sighting)
 
-    def dial_back_requested(self, caller: UUID, ticket: bytes, target: int) -> None:
+    def dial_back_requested(self, caller: UUID, request: DialBack) -> None:
         """Connect to a node that cannot connect to this one."""
         if (record := self.table.records.get(caller)) is not None:
-            self._host.dial_back(record, ticket, target)
+            self._host.dial_back(record, request)
 
     def connecting(self, uuid: UUID) -> None:
         """Connect to a distant peer now, because its HELLO is still several round trips away."""

@@ -7,6 +7,7 @@ from ipaddress import IPv4Network
 
 from covey.discovery.beacon.codec import MULTICAST_V4
 from covey.discovery.interfaces import MUTE, Candidate
+from covey.discovery.link_local import explain_filtered_links
 from covey.discovery.topology import Role
 from covey.system.interface import Flag, Hardware, Interface
 from covey.system.limits import FILE_LIMIT_REMEDY
@@ -45,6 +46,7 @@ def diagnose_host(facts: HostFacts) -> list[Finding]:
         *_loopback(facts),
         *(_misroute(misroute, facts) for misroute in facts.misroutes),
         *_shared_networks(used),
+        *_filtered_links(facts),
         *_settings(facts, used),
         *_port(facts),
         *diagnose_firewall(facts.firewall, facts.port),
@@ -150,13 +152,18 @@ def _shared_networks(used: list[Interface]) -> Iterator[Finding]:
     """Report two interfaces in one subnet: if they are on different segments, one of them cannot work."""
     names: dict[IPv4Network, list[str]] = {}
     for row in used:
-        if row.family == 4:
+        if row.family == 4 and not row.is_self_assigned:  # Nodes bind to the link of an automatic address.
             names.setdefault(row.network, []).append(row.name)
     for network, members in names.items():
         if len(members) > 1:
             text = f"{' and '.join(members)} are on the same subnet, {network}; packets use only one of them"
             remedy = "if they are on different segments, give them different subnets or choose one: --interface NAME"
             yield note("interface", text, remedy)
+
+
+def _filtered_links(facts: HostFacts) -> Iterator[Finding]:
+    if facts.filtered_links:
+        yield fault("route", *explain_filtered_links(facts.filtered_links))
 
 
 def _bridges(facts: HostFacts) -> Iterator[Finding]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
+from covey.discovery.link_local import is_automatic
 from covey.discovery.nearby import foreign_nodes, format_addresses, format_count
 from covey.system.advice import NETWORK_ACCESS
 
@@ -138,6 +139,8 @@ def _netmask(facts: LanFacts, host: HostFacts) -> Iterator[Finding]:
 
 def _asymmetric_routes(facts: LanFacts, host: HostFacts) -> Iterator[Finding]:
     for address, (heard_on, egress) in facts.asymmetric_routes.items():
+        if is_automatic(address):
+            continue  # Nodes bind their connections to its link.
         # A wrong route has been reported already.
         if heard_on not in {misroute.interface for misroute in host.misroutes}:
             text = f"{address} is heard on {heard_on}, but packets to it leave by {egress}"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_interface
 
+from covey.discovery.link_local import is_automatic
+
 from .diagnose_host import vpn_remedy
 from .diagnose_multicast import diagnose_multicast
 from .facts import Finding, PathFacts, ProbeResults, Verdict, fault, note, ok, warning
@@ -211,7 +213,12 @@ def _node(facts: PathFacts) -> Iterator[Finding]:
         yield ok("tcp", f"TCP to the node on {peer} connects (port {port})")
     elif port:
         text = f"a node's beacons arrive from {peer}, but TCP to it (port {port}) is {_OUTCOME_TEXTS[facts.node_tcp]}"
-        yield fault("tcp", text, _open_node_ports(facts, peer))
+        remedy = _open_node_ports(facts, peer)
+        if is_automatic(facts.target) and facts.node_tcp == "silent":
+            cause = "if that host has several links with automatic addresses, nodes connect by a dial-back"
+            yield warning("tcp", text, f"{cause}; otherwise {remedy}")
+        else:
+            yield fault("tcp", text, remedy)
 
 
 def _open_node_ports(facts: PathFacts, host: str) -> str:

@@ -171,6 +171,8 @@ class HostFacts(Value):
     """Whether this host has the address 127.0.0.1."""
     misroutes: tuple[Misroute, ...] = ()
     """Networks, or parts of them, to which packets are not sent directly."""
+    filtered_links: tuple[str, ...] = ()
+    """Interfaces on which strict reverse-path filtering drops the packets from automatic addresses."""
     snooping_bridges: tuple[str, ...] = ()
     """Bridges on this host that snoop IGMP but are not queriers."""
     now: float = 0.0

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from covey.discovery.beacon.codec import BeaconCodec
+from covey.discovery.link_local import has_several_links, is_automatic
 from covey.tools.options import MeshOptions
 from covey.values import Value
 
@@ -81,6 +82,8 @@ async def examine_network(
             )
             findings += diagnose_path(path)
             others = tuple(other for other in others if other.address not in (path.addresses or ()))
+        if has_several_links():  # Probes follow the routes, so they would fail where nodes connect.
+            others = tuple(other for other in others if not is_automatic(other.address))
         paths = await probe_neighbours(others, listener, used, host.mtus)
         return findings + diagnose_neighbour_paths(paths, [*known, *findings])
 

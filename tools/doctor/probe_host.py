@@ -13,6 +13,7 @@ from covey import timers
 from covey.discovery.beacon.codec import MULTICAST_V4, PORT
 from covey.discovery.beacon.udp import bind_shared
 from covey.discovery.interfaces import InterfaceUnavailable, choose, pin_problems
+from covey.discovery.link_local import filtered_links
 from covey.discovery.reach import source_towards
 from covey.errors import ResourceError
 from covey.system.datagrams import join_group
@@ -64,6 +65,7 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
         has_loopback=any(row.has(Flag.LOOPBACK) and row.has(Flag.UP) for row in rows),
         has_local_address=any(row.address == "127.0.0.1" for row in rows),
         misroutes=misroutes(used),
+        filtered_links=filtered_links(used),
         snooping_bridges=_snooping_bridges(),
         now=time.time(),
         file_limit=file_limit(),  # The command line has raised it as far as a node could.

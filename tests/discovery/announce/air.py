@@ -82,8 +82,8 @@ class Speaker(AnnouncementListener):
     def timed(self, uuid: UUID, seconds: float) -> None:
         pass
 
-    def dial_back_requested(self, caller: UUID, ticket: bytes, target: int) -> None:
-        self.calls.append((caller, ticket, target))
+    def dial_back_requested(self, caller: UUID, request) -> None:
+        self.calls.append((caller, request))
 
     def hear(self, datagram: bytes, place: Place) -> None:
         self.announcer.receive(datagram, place, self.air.now)

@@ -12,6 +12,7 @@ from covey.discovery.announce.wire import (
     MAX_BODY,
     Advertisement,
     AnnouncementSealing,
+    DialBack,
     OpenSealing,
     decode_notice,
 )
@@ -322,14 +323,16 @@ def test_uuids_of_announcing_nodes_are_recognizable() -> None:
     assert not announces(uuid4())
 
 
-def test_a_call_reaches_only_known_nodes(pair: tuple[Air, Speaker, Speaker]) -> None:
+@pytest.mark.parametrize("port", [0, 26701])
+def test_a_call_reaches_only_known_nodes(pair: tuple[Air, Speaker, Speaker], port) -> None:
     air, a, b = pair
-    assert not a.announcer.request_dial_back(b.uuid, b"t" * 16, 1, air.now)
+    request = DialBack(b"t" * 16, 1, port)
+    assert not a.announcer.request_dial_back(b.uuid, request, air.now)
     air.announce(a)
     air.settle()
-    assert a.announcer.request_dial_back(b.uuid, b"t" * 16, 1, air.now)
+    assert a.announcer.request_dial_back(b.uuid, request, air.now)
     air.settle()
-    assert b.calls == [(a.uuid, b"t" * 16, 1)]
+    assert b.calls == [(a.uuid, request)]
 
 
 def test_an_introduced_node_stays_off_link_when_its_answer_outlives_the_query():

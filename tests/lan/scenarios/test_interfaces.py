@@ -125,19 +125,59 @@ async def test_a_link_without_broadcast_is_used(remote: RemoteFactory, lan: LanF
     await b.wait_event("Entered", name="a")
 
 
-@pytest.mark.parametrize("pins", [[], ["--interface", "eth1", "--interface", "eth2"]])
-async def test_machines_on_several_link_local_networks_all_meet(lan: LanFactory, pins) -> None:
+def triangle(lan: LanFactory, *, without_ipv6: str, rp_filter: int):
+    """Return hosts a, b and c, of which each two share a cable with automatic addresses."""
     hosts = lan(3).hosts
-    for host in hosts:
+    for name, host in zip("abc", hosts, strict=True):
         host.remove_interface("eth0")
+        host.shell(f"echo {rp_filter} > /proc/sys/net/ipv4/conf/all/rp_filter")
+        host.shell("echo 0 > /proc/sys/net/ipv4/conf/default/rp_filter")
+        if name in without_ipv6:
+            host.shell("echo 1 > /proc/sys/net/ipv6/conf/default/disable_ipv6")
     for cable, ends in enumerate(combinations(range(3), 2)):
         for end in ends:
             name = f"eth{len(hosts[end].links) + 1}"
             hosts[end].add_interface(name, f"169.254.{cable + 1}.{end + 1}/16", network=f"cable{cable}")
-    agents = [await host.start(covey_command("agent", "--json", *pins)) for host in hosts]
-    for agent in agents:
-        await agent.read_json(event="entered")
-        await agent.read_json(event="entered")
+    return hosts
+
+
+CALL_THE_OTHERS = """
+import asyncio, covey, json, sys
+
+async def main(name, *pins):
+    async with covey.Node(name, interface=pins) as node, node.serve("name", lambda call: name):
+        await node.wait_for_service("name", count=2, timeout=None)
+        answers = [await node.call("name", b"", peer=peer, timeout=60) for peer in node.services()["name"]]
+        print(json.dumps({"event": "called", "answers": sorted(answers)}), flush=True)
+        await node.forever()
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize(
+    ("without_ipv6", "rp_filter", "pins"),
+    [("", 1, []), ("", 0, ["eth1", "eth2"]), ("abc", 2, []), ("abc", 0, ["eth1", "eth2"]), ("c", 2, [])],
+)
+async def test_machines_on_several_link_local_networks_all_meet(
+    lan: LanFactory, without_ipv6, rp_filter, pins
+):
+    hosts = dict(zip("abc", triangle(lan, without_ipv6=without_ipv6, rp_filter=rp_filter), strict=True))
+    nodes = {
+        name: await host.start(["python", "-c", CALL_THE_OTHERS, name, *pins]) for name, host in hosts.items()
+    }
+    for name, node in nodes.items():
+        called = await node.read_json(event="called")
+        assert called["answers"] == sorted(hosts.keys() - {name})
+
+
+@pytest.mark.parametrize("command", ["peers", "doctor"])
+async def test_strict_reverse_path_filtering_is_named_as_a_cause(lan: LanFactory, command):
+    host, _, _ = triangle(lan, without_ipv6="abc", rp_filter=1)
+    done = await host.run(covey_command(command), check=False)
+    said = done.output + done.errors
+    assert "neighbours on eth2" in said
+    assert "rp_filter=2" in said
 
 
 @pytest.mark.parametrize("is_down_at_first", [False, True])

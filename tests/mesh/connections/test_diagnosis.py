@@ -108,6 +108,13 @@ def test_several_links_with_automatic_addresses_are_named_as_a_cause(failure):
     assert "enable IPv6" in diagnosis.why_unreached("tcp://169.254.2.3:5", failure, has_hub=False)
 
 
+def test_a_machine_with_several_such_links_blames_no_firewall(monkeypatch):
+    monkeypatch.setattr(diagnosis, "has_several_links", lambda: True)
+    reason = diagnosis.why_unreached("tcp://169.254.2.3:5", TimeoutError(), has_hub=False)
+    assert "this machine has several links" in reason
+    assert "firewall" not in reason
+
+
 async def test_a_neighbour_table_that_overflows_is_reported_once(monkeypatch, caplog):
     overflows = itertools.count(5)
     monkeypatch.setattr(

@@ -10,6 +10,7 @@ from uuid import UUID
 
 import pytest
 
+from covey.discovery.announce.wire import DialBack
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.wire import Target, encode
 from covey.mesh.connections.dialer import Dialer
@@ -19,7 +20,7 @@ CALLEE = UUID(int=2)
 
 def dialer(send_request: Callable[..., bool], answers: Answers) -> Dialer:
     """Return the dialer of a node without hubs."""
-    announcer = Mock(request_dial_back=send_request)
+    announcer = Mock(request_dial_back=send_request, direct_place=lambda _: None)
     return Dialer(Mock(announcer=announcer, answers=answers, relays=None))
 
 
@@ -33,10 +34,16 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
         def adopt(sock, target, _):
             taken.put_nowait((sock, target))
 
-        def ask(uuid: UUID, ticket: bytes, target: int, _now: float) -> bool:
+        def ask(uuid: UUID, request: DialBack, _now: float) -> bool:
             caller = Mock(endpoint=f"tcp://127.0.0.1:{mailbox.getsockname()[1]}", is_on_tipc=False)
-            callee = Dialer(Mock(adopt=adopt, table=Mock(round_trip=lambda _: 0.0)))
-            answering.append(asyncio.create_task(callee.answer(caller, ticket, target)))
+            callee = Dialer(
+                Mock(
+                    adopt=adopt,
+                    announcer=Mock(direct_place=lambda _: None),
+                    table=Mock(round_trip=lambda _: 0.0),
+                )
+            )
+            answering.append(asyncio.create_task(callee.answer(caller, request)))
             return uuid == CALLEE
 
         caller = dialer(ask, answers := Answers())
@@ -54,7 +61,7 @@ async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
 async def test_a_caller_that_is_known_only_by_tipc_is_not_dialed_back():
     driver = Mock()
     caller = Mock(endpoint="tipc://{7000, 1}@1.1.1", is_on_tipc=True)
-    await Dialer(driver).answer(caller, bytes(16), Target.TOPICS)
+    await Dialer(driver).answer(caller, DialBack(bytes(16), Target.TOPICS))
     driver.adopt.assert_not_called()
 
 

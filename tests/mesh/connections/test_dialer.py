@@ -19,7 +19,10 @@ def probe_with_peer(client):
     """Return a dialer that uses this relay client, its table, and the record of a peer."""
     host = Host()
     host.relays, host.table = client, host.membership.table
-    host.answers, host.announcer = Answers(), MagicMock(request_dial_back=lambda *_: False)
+    host.answers, host.announcer = (
+        Answers(),
+        MagicMock(request_dial_back=lambda *_: False, direct_place=lambda _: None),
+    )
     host.config = MagicMock(relay=True)
     return Dialer(host), host.table, host.record
 
