@@ -41,7 +41,7 @@ class InterfaceUnavailable(InterfaceError):
     """No interface can be used now, but that may change: it is down, or has no address yet."""
 
 
-class Candidate(Value):
+class Candidate(Value, gc=False):
     """An interface, and whether and why it is used."""
 
     interface: Interface

@@ -41,7 +41,8 @@ class Hardware:
     """No link layer at all: tun, WireGuard."""
 
 
-class Interface(Value):
+# Each change replaces thousands of these on a large host, which must not set off a full garbage collection.
+class Interface(Value, gc=False):
     """One address of one interface; an interface without addresses appears once, with an empty address."""
 
     name: str

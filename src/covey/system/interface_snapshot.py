@@ -37,6 +37,9 @@ _MAX_AGE = 0.5
 _BURST_TIME = 0.25
 """Seconds after a step in which a loop counts as following a burst of changes. Readers then leave the rest of the burst
 to that loop, which works in short steps, instead of blocking for all of it."""
+_LARGE_BURST = 32
+"""Changes after which readers get the rows of the last report. A new container causes about ten. Otherwise, each
+reader would build the rows again, which takes milliseconds for 500 interfaces."""
 
 _logger = logging.getLogger(__name__)
 
@@ -46,6 +49,8 @@ class InterfaceTable(Protocol):
 
     version: int
     """Increases when the rows may have changed."""
+    latest: tuple[Interface, ...] | None
+    """The rows that were built last, even if they are outdated; None after a failure."""
 
     def rows(self, *, may_lag: bool) -> tuple[Interface, ...]:
         """Return the current rows, as the same object until they change. Raises OSError if they cannot be read.
@@ -88,6 +93,7 @@ class _PolledTable:
 
     def __init__(self) -> None:
         self.version = 0
+        self.latest: tuple[Interface, ...] | None = None  # A poll is one change, so there are no bursts.
         self._rows = tuple(read_interfaces())
         self._read_at = time.monotonic()
 
@@ -153,17 +159,27 @@ class _Snapshot:
         self.followers: dict[asyncio.AbstractEventLoop, _Follower] = {}
         self._reported_version = self.table.version
         self._stepped_at = -inf
+        self._version_before_burst = self.table.version
         _snapshots[namespace] = self
 
     def rows(self) -> tuple[Interface, ...]:
+        is_in_burst = self._is_in_burst()
+        is_burst_large = is_in_burst and self.table.version > self._version_before_burst + _LARGE_BURST
+        if is_burst_large and self.table.latest is not None:
+            return self.table.latest
         try:
-            return self.table.rows(may_lag=time.monotonic() < self._stepped_at + _BURST_TIME)
+            return self.table.rows(may_lag=is_in_burst)
         finally:
             self._report()
+
+    def _is_in_burst(self) -> bool:
+        return time.monotonic() < self._stepped_at + _BURST_TIME
 
     def step(self) -> bool:
         """Look for changes for a short time, and return whether more work may remain."""
         is_at_home = _current_namespace() == self.namespace
+        if not self._is_in_burst():
+            self._version_before_burst = self.table.version
         if is_at_home:
             self._stepped_at = time.monotonic()
         has_more = self.table.step(may_ask=is_at_home)

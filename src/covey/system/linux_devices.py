@@ -39,7 +39,7 @@ _WITHOUT_CARRIER = ("veth", "netkit", "dummy")
 _AGGREGATES = ("bridge", "bond", "team")
 
 
-class Device(Value):
+class Device(Value, gc=False):
     """A network device and its place in a stack of devices, such as a VLAN on a bond of two cards."""
 
     name: str
@@ -56,7 +56,7 @@ class Device(Value):
     """Whether this very device is Wi-Fi; None if unknown."""
 
 
-class Address(Value):
+class Address(Value, gc=False):
     """An address of a device. The fields other than `index` and `peer` are as in `Interface`."""
 
     index: int

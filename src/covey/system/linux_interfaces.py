@@ -133,7 +133,8 @@ class LinkTable:
         self._loading: Iterator[None] | None = None
         self._loads = 0
         """How often the contents were loaded, since the start or since a load failed."""
-        self._rows: tuple[Interface, ...] | None = None
+        self.latest: tuple[Interface, ...] | None = None
+        self._latest_version = 0
 
     def rows(self, *, may_lag: bool) -> tuple[Interface, ...]:
         """Return the current rows. Raises OSError if they cannot be read."""
@@ -145,11 +146,16 @@ class LinkTable:
                 # While devices come and go, no load may ever be complete, so one has to do.
                 while self._advance() and self._loads == loads:
                     pass
-            if self._rows is None:
-                self._rows = tuple(self._contents.rows())
+            return self._current_rows()
         except (OSError, ProtocolError):  # A sandbox may permit notifications, but no requests.
+            self.latest = None
             return tuple(list_links())
-        return self._rows
+
+    def _current_rows(self) -> tuple[Interface, ...]:
+        if self.latest is None or self._latest_version != self.version:
+            self.latest = tuple(self._contents.rows())
+            self._latest_version = self.version
+        return self.latest
 
     def step(self, *, may_ask: bool) -> bool:
         """Do about a millisecond of work towards the current state, and return whether more may remain."""
@@ -159,21 +165,24 @@ class LinkTable:
             if may_ask:
                 return self._advance()
         # The subscribers will call `rows`, which then must not rely on the old contents.
+        self.latest = None
         self._loads = 0
         self._loading = None
         self._discard_notifications()
-        self._changed()
+        self.version += 1
         return False
 
     def prepare(self) -> Iterator[None]:
         """Read the routes and build the rows, in separate steps. Errors are left to `rows`."""
-        with suppress(OSError, ProtocolError):
+        try:
             for family in (socket.AF_INET, socket.AF_INET6):
                 self._contents.routes(family)
                 yield
-            if self._rows is None and self._loads:
-                self._rows = tuple(self._contents.rows())
+            if self._loads:
+                self._current_rows()
             yield
+        except (OSError, ProtocolError):
+            self.latest = None
 
     def _advance(self) -> bool:
         if self._contents.is_complete:
@@ -192,12 +201,12 @@ class LinkTable:
         yield from contents.load()
         self._contents = contents
         if self._loads:
-            self._changed()
+            self.version += 1
         self._loads += 1
 
     def _discard_notifications(self) -> None:
         while self._next_notification() is not None:
-            self._changed()
+            self.version += 1
 
     def _receive(self) -> bool:
         for _ in range(_MESSAGES_PER_STEP):
@@ -208,7 +217,7 @@ class LinkTable:
             try:
                 for kind, body in messages(datagram):
                     if self._contents.apply(kind, body):
-                        self._changed()
+                        self.version += 1
             except ProtocolError:
                 self._contents.is_complete = False
         return True
@@ -221,10 +230,6 @@ class LinkTable:
         except OSError as error:
             self._contents.is_complete = False
             return b"" if error.errno == errno.ENOBUFS else None
-
-    def _changed(self) -> None:
-        self._rows = None
-        self.version += 1
 
 
 def _query_ioctls() -> Iterator[Interface]:
