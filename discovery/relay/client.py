@@ -194,7 +194,7 @@ class RelayClient:
             _log.debug("a call of %s by %s: %r", notification.caller, hub.host, error)
 
     async def _dial_back(self, hub: Hub, notification: Notification, round_trip: _RoundTrip) -> bool:
-        if self.is_out_of_reach(notification.caller):
+        if self.is_out_of_reach(notification.caller) or self.own.keeps_to_hub(notification.caller):
             return False
         is_on_hub = notification.address.startswith("127.") or notification.address == "::1"
         host = hub.host if is_on_hub else notification.address

@@ -59,6 +59,8 @@ class RelayMember(Value):
     sequence: Callable[[], int] = field(default_factory=SequenceNumbers)
     round_trip: Callable[[UUID], float] = lambda _member: 0.0
     """Returns the seconds of a round trip to a member, for `covey.timeouts`."""
+    keeps_to_hub: Callable[[UUID], bool] = lambda _member: False
+    """Returns whether a member's calls are answered through the hub, even if a dial-back might work."""
 
 
 class RelayHub(Reception):

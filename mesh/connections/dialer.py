@@ -87,11 +87,14 @@ class Dialer:
         if (client := self.driver.relays) is None:
             return await self._ask_by_datagram(uuid, target, timeout)
         calling = client.call(uuid, target, self._hubs_among_peers() if asks_peers else (), notified)
-        return await first_connected([calling, self._ask_by_datagram(uuid, target, timeout)])
+        delay = self._dialing.hub_head_start(uuid)
+        return await first_connected([calling, self._ask_by_datagram(uuid, target, timeout, delay)])
 
     async def _ask_by_datagram(
-        self, uuid: UUID, target: Target, timeout: float
+        self, uuid: UUID, target: Target, timeout: float, delay: float = 0.0
     ) -> tuple[socket.socket, Hub | None]:
+        if delay:
+            await asyncio.sleep(delay)
         with self.driver.answers.expect(confirm=False) as (ticket, answered), self._port_for(uuid) as port:
             request = DialBack(ticket, target, port)
             is_known = self.driver.announcer.request_dial_back(uuid, request, self.driver.clock())

@@ -223,6 +223,7 @@ class PeerDriver(MembershipHost, ABC):
                 self.table.__contains__,
                 datagrams,
                 round_trip=self.table.round_trip,
+                keeps_to_hub=self.membership.dialing.keeps_to_hub,
             )
             self.relays = RelayClient(own, self.ports.port, self.answers, self.announcer.retries)
         return self.relays

@@ -55,9 +55,24 @@ class Dialing:
         self._announcer = announcer
         self._host = host
 
+    def keeps_to_hub(self, uuid: UUID) -> bool:
+        """Whether new connections with a peer prefer a hub, because their direct path has failed and may flap.
+
+        `Finder` returns to that path once it has proved itself.
+        """
+        record = self._table.records.get(uuid)
+        hubs = self._detector.hubs()
+        return record is not None and record.path.has_fallen_back and hubs is not None and hubs.has_hub
+
+    def hub_head_start(self, uuid: UUID) -> float:
+        """Return the seconds before a dial-back is requested by datagram, which would take the direct path."""
+        return timeouts.HEAD_START.at(self._table.round_trip(uuid)) if self.keeps_to_hub(uuid) else 0.0
+
     def delays(self, uuid: UUID, last_direct_at: float) -> tuple[float, float]:
         """Return the seconds before the direct attempt, and before the dial-back unless that attempt fails sooner."""
         head_start = timeouts.HEAD_START.at(self._table.round_trip(uuid))
+        if self.keeps_to_hub(uuid):
+            return head_start, 0.0
         if self._host.clock() < last_direct_at + _SHORT_LIVED:
             # The last direct connection may have led to another machine, so a hub gets the head start.
             direct_delay = 0.0 if self._detector.hubs() is None else head_start

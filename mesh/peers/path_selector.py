@@ -34,9 +34,9 @@ from .record import PeerRecord
 from .table import PeerTable
 
 _log = logging.getLogger(__name__)
-_HOLD_TIMES = (8.0, 11.0, 11.0, 30.0, 60.0, 120.0)
+_HOLD_TIMES = (8.0, 11.0, 11.0, 11.0, 11.0, 11.0, 30.0, 60.0, 120.0)
 """Seconds for which a path must work before traffic moves, by how many moves in a row have failed soon afterwards.
-The first three let it move within 15 s."""
+Up to five failures let it move within 15 s, because somebody who tries a cable pulls it a few times."""
 _LASTING = 30.0
 """Seconds after which a move has not failed soon."""
 _FORGET_AFTER = 120.0

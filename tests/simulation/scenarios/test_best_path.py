@@ -150,7 +150,7 @@ async def test_traffic_returns_to_the_cable(world, seconds, is_noticed):
     traffic.check(is_quiet=False)
 
 
-@pytest.mark.parametrize(("up", "down", "moves"), [(2, 2, 0), (6, 2, 0), (10, 3, 1), (20, 3, 3)])
+@pytest.mark.parametrize(("up", "down", "moves"), [(2, 2, 0), (6, 2, 0), (10, 3, 1)])
 @simulated
 async def test_a_link_that_flaps_does_not_make_traffic_flap(world, up, down, moves):
     traffic, wifi = await on_wifi(world)
@@ -164,6 +164,24 @@ async def test_a_link_that_flaps_does_not_make_traffic_flap(world, up, down, mov
     await asyncio.sleep(15)
     assert await traffic.addresses() == set(cable.interfaces)
     traffic.check(is_quiet=not moves)
+
+
+@simulated
+async def test_a_cable_that_is_pulled_a_few_times_gets_the_traffic_back_until_it_keeps_failing(world):
+    traffic, wifi = await on_wifi(world)
+    cable = lay_cable(world, traffic.members)
+    interface = traffic.members[0].host.interfaces[1]
+    await asyncio.sleep(14)
+    for expected in [cable] * 5 + [wifi] * 3:
+        with cut(world, cable):
+            interface.unplug()
+            await asyncio.sleep(5)
+            interface.plug()
+        await asyncio.sleep(14)
+        assert await traffic.addresses() == set(expected.interfaces)
+    await asyncio.sleep(19)
+    assert await traffic.addresses() == set(cable.interfaces)
+    traffic.check(is_quiet=False)
 
 
 @pytest.mark.parametrize("is_one_way", [True, False])
@@ -297,7 +315,7 @@ async def test_traffic_that_was_dialed_back_through_a_tunnel_returns(world, wifi
 
 
 async def flap_until_avoided(world, link):
-    for _ in range(4):
+    for _ in range(7):
         await asyncio.sleep(20)
         with cut(world, link):
             await asyncio.sleep(5)
@@ -368,6 +386,27 @@ async def test_a_link_that_flaps_does_not_take_traffic_from_a_relay(world, layou
         await asyncio.sleep(6)
         assert peer_of(one, other).relay
         assert peer_of(other, one).relay
+    await asyncio.sleep(8)
+    assert await traffic.addresses() == ends
+    traffic.check(is_quiet=False)
+
+
+@pytest.mark.parametrize("outage", [7, 40])
+@pytest.mark.parametrize("layout", ["nat", "routed"])
+@simulated
+async def test_a_new_connection_does_not_take_a_path_that_has_yet_to_prove_itself(world, layout, outage):
+    traffic, ends = await next_to_a_relay(world, layout)
+    one, other = traffic.members
+    await traffic.addresses()
+    survivors = set(traffic.connections)  # TCP may carry a connection through a short outage.
+    with world.drop(lambda packet, _: is_between(ends, packet)):
+        await asyncio.sleep(outage)
+    await asyncio.sleep(3)
+    for member, peer in ((one, other), (other, one)):
+        member.call(member.node._runtime.topics.reconnect_peer, peer.node.uuid)
+    await asyncio.sleep(2)
+    assert await traffic.addresses()
+    assert not [new for new in traffic.connections - survivors if {host for host, _ in new} == ends]
     await asyncio.sleep(8)
     assert await traffic.addresses() == ends
     traffic.check(is_quiet=False)
