@@ -171,6 +171,30 @@ async def test_notifications_lead_to_the_same_rows_as_a_new_list(lan, seed) -> N
             assert not differences(host), commands
 
 
+async def test_readers_share_the_last_rows_during_a_large_burst_and_then_get_the_new_ones(
+    lan, monkeypatch
+) -> None:
+    monkeypatch.setattr(interface_snapshot, "_BURST_TIME", 3600.0)
+    (host,) = lan(1).hosts
+    commands = "".join(f"addr add 10.99.{number}.1/24 dev eth0\n" for number in range(50))
+
+    async def burst():
+        reported = set()
+        with watching(host, lambda: reported.update(addresses(host))):
+            host.shell(f"ip -batch - <<END\n{commands}END")
+            await until(lambda: "10.99.49.1" in reported)
+            rows = list_interfaces()
+            host.shell("ip addr add 10.98.0.1/24 dev eth0")
+            assert list_interfaces() is rows
+            await until(lambda: "10.98.0.1" in reported)
+
+    def run():
+        with host.inside():
+            asyncio.run(burst())
+
+    await asyncio.to_thread(run)
+
+
 @pytest.mark.parametrize("stays_inside", [False, True])
 async def test_lost_notifications_are_made_up_for(lan, stays_inside) -> None:
     (host,) = lan(1).hosts
