@@ -155,9 +155,10 @@ async def test_a_keeper_stores_serves_and_forgets(start, tmp_path, publishing, s
     options = {"properties": UNIT} if publisher.has_properties else {}
     for topic, value in (("t/goes", 0), ("t/stays", 1), ("t/stays", 2)):
         await publisher.call("publish", topic, value, keep=True, **options)
+    await keeper.wait_for_stored(3)
     await publisher.call("forget", "t/goes")
     await publisher.call("publish", "t/then", 3, keep=True)
-    await keeper.wait_for_stored(3)
+    await keeper.wait_for_stored(4)
     await publisher.leave()
     await keeper.wait_for_exit_of("publisher")
 
