@@ -88,6 +88,22 @@ async def test_the_first_message_counts_its_subscriber_and_connects_only_that_on
     assert connections(world) == 1
 
 
+@simulated
+async def test_nodes_that_begin_to_publish_together_soon_close_the_connections_to_the_first(
+    world, monkeypatch
+):
+    monkeypatch.setattr("covey.mesh.topics.subscribing.reader._MANY_PUBLISHERS", 6)
+    lan = world.link()
+    members = [await start(world.host(f"n{number}", lan), small_mesh=3) for number in range(8)]
+    await asyncio.sleep(10)
+    for member in members:
+        await work(member)
+    await asyncio.sleep(0.5)
+    assert connections(world) > 0
+    await asyncio.sleep(1)
+    assert connections(world) == 0
+
+
 @pytest.mark.parametrize("round_trip", [0.45, 0.6, 1.2, 2])
 @simulated
 async def test_nodes_on_a_slow_link_keep_no_unneeded_connections(world, round_trip):
