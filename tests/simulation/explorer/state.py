@@ -87,8 +87,8 @@ class StateScenario:
         self._times = {}
         """When each value was published. Last words have no time while their author runs."""
         self._forgotten_at = {}
-        self._holder_stopped_at = -inf
-        """When a keeper or broker last stopped, with which last words may have vanished."""
+        self._holder_away_until = -inf
+        """Until when a keeper or broker was last away, so that last words may have vanished or never reached it."""
         self._outages = []
 
     def __str__(self):
@@ -145,8 +145,13 @@ class StateScenario:
         self._times[value] = self._world.now
         self._timeline.note(f"{who} publishes {value} on {topic}")
 
+    def _note_away(self, host, seconds=0):
+        if any(role.host is host and role.kind != "program" for role in self._roles):
+            self._holder_away_until = max(self._holder_away_until, self._world.now + seconds)
+
     async def _start(self, role):
         self._timeline.note(f"{role.host.name} starts")
+        self._note_away(role.host)
         process = role.process = await role.host.start_node(role.host.name)
         node, path = process.node, role.next_file(self._folder)
         if role.kind == "keeper":
@@ -248,8 +253,7 @@ class StateScenario:
         for role in roles:
             self._timeline.note(f"FAULT {role.host.name} {how}")
             self._times |= dict.fromkeys(role.wills, self._world.now)
-            if role.kind != "program":
-                self._holder_stopped_at = self._world.now
+            self._note_away(role.host)
             if how == "exits":
                 exits.append(role.process.exit())
             elif how == "is killed":
@@ -268,6 +272,7 @@ class StateScenario:
         others = [other for other in self._world.hosts.values() if other not in (host, self._clients.host)]
         seconds = self._random.choice((1, 8, 15))
         self._timeline.note(f"FAULT {host.name} is cut off for {seconds} s")
+        self._note_away(host, seconds)
 
         async def cut():
             with self._world.cut(host, others):
@@ -317,7 +322,7 @@ class StateScenario:
         published = self._times.get(current, inf)
         has_returned = self._forgotten_at.get(topic, -inf) >= published
         ours = self._times.get(value, -inf)
-        has_vanished = ours > published or (ours == published and self._holder_stopped_at > published)
+        has_vanished = ours > published or (ours == published and self._holder_away_until > published)
         if value != current and not (has_returned or has_vanished):
             self._fail(f"a running subscription has {value} on {topic}, but `get` has {current}")
 
