@@ -10,8 +10,11 @@ Values come from other nodes, so the conversion is bounded, and `to_json` and `t
 
 from __future__ import annotations
 
+import json
+import logging
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -20,6 +23,8 @@ from covey.errors import InvalidValue
 
 from .arrays import array_items
 from .codec import Encoding, decode_value
+
+_log = logging.getLogger(__name__)
 
 MAX_SIZE: Final = 32 << 20
 """Maximum bytes of JSON that a MessagePack value may expand to, or that escaping may add to text."""
@@ -89,7 +94,23 @@ def exact_payload(encoding: int, data: bytes) -> bytes:
     """
     if encoding != Encoding.MSGPACK:
         return data
-    return _to_json(lambda: to_builtins(encoding, data, max_array=None))
+    return _to_json(lambda: _report_lost_numbers(to_builtins(encoding, data, max_array=None)))
+
+
+def _report_lost_numbers(request: Any) -> Any:
+    """Warn of NaN and infinity, because the request's caller may take the null in an answer for None."""
+    try:
+        json.dumps(request, allow_nan=False)
+    except ValueError:
+        _warn_of_lost_numbers()
+    return request
+
+
+@cache
+def _warn_of_lost_numbers() -> None:
+    _log.warning(
+        "a request has NaN or infinity, which JSON lacks; its provider gets null, also in later requests"
+    )
 
 
 def value_payload(value: object) -> bytes:

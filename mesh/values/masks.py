@@ -1,13 +1,12 @@
 """Keeps a model from sending what its JSON hides.
 
 Messages are made from pydantic's Python dump, which keeps bytes, times and arrays. But applications mask and omit
-fields with serializers that run only for JSON. A model that has serializers is therefore dumped both ways. The JSON
+fields with serializers that run only for JSON. A model that may have one is therefore dumped both ways. The JSON
 decides what is sent, and a part of the Python dump takes its place only where the JSON shows all of that part.
 """
 
 from __future__ import annotations
 
-import inspect
 import json
 from base64 import b64encode, urlsafe_b64encode
 from collections import deque
@@ -16,28 +15,19 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
+from functools import partial
 from importlib import import_module
 from itertools import count
 from math import isfinite
-from typing import Any, NamedTuple
+from typing import Any
 from uuid import UUID, uuid4
 
 import msgspec
 
 from .iterators import replayed
-from .models import is_binary, is_pydantic
-from .parts import all_parts
-from .schemas import (
-    RECORDS,
-    Schema,
-    fields_in,
-    may_mask,
-    parses_input,
-    runs_application_code,
-    schema_of,
-    schemas_in,
-)
+from .models import is_binary, is_root_model, pydantic_fields
+from .parts import replace_parts, types_in
+from .serializers import Serializers, dump_with_hook, has_own_json, serializers_of
 
 _STAND_IN = uuid4().hex
 """The start of the text that stands for a part without a JSON form. No value contains it by chance."""
@@ -45,96 +35,6 @@ _SECRET = "*" * 10
 """What pydantic's JSON shows of a secret."""
 _NUMBERS = frozenset({int, float})
 _MSGPACK_INTEGERS = range(-(1 << 63), 1 << 64)
-_CACHE_SIZE = 256
-"""A program uses few types, but one that creates them at run time must not keep them all alive."""
-
-
-class Serializers(NamedTuple):
-    """What the classes in a value customize. Fields are known only by name, so a rule holds for all of that name."""
-
-    may_mask: bool
-    """Whether one runs only for JSON, or can ask which dump it runs for."""
-    has_others: bool
-    """Whether one belongs to no field, such as that of the whole model."""
-    asks_for_round_trip: bool
-    """Whether one may show in pydantic's dump for round trips what the usual JSON hides."""
-    uses_aliases: bool
-    """Whether the JSON of a class has aliases by default, which its serializer may look for."""
-    aliases: dict[str, set[str]]
-    """The aliases in JSON, by the names of all fields."""
-    serialized: set[str]
-    """The fields for which the application has a serializer."""
-    masked: set[str]
-    """The fields whose own schema may hide something."""
-    parsed: set[str]
-    """The fields with a validator that may expect exactly what their serializer writes."""
-
-
-@lru_cache(maxsize=_CACHE_SIZE)
-def serializers_of(kinds: frozenset[type]) -> Serializers:
-    """Describe the serializers of those types that are pydantic's, and of the types of their fields."""
-    schemas = [part for kind in filter(is_pydantic, kinds) for part in schemas_in(schema_of(kind))]
-    serializers = _serializers_in(schemas)
-    functions = [serializer["function"] for serializer in serializers if runs_application_code(serializer)]
-    found = Serializers(
-        may_mask=any(map(_may_hide, serializers)) or any(map(_has_own_json, kinds)),
-        has_others=False,
-        asks_for_round_trip=any(map(_names_round_trip, functions)),
-        uses_aliases=any(schema.get("config", {}).get("serialize_by_alias") for schema in schemas),
-        aliases={},
-        serialized=set(),
-        masked=set(),
-        parsed=set(),
-    )
-    others = {id(serializer) for serializer in serializers if runs_application_code(serializer)}
-    for record in (schema for schema in schemas if schema["type"] in RECORDS):
-        for name, field in fields_in(record).items():
-            parts = list(schemas_in(field, enters_records=False))
-            own = _serializers_in(parts)
-            others -= set(map(id, own))
-            found.aliases.setdefault(name, set()).add(field.get("serialization_alias", name))
-            if any(map(runs_application_code, own)):
-                found.serialized.add(name)
-            if any(map(_may_hide, own)) or any(
-                part["type"] in (*RECORDS, "definition-ref") for part in parts
-            ):
-                found.masked.add(name)
-            if any(map(may_mask, own)) and any(map(_may_expect_json, parts)):
-                found.parsed.add(name)
-    return found._replace(has_others=bool(others))
-
-
-def _serializers_in(schemas: list[Schema]) -> list[Schema]:
-    return [schema["serialization"] for schema in schemas if "serialization" in schema]
-
-
-def _may_hide(serializer: Schema) -> bool:
-    """Return whether a serializer may mask, or names a class that may. The dump of that can be plain text."""
-    if may_mask(serializer):
-        return True
-    function = serializer.get("function")
-    if not inspect.isfunction(function):
-        return False
-    named = [function.__globals__.get(name) for name in function.__code__.co_names]
-    for cell in function.__closure__ or ():
-        with suppress(ValueError):  # The variable may not be assigned yet.
-            named.append(cell.cell_contents)
-    schemas = [part for kind in filter(is_pydantic, named) for part in schemas_in(schema_of(kind))]
-    return any(map(may_mask, _serializers_in(schemas)))
-
-
-def _names_round_trip(function: Any) -> bool:
-    return hasattr(function, "__code__") and "round_trip" in function.__code__.co_names
-
-
-def _may_expect_json(schema: Schema) -> bool:
-    is_validator = isinstance(schema.get("function"), dict) and runs_application_code(schema)
-    return is_validator and (parses_input(schema) or schema["function"]["type"] == "with-info")
-
-
-def _has_own_json(kind: type) -> bool:
-    method = getattr(kind, "model_dump_json", None)
-    return is_pydantic(kind) and method is not None and method.__module__ != "pydantic.main"
 
 
 class Mask:
@@ -154,11 +54,13 @@ class Mask:
         self._dumped = dumped
         self._serializers = serializers
         self._rewind = rewind
-        self._has_own_json = _has_own_json(type(model))
+        self._has_own_json = has_own_json(type(model))
         self._exempt = self._exempt_fields(model)
         self._may_have_aliases = False
         self._originals: dict[str, Any] = {}
         """Arrays, binary data and the like, by the text that stands for them in the JSON."""
+        self._on_result: Callable[[Any, Any], Any] | None = None
+        """Puts stand-ins into the results of serializers, once the model has turned out to need some."""
         self._shown = self._dump_with_stand_ins(model)
 
     def apply(self) -> Any:
@@ -167,23 +69,23 @@ class Mask:
         Raises:
             TypeError: a serializer has made text of a part that has no JSON form.
         """
-        merged = self._merge(self._dumped, self._shown, is_parsed=False)
         if not self._exempt:
-            return merged
+            return self._merge(self._dumped, self._shown, is_parsed=False)
+        checked = {key: part for key, part in self._dumped.items() if key not in self._exempt}
+        merged = self._merge(checked, self._shown, is_parsed=False)
         merged |= {name: self._dumped[name] for name in self._exempt}
         return {key: merged[key] for key in self._dumped if key in merged} | merged
 
     def _exempt_fields(self, model: Any) -> set[str]:
-        """Return the fields whose serializers return bytes in both dumps. Binary data would have no JSON."""
-        is_root = getattr(model, "__pydantic_root_model__", False)
-        if self._has_own_json or is_root or model.__pydantic_decorators__.model_serializers:
+        """Return the fields that need no JSON, because neither their annotations nor their values can mask."""
+        if self._has_own_json or is_root_model(model) or not isinstance(self._dumped, dict):
             return set()
-        return {
-            name
-            for name in self._dumped.keys() & self._serializers.serialized - self._serializers.masked
-            if type(self._dumped[name]) is bytes
-            and not any(is_pydantic(type(part)) for part in all_parts(getattr(model, name, None)))
-        }
+        names = self._serializers.unmasked.intersection(self._dumped, pydantic_fields(type(model)) or ())
+        return {name for name in names if not self._may_mask(getattr(model, name, None))}
+
+    def _may_mask(self, value: Any) -> bool:
+        serializers = serializers_of(types_in(value), self._serializers.suspects)
+        return serializers.may_mask or serializers.has_wrapper
 
     # -- The JSON
 
@@ -202,6 +104,7 @@ class Mask:
                 self._originals[text] = part
                 return part if text in serialized else type(part)(text.encode())
 
+            self._on_result = lambda _, result: replace_parts(result, replace)
             return replayed(model, replace)
 
         serialized: set[str] = set()
@@ -221,7 +124,10 @@ class Mask:
         def dump(*, by_alias: bool | None, round_trip: bool) -> Any:
             self._rewind()
             model = prepare()
-            return model.__pydantic_serializer__.to_python(
+            write = model.__pydantic_serializer__.to_python
+            if self._on_result is not None:
+                write = partial(dump_with_hook, on_result=self._on_result)
+            return write(
                 model,
                 mode="json",
                 by_alias=by_alias,
@@ -239,7 +145,10 @@ class Mask:
             return json.loads(model.model_dump_json(**options))
 
         by_name = dump(by_alias=False, round_trip=True)
-        round_trip = not self._serializers.asks_for_round_trip
+        # A serializer may show more for a round trip than in the usual JSON.
+        round_trip = not self._serializers.has_info or _is_within(
+            by_name, dump(by_alias=False, round_trip=False)
+        )
         if self._has_own_json:
             try:
                 usual = dump_by_own_method(round_trip=round_trip)
@@ -369,6 +278,19 @@ def _is_spelled_as(part: Any, shown: Any) -> bool:
             return type(part).fromisoformat(shown) == part
         return isinstance(part, Decimal) and isinstance(shown, str) and Decimal(shown) == part
     return False
+
+
+def _is_within(shown: Any, usual: Any) -> bool:
+    """Return whether the usual JSON has all of the JSON for round trips, in which a `Json[...]` field is text."""
+    if shown == usual:
+        return True
+    if isinstance(shown, dict) and isinstance(usual, dict):
+        return all(key in usual and _is_within(part, usual[key]) for key, part in shown.items())
+    if isinstance(shown, list) and isinstance(usual, list):
+        return len(shown) == len(usual) and all(map(_is_within, shown, usual))
+    with suppress(TypeError, ValueError):
+        return _is_within(json.loads(shown), usual)
+    return isinstance(shown, float) and not isfinite(shown)
 
 
 def _leaves_of(shown: Any, *, with_keys: bool = False) -> list[Any]:

@@ -6,6 +6,7 @@ would keep a reader from building the model again.
 
 from __future__ import annotations
 
+import inspect
 import os
 from base64 import b64encode, encodebytes, urlsafe_b64encode
 from collections import deque
@@ -15,15 +16,16 @@ from importlib import import_module
 from io import IOBase
 from itertools import combinations
 from types import NoneType, UnionType
-from typing import Any, TypeAlias, Union, get_args, get_origin
+from typing import Annotated, Any, NamedTuple, TypeAlias, Union, get_args, get_origin
 
 from msgspec import UNSET
 
 from .iterators import IteratorReader, is_iterator, replayed
-from .masks import Mask, Serializers, serializers_of
-from .models import SCALAR_TYPES, derived_fields, field_aliases, is_pydantic, pydantic_fields
-from .parts import all_parts, replace_parts
-from .schemas import RECORDS, Schema, alias_of, fields_in, parses_input, schema_of, schemas_in
+from .masks import Mask
+from .models import SCALAR_TYPES, derived_fields, field_aliases, is_pydantic, is_root_model, pydantic_fields
+from .parts import all_parts, replace_parts, types_in
+from .schemas import Schema, alias_of, all_fields, input_schemas, runs_application_code, schema_of, schemas_in
+from .serializers import can_watch, dump_watched, serializers_of
 
 _SEQUENCES = (list, tuple, deque)
 _CACHE_SIZE = 256
@@ -38,25 +40,19 @@ def dump_pydantic(model: Any) -> Any:
         TypeError, ValueError: it would arrive incomplete, or with something that its JSON hides.
         MessageTooLarge: it has an iterator that is too long.
     """
-    return _correct(
-        model, _dump_fields(model), needs_aliases=False, restorable=None, is_in_model=False, is_part=False
-    )
+    return _correct(model, _dump_fields(model), _Place({}), is_part=False)
 
 
 def _dump_fields(model: Any) -> Any:
-    kinds = frozenset(map(type, all_parts(model)))
-    serializers = serializers_of(kinds)
+    kinds = types_in(model)
     rewind = _rewinder(model) if _has_file(kinds) else lambda: None
-    if _has_iterator(kinds):
-        reader = IteratorReader()
-        try:
-            # The items may be models of any class.
-            return _dump_masked(
-                replace_parts(model, reader.record), serializers._replace(may_mask=True), rewind
-            )
-        finally:
-            reader.check()
-    return _dump_masked(model, serializers, rewind)
+    if not _has_iterator(kinds):
+        return _dump_masked(model, kinds, rewind)
+    reader = IteratorReader()
+    try:
+        return _dump_masked(replace_parts(model, reader.record), kinds, rewind)
+    finally:
+        reader.check()
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
@@ -85,21 +81,29 @@ def _rewinder(model: Any) -> Callable[[], None]:
     return rewind
 
 
-def _dump(model: Any) -> Any:
-    return model.__pydantic_serializer__.to_python(model, round_trip=True, by_alias=False)
-
-
-def _dump_masked(model: Any, serializers: Serializers, rewind: Callable[[], None]) -> Any:
+def _dump_masked(model: Any, kinds: frozenset[type], rewind: Callable[[], None]) -> Any:
+    suspects: set[int] = set()
     try:
-        dumped = _dump(replayed(model) if serializers.may_mask else model)
+        if unwatched := _unwatched_classes(model.__class__, kinds):
+            for part in all_parts(model):
+                if type(part) in unwatched and part is not model:
+                    dump_watched(replayed(part), suspects)
+                    rewind()
+        dumped = dump_watched(replayed(model) if _has_iterator(kinds) else model, suspects)
     except (TypeError, ValueError):
         # pydantic has no Python dump of models in a set. The mask can also be applied to the fields themselves.
         fields = {name: getattr(model, name, None) for name in _dumped_fields(model.__class__) or ()}
-        unserialized = replayed(fields["root"] if _is_root_model(model) else fields)
-        return Mask(model, unserialized, serializers._replace(serialized=set()), rewind).apply()
+        unserialized = replayed(fields["root"] if is_root_model(model) else fields)
+        return Mask(model, unserialized, serializers_of(kinds)._replace(unmasked=set()), rewind).apply()
 
-    if not serializers.may_mask and not _may_have_other_model(dumped, serializers):
+    serializers = serializers_of(kinds, frozenset(suspects))
+    if serializers.has_functions and not can_watch():
+        serializers = serializers._replace(may_mask=True, has_info=True, unmasked=set())
+    if not serializers.may_mask and not serializers.has_wrapper:
         return dumped
+    if suspects:  # One may have returned an endless iterator, which the JSON would read without a limit.
+        read = IteratorReader().read
+        dumped = replace_parts(dumped, lambda part: list(read(part)) if is_iterator(type(part)) else part)
     try:
         mask = Mask(model, dumped, serializers, rewind)
     except (TypeError, ValueError, RecursionError) as error:
@@ -112,17 +116,11 @@ def _dump_masked(model: Any, serializers: Serializers, rewind: Callable[[], None
     return mask.apply()
 
 
-def _may_have_other_model(dumped: Any, serializers: Serializers) -> bool:
-    """Return whether a serializer may have returned a model, which has serializers of its own. That leaves a dict."""
-    if serializers.has_others or not serializers.serialized:
-        return serializers.has_others
-    records = [part for part in all_parts(dumped) if isinstance(part, dict)]
-    results = [record[name] for record in records for name in serializers.serialized.intersection(record)]
-    return any(isinstance(part, (dict, Iterator)) for part in all_parts(results))
-
-
-def _is_root_model(value: Any) -> bool:
-    return getattr(type(value), "__pydantic_root_model__", False)
+@lru_cache(maxsize=_CACHE_SIZE)
+def _unwatched_classes(kind: type, kinds: frozenset[type]) -> set[type]:
+    """Return the classes in a model whose serializers may run outside of `dump_watched`."""
+    others = kinds - serializers_of(frozenset({kind})).watched
+    return {other for other in others if serializers_of(frozenset({other})).has_functions}
 
 
 def dump_pydantic_field(value: Any) -> Any:
@@ -166,21 +164,31 @@ def _dumped_fields(kind: Any) -> list[str] | None:
 # -- corrections
 
 
-def _correct(
-    value: Any,
-    dumped: Any,
-    *,
-    needs_aliases: bool,
-    restorable: _Aliases | None,
-    is_in_model: bool,
-    is_part: bool = True,
-) -> Any:
+class _Place(NamedTuple):
+    """Where in a model a value is."""
+
+    validated: dict[tuple[type, str], _Aliases]
+    """The `_validated_fields` of the nearest class of pydantic's, which include those of the plain classes in it."""
+    restorable: _Aliases | None = None
+    """If the application's validator may build the value, the aliases that a reader can give it."""
+    needs_aliases: bool = False
+    """Whether a reader could not restore the value from the names of its fields."""
+    is_in_model: bool = False
+    """Whether a model encloses the value, and not only dataclasses."""
+
+    def inside(self, kind: Any) -> _Place:
+        if not is_pydantic(kind):
+            return self
+        is_unknown = self.restorable is not None and not _required_aliases(kind) <= self.restorable
+        needs_aliases = self.needs_aliases or is_unknown or _needs_aliases(kind)
+        is_in_model = self.is_in_model or hasattr(kind, "model_fields")
+        return _Place(_validated_fields(kind), self.restorable, needs_aliases, is_in_model)
+
+
+def _correct(value: Any, dumped: Any, place: _Place, *, is_part: bool = True) -> Any:
     """Return the corrected dump of a value.
 
     Args:
-        needs_aliases: whether a reader could not restore the value from the names of its fields.
-        restorable: if the application's validator may build the value, the aliases that a reader can give it.
-        is_in_model: whether a model encloses the value, and not only dataclasses.
         is_part: whether the value was dumped by the annotation of a field, and not by its own class.
 
     Raises:
@@ -194,31 +202,27 @@ def _correct(
         return dumped.decode() if is_base64 else dumped
 
     kind: type = type(value)
-    is_in_model = is_in_model or hasattr(kind, "model_fields")
-    is_unknown = restorable is not None and not _required_aliases(kind) <= restorable
-    needs_aliases = needs_aliases or is_unknown or _needs_aliases(kind)
+    place = place.inside(kind)
 
-    def correct(part: Any, dumped_part: Any, name: str = "root") -> Any:
+    def correct(part: Any, dumped_part: Any, name: Any = None) -> Any:
         if part is dumped_part:
             return part
-        aliases = _validated_fields(kind).get(name, restorable)
-        return _correct(
-            part, dumped_part, needs_aliases=needs_aliases, restorable=aliases, is_in_model=is_in_model
-        )
+        aliases = place.validated.get((kind, name))
+        return _correct(part, dumped_part, place if aliases is None else place._replace(restorable=aliases))
 
-    if _is_root_model(value):
-        return correct(value.root, dumped)
+    if is_root_model(value):
+        return correct(value.root, dumped, "root")
     if isinstance(value, _SEQUENCES) and isinstance(dumped, _SEQUENCES) and len(value) == len(dumped):
         is_plain = SCALAR_TYPES.issuperset(map(type, value))  # This saves a long list of numbers the loop.
         return dumped if is_plain else list(map(correct, value, dumped))
     if not isinstance(dumped, dict):
         return dumped
     if isinstance(value, dict) and len(value) == len(dumped):
-        if is_in_model and any(_dumped_fields(key) is not None for key in set(map(type, dumped))):
+        if place.is_in_model and any(_dumped_fields(key) is not None for key in set(map(type, dumped))):
             raise TypeError(
                 "a model cannot be read with models or dataclasses as keys; give that field a serializer"
             )
-        return dict(zip(dumped, map(correct, value.values(), dumped.values()), strict=True))
+        return dict(zip(dumped, map(correct, value.values(), dumped.values(), dumped), strict=True))
     fields = _dumped_fields(kind)
     if fields is None:
         return dumped
@@ -234,7 +238,7 @@ def _correct(
         for key, part in dumped.items()
         if part is not UNSET  # As in other dataclasses, msgspec's marker for an absent value omits the field.
     }
-    return _with_aliases(kind, corrected) if needs_aliases else corrected
+    return _with_aliases(kind, corrected) if place.needs_aliases else corrected
 
 
 def _check_subclass(value: Any, fields: list[str], dumped: dict[str, Any]) -> None:
@@ -281,7 +285,7 @@ def _needs_aliases(kind: Any) -> bool:
 def _required_aliases(kind: Any) -> _Aliases:
     """Return the aliases without which a class cannot be built."""
     config = getattr(kind, "model_config", None) or getattr(kind, "__pydantic_config__", {})
-    if not is_pydantic(kind) or config.get("populate_by_name") or config.get("validate_by_name"):
+    if config.get("populate_by_name") or config.get("validate_by_name"):
         return frozenset()
     fields = pydantic_fields(kind) or {}
     # A field whose JSON has no alias is dumped by name anyway.
@@ -290,38 +294,61 @@ def _required_aliases(kind: Any) -> _Aliases:
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
-def _validated_fields(kind: Any) -> dict[str, _Aliases]:
-    """Return the fields whose input goes to a validator, each with the aliases that a reader finds in the schema.
+def _validated_fields(kind: Any) -> dict[tuple[type, str], _Aliases]:
+    """Return the fields from which a validator may build a class, each with the aliases that a reader restores.
 
-    Such a validator may build a class that the annotation does not name, for instance a subclass from a registry.
+    That class may be one that the annotation does not name, for instance a subclass from a registry.
     """
-    if not is_pydantic(kind):
-        return {}
-    records = [schema for schema in schemas_in(schema_of(kind)) if schema["type"] in RECORDS]
-    fields = [item for record in records for item in fields_in(record).items()]
-    known = frozenset((alias_of(field) or name, name) for name, field in fields)
-    validators = kind.__pydantic_decorators__.model_validators.values()
-    sees_all = any(validator.info.mode != "after" for validator in validators)
-    validated = dict.fromkeys(pydantic_fields(kind) or (), known) if sees_all else {}
-    for name, field in fields:
-        kinds = {
-            part["type"] for part in schemas_in(field, enters_records=False) if _is_input_validator(part)
-        }
-        if kinds:
-            # A plain validator replaces the schema of its annotation.
-            validated[name] = frozenset() if "function-plain" in kinds else known
+    schemas = list(schemas_in(schema_of(kind)))
+    known = frozenset((alias_of(field) or name, name) for name, field in all_fields(schemas))
+    seen = _fields_seen_by_methods(kind)
+    validated = {}
+    for schema in schemas:
+        owner = schema["cls"] if schema["type"] in ("model", "dataclass") else dict
+        for name, field in _own_fields(schema):
+            parts = input_schemas(field)
+            if (owner is kind and name in seen) or any(map(_is_validator, parts)):
+                validated[owner, name] = frozenset() if any(map(_takes_any_keys, parts)) else known
     return validated
 
 
-def _is_input_validator(schema: Schema) -> bool:
-    return isinstance(schema.get("function"), dict) and parses_input(schema)
+def _own_fields(schema: Schema) -> list[tuple[str, Schema]]:
+    if schema.get("root_model"):
+        return [("root", schema["schema"])]
+    is_class = schema["type"] in ("model", "dataclass", "typed-dict")
+    return all_fields(input_schemas(schema)) if is_class else []
+
+
+def _fields_seen_by_methods(kind: Any) -> Collection[Any]:
+    """Return the names of the fields that the validators of a whole class may replace."""
+    validators = kind.__pydantic_decorators__.model_validators.values()
+    if any(validator.info.mode != "after" for validator in validators):
+        return pydantic_fields(kind) or ()
+    # These get a finished object, and most only check it.
+    methods = [validator.func for validator in validators]
+    methods += [getattr(kind, name, None) for name in ("model_post_init", "__post_init__")]
+    codes = [inspect.unwrap(method).__code__ for method in methods if inspect.isfunction(method)]
+    return [name for code in codes for name in (*code.co_names, *code.co_consts)]
+
+
+def _is_validator(schema: Schema) -> bool:
+    return isinstance(schema.get("function"), dict) and runs_application_code(schema)
+
+
+def _takes_any_keys(schema: Schema) -> bool:
+    """Return whether a schema accepts the fields of a model as they are, so that a reader leaves their names."""
+    if schema["type"] == "union":
+        return any(isinstance(choice, dict) and choice["type"] == "dict" for choice in schema["choices"])
+    # A plain validator replaces the schema of its annotation.
+    return schema["type"] == "any" or (schema["type"] == "function-plain" and _is_validator(schema))
 
 
 def _differ_only_in_aliases(annotation: Any) -> bool:
     """Return whether an annotation has a union of classes that have the same fields under different aliases."""
     arguments = get_args(annotation)
     if get_origin(annotation) in (Union, UnionType):
-        for one, other in combinations(filter(is_pydantic, arguments), 2):
+        classes = [get_args(part)[0] if get_origin(part) is Annotated else part for part in arguments]
+        for one, other in combinations(filter(is_pydantic, classes), 2):
             if field_aliases(one) != field_aliases(other) and _have_same_fields(one, other):
                 return True
     return any(map(_differ_only_in_aliases, arguments))
@@ -333,7 +360,8 @@ def _have_same_fields(one: type, other: type) -> bool:
     second = _field_types(other)
     if first.keys() != second.keys():
         return False
-    return all(any(kind in second[name] for kind in kinds) for name, kinds in first.items())
+    pairs = [(kinds, second[name]) for name, kinds in first.items()]
+    return all(Any in ours + theirs or any(kind in theirs for kind in ours) for ours, theirs in pairs)
 
 
 def _field_types(kind: type) -> dict[str, list[Any]]:

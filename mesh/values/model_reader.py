@@ -8,12 +8,13 @@ array. Before that, the names of fields become their aliases, because validators
 from __future__ import annotations
 
 import json
+import logging
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
-from functools import partial
+from functools import lru_cache, partial
 from importlib import import_module
 from itertools import chain, repeat
 from operator import attrgetter
@@ -28,16 +29,22 @@ from .schemas import (
     alias_of,
     decodes_text,
     fields_in,
+    is_plain,
     parses_input,
     runs_application_code,
     schemas_in,
 )
 
+_log = logging.getLogger(__name__)
+
+_CACHE_SIZE = 256
+"""A program uses few types, but one that creates them at run time must not keep them all alive."""
 _NUMBERS = frozenset({int, float})
 _MAX_BYTES_AS_TEXT = 64 << 10
 """Longer bytes, such as an image, would take far longer to write and read as JSON than the rest of the model."""
 _ANY: Schema = {"type": "any"}
 _MODE_DEPENDENT = frozenset({"union", "json-or-python", "lax-or-strict", "json", "dataclass"})
+_JSON_SCHEMAS = frozenset({"none", "bool", "int", "float", "str", "list", "union"})
 _WRAPPERS = {"json-or-python": "json_schema", "lax-or-strict": "lax_schema", "call": "arguments_schema"}
 """The keys of the schemas that get the input of these. Other wrappers use the key `schema`."""
 _SCALARS: dict[str, tuple[type, ...]] = {
@@ -56,7 +63,7 @@ _KEEP_TIMES = frozenset(
 )
 """These schemas treat the text of a `datetime` as they treat the object, so that its JSON can be validated."""
 _WORD = re.compile(r"[A-Z]?[a-z]*\d*|[A-Z]+|[\da-f]+|[\dA-F]+")
-"""Words and numbers that are valid base64 by chance. About one in 400 random values of six bytes looks like one."""
+"""Words and numbers. Some are valid base64 by chance, and nothing in JSON says which of the two a sender meant."""
 _UNCHANGED_PROBLEMS = frozenset({"bool_type", "int_type", "float_type", "string_type", "bytes_type"})
 """pydantic's errors for fields whose type does not change on the way."""
 
@@ -157,6 +164,8 @@ class ModelReader:
 
 def _depends_on_mode(schema: Schema) -> bool:
     """Return whether a schema may read the same data differently as JSON and as Python objects."""
+    if schema["type"] == "union" and all(part["type"] in _JSON_SCHEMAS for part in schemas_in(schema)):
+        return False
     is_strict = schema.get("strict") or schema.get("config", {}).get("strict")
     is_pydantic_asking = _asks_for_mode(schema) and not runs_application_code(schema)
     return bool(schema["type"] in _MODE_DEPENDENT or is_strict or is_pydantic_asking)
@@ -168,8 +177,7 @@ def _asks_for_mode(schema: Schema) -> bool:
 
 def _is_plain_union(schema: Schema) -> bool:
     """Return whether a schema is a union that can be validated by itself, and once more afterwards."""
-    plain = {*_SCALARS, "union", "literal", "enum", "nullable", "list", "set", "frozenset", "tuple", "dict"}
-    return schema["type"] == "union" and all(part["type"] in plain for part in schemas_in(schema))
+    return schema["type"] == "union" and is_plain(schema)
 
 
 def _is_due_to_encoding(problem: dict[str, Any]) -> bool:
@@ -237,7 +245,7 @@ class _Adapted:
         self.misfits = 0
         """How many parts do not look as their schemas demand. This only ranks the alternatives of a union."""
         self.defaults = 0
-        """How many fields are absent. covey sends all fields of a model, so this ranks alternatives, too."""
+        """How many fields are absent, or left to a validator. covey sends all fields, so this ranks, too."""
         self.doubts = 0
         """How many texts in `bytes` fields may well be text."""
         self.conversions = 0
@@ -265,8 +273,8 @@ class _Scope(NamedTuple):
     config: dict[str, Any]
     is_parsed: bool
     """Whether a validator of the part's field gets it before pydantic does."""
-    is_in_model: bool = False
-    """Whether a model encloses the part, and not only dataclasses."""
+    model: type | None = None
+    """The nearest model that encloses the part; None if only dataclasses do."""
 
 
 class _Adapter:
@@ -303,8 +311,8 @@ class _Adapter:
             if value is None and schema["type"] == "nullable":
                 return None
             if "config" in schema:
-                is_in_model = scope.is_in_model or schema["type"] == "model"
-                scope = _Scope(scope.found, schema["config"], scope.is_parsed, is_in_model)
+                model = schema["cls"] if schema["type"] == "model" else scope.model
+                scope = _Scope(scope.found, schema["config"], scope.is_parsed, model)
             if "function" in schema and (parses_input(schema) or decodes_text(schema)):
                 scope = scope._replace(is_parsed=True)
             if schema["type"] == "dataclass" and isinstance(value, dict):
@@ -350,6 +358,8 @@ class _Adapter:
         if kind == "literal":
             expected = (getattr(choice, "value", choice) for choice in schema["expected"])
             found.misfits += type(value) not in SCALAR_TYPES or value not in expected
+        elif kind in _SCALARS and scope.is_parsed:  # The validator may expect another type.
+            found.defaults += type(value) not in _SCALARS[kind]
         elif kind in _SCALARS:
             found.misfits += type(value) not in _SCALARS[kind]
         else:
@@ -394,7 +404,7 @@ class _Adapter:
         record = self._index.records[id(schema)]
         # A validator may look for the keys of the model's JSON, and pydantic for the aliases.
         needs_both_keys = scope.is_parsed and scope.config.get("extra_fields_behavior", "ignore") == "ignore"
-        scope = _Scope(scope.found, scope.config, is_parsed=False, is_in_model=scope.is_in_model)
+        scope = _Scope(scope.found, scope.config, is_parsed=False, model=scope.model)
         has_names = record.has_names(items)
         new_keys = record.new_keys(items, scope.config) if has_names else {}
         adapted = {}
@@ -479,8 +489,19 @@ def _from_base64(text: str, scope: _Scope) -> bytes | str:
         scope.found.doubts += bool(_WORD.fullmatch(text))
         return data
     # pydantic's own JSON has the bytes of a model as text, and cannot have binary data.
-    is_literal = scope.is_in_model and is_binary(data) and _WORD.fullmatch(text)
-    return text if is_literal else data
+    if scope.model is None or not is_binary(data) or not _WORD.fullmatch(text):
+        return data
+    _warn_of_word(scope.model)
+    return text
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _warn_of_word(model: type) -> None:
+    _log.warning(
+        "the JSON of a %s has a word for bytes, which is read as text although it could be base64;"
+        ' set val_json_bytes to "base64" or "utf8" in that model',
+        model.__name__,
+    )
 
 
 def _decode_base64(text: str) -> bytes | None:

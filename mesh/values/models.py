@@ -41,6 +41,11 @@ def is_pydantic(kind: Any) -> bool:
     return isinstance(kind, type) and hasattr(kind, "__pydantic_validator__")
 
 
+def is_root_model(value: Any) -> bool:
+    """Return whether a value is a `RootModel`, which is dumped as its only field."""
+    return getattr(type(value), "__pydantic_root_model__", False)
+
+
 def is_protobuf(kind: Any) -> bool:
     """Return whether a type is a generated protobuf message."""
     is_message = isinstance(kind, type) and hasattr(kind, "SerializeToString")

@@ -48,6 +48,11 @@ def all_parts(value: Any) -> Iterator[Any]:
                 pending.append(part)
 
 
+def types_in(value: Any) -> frozenset[type]:
+    """Return the types of `all_parts`."""
+    return frozenset(map(type, all_parts(value)))
+
+
 def may_hold_dataclass(value: Any) -> bool:
     """Return whether msgspec may meet a pydantic dataclass in a value, at a fraction of the cost of `all_parts`.
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import dis
-import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextvars import ContextVar
 from functools import cached_property, partial
 from importlib import import_module
@@ -14,6 +12,11 @@ from typing import Any, TypeAlias
 Schema: TypeAlias = dict[str, Any]
 RECORDS = ("model-fields", "dataclass-args", "typed-dict")
 """The schemas that have named fields."""
+_PLAIN = frozenset(
+    {"none", "bool", "int", "float", "str", "bytes", "decimal", "uuid", "url", "literal", "enum"}
+    | {"datetime", "date", "time", "timedelta"}
+    | {"union", "nullable", "list", "set", "frozenset", "tuple", "dict"}
+)
 _DATA_KEYS = ("default", "expected", "members", "metadata")
 """Under these keys, a schema has the application's values instead of further schemas."""
 _python_input: ContextVar[Any] = ContextVar("python_input")
@@ -36,16 +39,16 @@ class Validator:
         has_option = (int(major), int(minor)) >= (2, 11)
         options = {"by_name": True} if accepts_names and has_option else {}
 
-        schema = _rewrite(adapter.core_schema, _accept_all_fields)
+        schema = rewrite(adapter.core_schema, _accept_all_fields)
         if accepts_names and not has_option:
-            schema = _rewrite(schema, _accept_names)
+            schema = rewrite(schema, _accept_names)
         validator = adapter.validator
         if schema != adapter.core_schema:
-            validator = import_module("pydantic_core").SchemaValidator(_rewrite(schema, _prevent_reuse))
+            validator = import_module("pydantic_core").SchemaValidator(rewrite(schema, _prevent_reuse))
         self.validate_python = partial(validator.validate_python, **options)
         self.validate_json = partial(validator.validate_json, **options)
         self._options = options
-        self._schema = _rewrite(schema, _prevent_reuse)
+        self._schema = rewrite(schema, _prevent_reuse)
 
     def validate_in_json_mode(self, value: Any, *, strict: bool | None = None) -> Any:
         """Validate a value that has no JSON form, but tell the application's validators that it is JSON."""
@@ -70,24 +73,41 @@ def schema_of(kind: Any) -> Schema:
         return {}  # The class is complete only as a part of another, whose schema then includes it.
 
 
-def schemas_in(part: Any, *, enters_records: bool = True) -> Iterator[Schema]:
+def schemas_in(
+    part: Any, *, enters_records: bool = True, skips: tuple[str, ...] = _DATA_KEYS
+) -> Iterator[Schema]:
     """Yield a schema and each schema within it, including those of serializers."""
-    if type(part) in (list, tuple):
-        for item in part:
-            yield from schemas_in(item, enters_records=enters_records)
-    elif isinstance(part, dict):
+    if isinstance(part, dict):
         is_schema = isinstance(part.get("type"), str)
         if is_schema:
             yield part
-        if enters_records or part.get("type") not in RECORDS:
-            items = [item for key, item in part.items() if not (is_schema and key in _DATA_KEYS)]
-            yield from schemas_in(items, enters_records=enters_records)
+        if not enters_records and part.get("type") in RECORDS:
+            return
+        part = [item for key, item in part.items() if not (is_schema and key in skips)]
+    if type(part) in (list, tuple):
+        for item in part:
+            yield from schemas_in(item, enters_records=enters_records, skips=skips)
+
+
+def input_schemas(field: Schema) -> list[Schema]:
+    """Return the schemas that validate the values of a field, down to the next class."""
+    return list(schemas_in(field, enters_records=False, skips=(*_DATA_KEYS, "serialization", "keys_schema")))
+
+
+def is_plain(schema: Schema) -> bool:
+    """Return whether a schema neither runs the application's code nor accepts a model."""
+    return all(part["type"] in _PLAIN for part in schemas_in(schema))
 
 
 def fields_in(schema: Schema) -> dict[str, Schema]:
     """Return the fields of the schema of a model, a dataclass or a `TypedDict`, by their names."""
     fields = schema["fields"]
     return fields if isinstance(fields, dict) else {field["name"]: field for field in fields}
+
+
+def all_fields(schemas: Iterable[Schema]) -> list[tuple[str, Schema]]:
+    """Return the names and the fields of those schemas that have fields."""
+    return [item for schema in schemas if schema["type"] in RECORDS for item in fields_in(schema).items()]
 
 
 def alias_of(field: Schema) -> str | None:
@@ -109,17 +129,17 @@ def _needs_aliases(schema: Schema) -> bool:
 
 
 def _has_ambiguous_keys(schemas: list[Schema]) -> bool:
-    """Return whether the alias of a field is the name of another, in its own class or in an alternative to it."""
-    groups = [list(fields_in(schema).items()) for schema in schemas if schema["type"] in RECORDS]
-    fields = [item for group in groups for item in group]
-    has_path = any("validation_alias" in field and alias_of(field) is None for _, field in fields)
-    if any(schema["type"] == "union" for schema in schemas) and not has_path:  # Only `by_name` fills a path.
-        groups = [fields]
-    for group in groups:
-        aliases = {alias_of(field) for name, field in group if alias_of(field) != name}
-        if any(name in aliases for name, _ in group):
-            return True
-    return False
+    """Return whether the name of a field may mean another field, of its own class or of an alternative to it."""
+    has_path = any(
+        "validation_alias" in field and alias_of(field) is None for _, field in all_fields(schemas)
+    )
+    has_alternatives = any(schema["type"] == "union" and not is_plain(schema) for schema in schemas)
+    if has_alternatives and not has_path:  # Only `by_name` fills a path.
+        return True
+    records = [fields_in(schema) for schema in schemas if schema["type"] in RECORDS]
+    return any(
+        alias_of(field) in fields.keys() - {name} for fields in records for name, field in fields.items()
+    )
 
 
 def runs_application_code(schema: Schema) -> bool:
@@ -131,25 +151,6 @@ def runs_application_code(schema: Schema) -> bool:
         function = function["function"]
     module = getattr(getattr(function, "func", function), "__module__", None) or ""
     return not module.startswith("pydantic.")
-
-
-def may_mask(serializer: Schema) -> bool:
-    """Return whether a serializer runs only for JSON, or can ask which dump it runs for."""
-    default = "json" if serializer["type"] in ("format", "to-string") else "always"
-    is_only_for_json = serializer.get("when_used", default).startswith("json")
-    has_info = serializer.get("info_arg", False) and runs_application_code(serializer)
-    return is_only_for_json or (has_info and _may_use_info(serializer["function"]))
-
-
-def _may_use_info(function: Any) -> bool:
-    """Return whether a serializer may use its last required parameter. Many only declare it."""
-    if not inspect.isfunction(function) or function.__code__.co_flags & inspect.CO_VARARGS:
-        return True
-    code = function.__code__
-    name = code.co_varnames[code.co_argcount - len(function.__defaults__ or ()) - 1]
-    # An instruction may name two variables.
-    operands = [instruction.argval for instruction in dis.get_instructions(code)]
-    return any(name in (operand if isinstance(operand, tuple) else (operand,)) for operand in operands)
 
 
 def parses_input(schema: Schema) -> bool:
@@ -164,15 +165,15 @@ def decodes_text(schema: Schema) -> bool:
     return isinstance(owner, sys.modules["pydantic"].EncodedBytes)
 
 
-def _rewrite(part: Any, change: Callable[[Schema], Schema]) -> Any:
+def rewrite(part: Any, change: Callable[[Schema], Schema]) -> Any:
     """Return a copy of a schema, with `change` applied to it and to each schema within it."""
     if type(part) in (list, tuple):
-        return type(part)(_rewrite(item, change) for item in part)
+        return type(part)(rewrite(item, change) for item in part)
     if not isinstance(part, dict):
         return part
     if not isinstance(part.get("type"), str):  # Its keys are the names of fields, or the tags of a union.
-        return {key: _rewrite(item, change) for key, item in part.items()}
-    return change({key: item if key in _DATA_KEYS else _rewrite(item, change) for key, item in part.items()})
+        return {key: rewrite(item, change) for key, item in part.items()}
+    return change({key: item if key in _DATA_KEYS else rewrite(item, change) for key, item in part.items()})
 
 
 def _accept_all_fields(schema: Schema) -> Schema:

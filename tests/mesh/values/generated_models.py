@@ -38,12 +38,36 @@ def reverse_in_json(value, info):
     return value[::-1] if info.mode == "json" else value
 
 
+def packed(number) -> bytes:
+    return bytes([number])
+
+
+def unpacked(value):
+    return value[0] if isinstance(value, bytes) else value
+
+
 def from_hex(value):
     return bytes.fromhex(value) if isinstance(value, str) else value
 
 
 class Login(pydantic.BaseModel):
     password: Annotated[str, only_in_json(lambda _: "***")]
+
+
+class Limits(pydantic.BaseModel, alias_generator=to_camel):
+    max_speed: int = 100
+
+
+def to_limits(value):
+    return Limits(**value) if isinstance(value, dict) else value
+
+
+def to_token(text):
+    return pydantic.RootModel[Annotated[str, only_in_json(lambda _: "***")]](text)
+
+
+def is_round_trip(info):
+    return info.round_trip
 
 
 SCALARS = [
@@ -80,6 +104,10 @@ LEAVES = [
     (float, float("inf")),
     (Any, {"at": AWARE, 1: b"\xff"}),
     (dict[str, Any], {"max_speed": [1, None]}),
+    (Annotated[Any, AfterValidator(to_limits)], Limits(maxSpeed=5)),
+    (Annotated[dict | Limits, AfterValidator(to_limits)], Limits(maxSpeed=5)),
+    (Annotated[datetime, PlainSerializer(lambda at: at.astimezone(UTC))], AWARE),
+    (Annotated[int, PlainSerializer(lambda number: packed(number)), BeforeValidator(unpacked)], 255),
     (pydantic.AnyUrl, pydantic.TypeAdapter(pydantic.AnyUrl).validate_python("tcp://lab.example")),
     (Annotated[datetime, only_in_json(datetime.isoformat)], AWARE),
     (Annotated[Decimal, only_in_json(float)], Decimal("0.5")),
@@ -97,6 +125,8 @@ MASKED = [
     (Annotated[dict[str, int], only_in_json(lambda _: {"*": 1})], {PASSWORD: 1}),
     (Annotated[str, WrapSerializer(mask_by_mode)], PASSWORD),
     (Annotated[str, PlainSerializer(lambda text: Login(password=text))], PASSWORD),
+    (Annotated[str, PlainSerializer(lambda text: to_token(text))], PASSWORD),
+    (Annotated[str, PlainSerializer(lambda text, info: text if is_round_trip(info) else "***")], PASSWORD),
     (Any, Login(password=PASSWORD)),
     (pydantic.SecretStr, pydantic.SecretStr(PASSWORD)),
 ]

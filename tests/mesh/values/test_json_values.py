@@ -146,3 +146,12 @@ def test_control_characters_do_not_blow_up_the_json(encoding):
     assert b"no JSON form" in found if encoding == Encoding.MSGPACK else found is None
     with pytest.raises(InvalidValue):
         to_builtins(encoding, data)
+
+
+def test_a_request_does_not_lose_infinity_without_a_warning(caplog):
+    json_values._warn_of_lost_numbers.cache_clear()
+    assert json_values.exact_payload(*encode_value([None, 1.5])) == b"[null,1.5]"
+    assert not caplog.records
+    for _ in range(2):
+        assert json_values.exact_payload(*encode_value({"limit": float("inf")})) == b'{"limit":null}'
+    assert caplog.text.count("NaN or infinity") == 1

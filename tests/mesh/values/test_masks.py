@@ -34,6 +34,12 @@ def in_json(kind, serialize):
     return Annotated[kind, pydantic.PlainSerializer(lambda value: serialize(value), when_used="json")]
 
 
+def always(kind, serialize):
+    import pydantic
+
+    return Annotated[kind, pydantic.PlainSerializer(lambda value: serialize(value))]
+
+
 def model(**fields):
     """Return an instance of a new model. Each argument is an annotation and a value."""
     import pydantic
@@ -154,8 +160,14 @@ def test_a_model_whose_json_cannot_be_written_is_refused_only_if_it_may_hide_som
     packed = Annotated[int, pydantic.PlainSerializer(lambda number, info: bytes([number]))], 255
     assert sent(model(packed=packed)) == {"packed": b"\xff"}
     assert sent(model(packed=packed, password=masked())) == {"packed": b"\xff", "password": "***"}
+    assert sent(model(packed=(list[packed[0]], [255]), password=masked()))["packed"] == [b"\xff"]
+    assert sent(model(packed=(packed[0] | list[int], 255), password=masked()))["packed"] == b"\xff"
+    login = model(packed=packed, password=masked())
+    assert sent(model(login=(type(login), login))) == {"login": {"packed": b"\xff", "password": "***"}}
+    inner = (Any, model(packed=packed))
+    assert sent(model(inner=inner)) == {"inner": {"packed": b"\xff"}}
     with pytest.raises(TypeError, match="may hide"):
-        encode_value(model(packed=(list[packed[0]], [255]), password=masked()))
+        encode_value(model(inner=(Any, model(packed=packed, password=masked()))))
 
 
 def test_a_serializer_that_reads_a_file_sends_its_content():
@@ -177,8 +189,11 @@ def test_a_serializer_runs_once_if_its_result_can_hide_nothing():
     import pydantic
 
     numbers = itertools.count()
-    numbered = Annotated[Any, pydantic.PlainSerializer(lambda _: next(numbers))], None
-    assert sent(model(number=numbered, options=(dict, {})))["number"] == 0
+    numbered = Annotated[Any, pydantic.PlainSerializer(lambda _: {"count": next(numbers)})], None
+    assert sent(model(number=numbered, options=(dict, {})))["number"] == {"count": 0}
+    assert sent(model(number=numbered, password=masked()))["number"] == {"count": 1}
+    inner = model(number=(Annotated[int, pydantic.PlainSerializer(lambda _: next(numbers))], 0))
+    assert sent(model(inner=(type(inner), inner))) == {"inner": {"number": 2}}
 
 
 def test_a_model_that_a_serializer_returns_is_masked_beside_binary_data():
@@ -191,6 +206,7 @@ def test_a_model_that_a_serializer_returns_is_masked_beside_binary_data():
     assert sent(model(login=login, packed=packed)) == {"login": {"password": "***"}, "packed": b"\xff"}
 
 
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
 def test_a_model_that_a_serializer_returns_is_masked_even_if_its_dump_is_text():
     import pydantic
 
@@ -202,16 +218,60 @@ def test_a_model_that_a_serializer_returns_is_masked_even_if_its_dump_is_text():
     def annotated(text) -> kind:
         return build(text)
 
-    for serialize in (build, annotated):
+    def wrongly_annotated(text) -> str:
+        return build(text)
+
+    def by_helper(text):
+        return build(text)
+
+    for serialize in (build, annotated, wrongly_annotated, by_helper):
         field = Annotated[str, pydantic.PlainSerializer(serialize)]
-        assert sent(model(password=(field, "open sesame"))) == {"password": "***"}
+        login = model(password=(field, "open sesame"))
+        assert sent(login) == {"password": "***"}
+        returned = Annotated[Any, pydantic.PlainSerializer(lambda text: type(login)(password=text))]  # noqa: B023
+        for outer in [
+            (type(login), login),
+            (type(login) | int, login),
+            (Any, login),
+            (returned, "open sesame"),
+        ]:
+            assert sent(model(login=outer)) == {"login": {"password": "***"}}
+
+
+def test_a_model_that_a_serializer_returns_may_have_binary_data():
+    import pydantic
+
+    def holder(result):
+        return model(part=(Annotated[int, pydantic.PlainSerializer(lambda _: result)], 1))
+
+    assert sent(holder(model(raw=(bytes, b"\xff")))) == {"part": {"raw": b"\xff"}}
+    login = model(raw=(bytes, b"\xff"), password=masked())
+    assert sent(holder(login)) == {"part": {"raw": b"\xff", "password": "***"}}
+
+
+def test_every_serializer_is_checked_against_the_json_if_its_results_cannot_be_watched(monkeypatch):
+    import pydantic
+
+    from covey.mesh.values import serializers
+
+    from .generated_models import to_token
+
+    assert serializers.can_watch()
+    monkeypatch.setattr(serializers, "_watched_serializer", lambda _: None)
+    monkeypatch.setattr("covey.mesh.values.model_dumps.can_watch", serializers.can_watch.__wrapped__)
+    token = Annotated[str, pydantic.PlainSerializer(to_token)], "open sesame"
+    assert sent(model(token=token, at=(datetime.datetime, NOW))) == {"token": "***", "at": NOW}
 
 
 def test_a_field_that_is_shown_only_for_round_trips_is_hidden():
     import pydantic
 
-    reveal = pydantic.PlainSerializer(lambda text, info: text if info.round_trip else "***")
+    from .generated_models import is_round_trip
+
+    reveal = pydantic.PlainSerializer(lambda text, info: text if is_round_trip(info) else "***")
     assert sent(model(password=(Annotated[str, reveal], "open sesame"))) == {"password": "***"}
+    mode = Annotated[str, pydantic.PlainSerializer(lambda _, info: info.mode)], "a"
+    assert sent(model(mode=mode, text=(pydantic.Json[list[int]], "[1]"))) == {"mode": "json", "text": "[1]"}
 
 
 def test_a_method_that_hides_a_field_leaves_the_names_and_types_of_the_others():
@@ -278,6 +338,7 @@ def test_a_serializer_may_read_an_iterator():
         lambda: (Iterable[Iterable[int]], (itertools.count() for _ in itertools.count())),
         lambda: (Any, collections.UserList([itertools.count()])),
         lambda: (Any, range(10**15)),
+        lambda: (always(int, itertools.count), 1),
     ],
 )
 def test_an_endless_field_is_refused_at_the_size_limit(monkeypatch, field):

@@ -86,10 +86,11 @@ def test_bytes_survive_the_json_that_covey_writes():
 
 
 @pytest.mark.parametrize("text", ["test", "PING", "Open", "1234", "5d41402abc4b2a76b9719d911017c592", "a b"])
-def test_a_word_in_a_bytes_field_keeps_its_meaning(text):
+def test_a_word_in_a_bytes_field_keeps_its_meaning(text, caplog):
     value = model(raw=(bytes, text.encode()), either=(bytes | str, text))
     assert decode_value(Encoding.JSON, value.model_dump_json().encode(), type(value)) == value
     assert through_json(value, type(value)) == value
+    assert caplog.text.count("set val_json_bytes") == (text != "a b")
 
 
 def test_a_validator_gets_base64_as_text_only_if_it_reads_that():
@@ -154,6 +155,37 @@ def test_a_class_that_the_application_chooses_gets_its_aliases():
     # Names are enough where the annotation has the class, and where nothing builds it.
     for kind in (Annotated[Circle, build], Any):
         assert sent(model(shape=(kind, circle))) == {"shape": {"kind": "circle", "width": 5}}
+
+
+def test_a_class_that_is_built_after_validation_gets_its_aliases():
+    import pydantic
+
+    from .generated_models import Limits, to_limits
+
+    class Checked(pydantic.BaseModel):
+        part: Any
+
+        @pydantic.model_validator(mode="after")
+        def check(self):
+            return self
+
+    class Built(Checked):
+        @pydantic.model_validator(mode="after")
+        def build(self):
+            self.part = to_limits(self.part)
+            return self
+
+    limits = Limits(maxSpeed=5)
+    root = pydantic.RootModel[Annotated[Any, pydantic.AfterValidator(to_limits)]]
+    for value in (Built(part=limits), root(limits)):
+        assert round_trip(value, type(value)) == value
+    assert sent(Checked(part=limits)) == {"part": {"max_speed": 5}}
+
+
+def test_a_value_keeps_what_its_json_would_lose_beside_a_union():
+    for part in (b"ab", NOW, {1: 2}):
+        value = model(key=(uuid.UUID | str, uuid.UUID(int=5)), raw=(bytes, b"ab"), part=(Any, part))
+        assert round_trip(value, type(value)) == value
 
 
 def test_an_alias_may_be_a_name_in_another_alternative():

@@ -1,0 +1,198 @@
+"""Finds out which serializers of a pydantic model may hide something in its JSON.
+
+A schema shows those that run only for JSON, or can ask which dump they run for. But any other serializer may return a
+model that has such a serializer, which leaves no trace in the dump. So their results are watched during the dump.
+"""
+
+from __future__ import annotations
+
+import dis
+import inspect
+from collections.abc import Callable
+from contextvars import ContextVar
+from functools import cache, lru_cache, partial, wraps
+from importlib import import_module
+from typing import Annotated, Any, NamedTuple
+
+from .iterators import is_iterator
+from .models import PLAIN_TYPES, is_pydantic
+from .parts import types_in
+from .schemas import Schema, all_fields, parses_input, rewrite, runs_application_code, schema_of, schemas_in
+
+_CACHE_SIZE = 256
+"""A program uses few types, but one that creates them at run time must not keep them all alive."""
+_on_result: ContextVar[Callable[[Any, Any], Any]] = ContextVar("on_result")
+
+
+class Serializers(NamedTuple):
+    """What the classes in a value customize. Fields are known only by name, so a rule holds for all of that name."""
+
+    suspects: frozenset[int]
+    """The IDs of the functions that have returned something that may mask."""
+    has_functions: bool
+    """Whether the application has written a serializer."""
+    may_mask: bool
+    """Whether the JSON may show less than the Python dump."""
+    has_wrapper: bool
+    """Whether a serializer works on pydantic's own dump of its value, which is different in JSON."""
+    has_info: bool
+    """Whether a serializer can ask which dump it runs for."""
+    watched: set[type]
+    """The classes whose instances `dump_watched` reaches. pydantic dumps a model in an `Any` field by itself."""
+    uses_aliases: bool
+    """Whether the JSON of a class has aliases by default, which its serializer may look for."""
+    aliases: dict[str, set[str]]
+    """The aliases in JSON, by the names of all fields."""
+    unmasked: set[str]
+    """The fields of which no serializer in these classes can hide anything."""
+    parsed: set[str]
+    """The fields with a validator that may expect exactly what their serializer writes."""
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def serializers_of(kinds: frozenset[type], suspects: frozenset[int] = frozenset()) -> Serializers:
+    """Describe the serializers of those types that are pydantic's, and of the types of their fields."""
+    schemas = [part for kind in filter(is_pydantic, kinds) for part in schemas_in(schema_of(kind))]
+    serializers = _serializers_in(schemas)
+    custom = list(filter(runs_application_code, serializers))
+    masks = [one for one in serializers if _depends_on_dump(one) or id(one.get("function")) in suspects]
+    wrappers = [one for one in custom if one["type"] == "function-wrap"]
+    hiding = set(map(id, masks + wrappers))
+    definitions = [part for schema in schemas for part in schemas_in(schema.get("definitions"))]
+
+    aliases: dict[str, set[str]] = {}
+    masked = set()
+    parsed = set()
+    outside_fields = set(hiding)
+    for name, field in all_fields(schemas):
+        aliases.setdefault(name, set()).add(field.get("serialization_alias", name))
+        parts = list(schemas_in(field))
+        if any(part["type"] == "definition-ref" for part in parts):
+            parts += definitions
+        if found := hiding.intersection(map(id, _serializers_in(parts))):
+            masked.add(name)
+            outside_fields -= found
+        own = list(schemas_in(field, enters_records=False))
+        if any(map(_depends_on_dump, _serializers_in(own))) and any(map(_may_expect_json, own)):
+            parsed.add(name)
+
+    # The items of an iterator may be models of any class.
+    is_unknown = any(has_own_json(kind) or is_iterator(kind) for kind in kinds)
+    has_any = any(schema["type"] == "any" for schema in schemas)
+    has_info = bool(suspects) or any(one.get("info_arg") for one in masks)
+    classes = {schema["cls"] for schema in schemas if "cls" in schema}
+    return Serializers(
+        suspects=suspects,
+        has_functions=bool(custom),
+        may_mask=is_unknown or bool(masks),
+        has_wrapper=bool(wrappers),
+        has_info=is_unknown or has_info,
+        watched=set() if has_any else classes,
+        uses_aliases=any(schema.get("config", {}).get("serialize_by_alias") for schema in schemas),
+        aliases=aliases,
+        unmasked=set() if outside_fields else aliases.keys() - masked,
+        parsed=parsed,
+    )
+
+
+def _serializers_in(schemas: list[Schema]) -> list[Schema]:
+    return [schema["serialization"] for schema in schemas if "serialization" in schema]
+
+
+def _depends_on_dump(serializer: Schema) -> bool:
+    """Return whether a serializer runs only for JSON, or can ask which dump it runs for."""
+    default = "json" if serializer["type"] in ("format", "to-string") else "always"
+    is_only_for_json = serializer.get("when_used", default).startswith("json")
+    has_info = serializer.get("info_arg", False) and runs_application_code(serializer)
+    return is_only_for_json or (has_info and _may_use_info(serializer["function"]))
+
+
+def _may_use_info(function: Any) -> bool:
+    """Return whether a serializer may use its last required parameter. Many only declare it."""
+    if not inspect.isfunction(function) or function.__code__.co_flags & inspect.CO_VARARGS:
+        return True
+    code = function.__code__
+    name = code.co_varnames[code.co_argcount - len(function.__defaults__ or ()) - 1]
+    # An instruction may name two variables.
+    operands = [instruction.argval for instruction in dis.get_instructions(code)]
+    return any(name in (operand if isinstance(operand, tuple) else (operand,)) for operand in operands)
+
+
+def _may_expect_json(schema: Schema) -> bool:
+    is_validator = isinstance(schema.get("function"), dict) and runs_application_code(schema)
+    return is_validator and (parses_input(schema) or schema["function"]["type"] == "with-info")
+
+
+def has_own_json(kind: type) -> bool:
+    """Return whether a model overrides `model_dump_json`."""
+    method = getattr(kind, "model_dump_json", None)
+    return is_pydantic(kind) and method is not None and method.__module__ != "pydantic.main"
+
+
+def dump_watched(model: Any, suspects: set[int]) -> Any:
+    """Return the Python dump of a model, and add the IDs of the functions whose results may mask to `suspects`."""
+
+    def check(function: Any, result: Any) -> Any:
+        if type(result) not in PLAIN_TYPES:
+            found = serializers_of(types_in(result))
+            if found.may_mask or found.has_functions:
+                suspects.add(id(function))
+        return result
+
+    return dump_with_hook(model, check, round_trip=True, by_alias=False)
+
+
+def dump_with_hook(model: Any, on_result: Callable[[Any, Any], Any], **options: Any) -> Any:
+    """Dump a model. `on_result` gets each of the application's serializers with its result, and may replace that."""
+    token = _on_result.set(on_result)
+    try:
+        serializer = _watched_serializer(model.__class__) or model.__pydantic_serializer__
+        return serializer.to_python(model, **options)
+    finally:
+        _on_result.reset(token)
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _watched_serializer(kind: type) -> Any:
+    if not serializers_of(frozenset({kind})).has_functions:
+        return None
+    build = partial(import_module("pydantic_core").SchemaSerializer, rewrite(schema_of(kind), _watch))
+    try:
+        return build(_use_prebuilt=False)
+    except TypeError:  # The option is new in pydantic 2.13.
+        return build()
+
+
+@cache
+def can_watch() -> bool:
+    """Return whether `dump_watched` works with this version of pydantic. If not, any serializer may mask."""
+    pydantic = import_module("pydantic")
+    field: Any = Annotated[int, pydantic.PlainSerializer(lambda _: iter(()))]
+    inner = pydantic.create_model("Inner", part=(field, 0))
+    suspects: set[int] = set()
+    dump_watched(pydantic.create_model("Outer", inner=(inner, inner()))(), suspects)
+    return bool(suspects)
+
+
+def _watch(schema: Schema) -> Schema:
+    serializer = schema.get("serialization")
+    if serializer and runs_application_code(serializer):
+        serializer = serializer | {"function": _watched(serializer["function"])}
+        schema = schema | {"serialization": serializer}
+    if schema["type"] not in ("model", "dataclass"):
+        return schema
+    # pydantic 2.11 and 2.12 use a class's own serializer in place of its schema, unless that is the `serialization`.
+    fields = {key: part for key, part in schema.items() if key not in ("ref", "serialization")}
+    if not serializer:
+        return schema | {"serialization": fields}
+    if serializer["type"] == "function-wrap":
+        return schema | {"serialization": {"schema": {"type": "any", "serialization": fields}} | serializer}
+    return schema
+
+
+def _watched(function: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(function)
+    def serialize(*arguments: Any) -> Any:
+        return _on_result.get()(function, function(*arguments))
+
+    return serialize
