@@ -116,6 +116,8 @@ class NativeProtocol(Protocol):
         """Implement `Protocol.subscribe`."""
         stream = self._start_request(subscription)
         clock = self._progress.clock
+        # The clocks are read in this order so that a preemption in between can only make the start earlier.
+        connected_for = int(1e9 * (time.monotonic() - self._connected_at))
         request = Open(
             subscription.number,
             subscription.pattern,
@@ -135,7 +137,7 @@ class NativeProtocol(Protocol):
             is_keeper=subscription.forgotten is not None,
             repeats_kept=stream.needs_kept and stream.reader.position > 0,
             wants_behind=subscription.behind_changed is not None,
-            connected_for=int(1e9 * (time.monotonic() - self._connected_at)),
+            connected_for=connected_for,
         )
         self._send(request)
         self.has_seen_end &= isinstance(subscription, TrafficWatch)

@@ -10,11 +10,11 @@ from uuid import UUID
 import pytest
 
 import covey.mesh
-import covey.mesh.topics.subscribing.reader as reader_module
 from covey.errors import OptionError, StateError
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.subscribing import registry
 from covey.mesh.topics.subscription import Subscription, inbox_of
 from tests.mesh.paths import firewall, pair, path
 from tests.mesh.topics.ends import protocol_of
@@ -140,7 +140,7 @@ async def test_a_callback_may_close_its_own_subscription(enter):
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_SUBSCRIPTIONS", 2), ("MAX_TOTAL_PATTERN_BYTES", 1100)])
 async def test_a_node_refuses_more_subscriptions_than_publishers_accept(enter, monkeypatch, limit, value):
-    monkeypatch.setattr(reader_module, limit, value)
+    monkeypatch.setattr(registry, limit, value)
     node = await enter("a", settle=0)
     made_early = node.subscribe("c")
     async with node.subscribe("a"), node.subscribe("b"):

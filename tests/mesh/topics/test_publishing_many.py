@@ -33,7 +33,7 @@ async def test_values_of_all_sizes_and_types_arrive_in_order(loopback):
     ids=["bytes", "text", "with properties"],
 )
 async def test_nothing_is_published_if_one_value_is_too_large(loopback, monkeypatch, last, properties):
-    for module in ("encoding", "publishing.table"):
+    for module in ("encoding", "publishing.batching"):
         monkeypatch.setattr(f"covey.mesh.topics.{module}.MAX_FRAME_SIZE", 100)
     async with covey.Node(interface=loopback, settle=0) as node:
         with pytest.raises(covey.MessageTooLarge):

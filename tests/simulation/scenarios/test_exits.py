@@ -573,7 +573,8 @@ async def test_a_publisher_stays_while_only_its_topics_arrive_and_exits_in_time_
 
     robot.run(film())
     await asyncio.sleep(2)
-    with world.drop(lambda packet, host: host is viewer.host and len(packet.data) < 1000):
+    topics = robot.host.address, robot.node.topics_port
+    with world.drop(lambda packet, host: host is viewer.host and packet.source != topics):
         await asyncio.sleep(congestion)
         assert not mesh.exits
         robot.host.crash()

@@ -164,7 +164,7 @@ async def test_own_subscriptions_see_only_their_topics_and_do_not_end_batching(s
         publisher.batcher.local_sink = lambda topic, *_: offered.append(topic) or topic == "own"
         await publish_all(publisher, [("own", b""), ("other", b"")] * 100)
         assert (offered.count("own"), offered.count("other")) == (100, 1)
-        assert len(publisher.log._history) == 2
+        assert len(publisher.log.recent._flushes) == 2
 
 
 async def test_a_burst_continues_although_its_batch_was_written_before_the_period_ended(steady_clock):
@@ -173,6 +173,6 @@ async def test_a_burst_continues_although_its_batch_was_written_before_the_perio
             publisher.batcher.publish("t", b"")
         publisher.log.flush()
         await asyncio.sleep(0)
-        entries = len(publisher.log._history)
+        entries = len(publisher.log.recent._flushes)
         publisher.batcher.publish("t", b"")
-        assert len(publisher.log._history) == entries
+        assert len(publisher.log.recent._flushes) == entries
