@@ -213,9 +213,8 @@ class OldSubscriber(Adapter):
         elif not self.is_legacy:
             return self._deletion(will.topic, 0)
         elif (topic := self._log.topics.get(will.topic)) is not None and topic.kept:
-            row = topic.kept[
-                -1
-            ]  # It cannot withdraw last words without the kept value, so that replaces them.
+            # It cannot withdraw last words without the kept value, so that replaces them.
+            row = topic.kept[-1]
         else:
             return None
         return bytes((Kind.WILL,)) + b"".join(self._message(row))

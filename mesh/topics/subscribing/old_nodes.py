@@ -223,9 +223,8 @@ class OldProtocol(_Unaddressed):
         self._note_answer(subscription)
         if kind == Kind.CURRENT:
             self.has_keeper = bool(frame[0])
-            if (
-                not subscription.is_snapshot
-            ):  # It resumes from its start at the earliest, and not from a kept value.
+            if not subscription.is_snapshot:
+                # It resumes from its start at the earliest, and not from a kept value.
                 began = int(subscription.began * 1e9) - self._progress.clock.shift
                 stream.reader.position = max(stream.reader.position, began)
             self._go_live(stream, is_complete=not self.has_keeper)
