@@ -62,7 +62,8 @@ class Dialing:
         """
         record = self._table.records.get(uuid)
         hubs = self._detector.hubs()
-        return record is not None and record.path.has_fallen_back and hubs is not None and hubs.has_hub
+        has_hub = hubs is not None and hubs.has_hub
+        return has_hub and record is not None and record.path.has_fallen_back
 
     def hub_head_start(self, uuid: UUID) -> float:
         """Return the seconds before a dial-back is requested by datagram, which would take the direct path."""

@@ -67,7 +67,7 @@ class Cursor:
     Attributes:
         acknowledged: the position that the subscription has confirmed.
         outlet: takes the unsent batches; None while there is no connection.
-        wants_behind: whether the subscription is told when others overtake it; see `Data.overtaken`.
+        wants_behind: whether the subscription is notified when others overtake it; see `Data.overtaken`.
         may_undercount: the result of `Log.may_undercount` at its start, until the subscription has heard of it.
         evicted_bytes: the size of the unsent batches that report evictions, which no compaction can merge.
         patterns: select the new batches that it gets. `Log.follow` sets them.

@@ -125,8 +125,9 @@ class Reader:
         if len(self.numbers) > _MAX_TOPICS:
             raise ValueError(f"a subscription has more than {_MAX_TOPICS} topics")
         self.numbers |= reached
-        for name in columns.last if reason is Reason.EVICTED else ():
-            self.numbers.pop(name, None)
+        if reason is Reason.EVICTED:
+            for name in columns.last:
+                self.numbers.pop(name, None)
         self.has_numbers |= reason is Reason.START
         return steps
 
