@@ -10,7 +10,7 @@ from uuid import UUID
 from covey.draining import DEFAULT_DRAIN
 from covey.errors import ProtocolError
 
-from ..events import Evasive, Event, Exited, Offered, Recovered, Shout, Whisper, Withdrew
+from ..events import AnyEvent, Evasive, Exited, Offered, Recovered, Shout, Whisper, Withdrew
 from ..headers import HEADER_MESH, SERVICE_PREFIX
 from ..members.interface import Members
 from ..peer import Peer
@@ -123,7 +123,7 @@ class ServiceDispatcher:
 
     # -- events and messages from peers
 
-    def handle_event(self, event: Event) -> None:
+    def handle_event(self, event: AnyEvent) -> None:
         """Track the services that peers offer, and clean up after peers that exit."""
         if isinstance(event, (Whisper, Shout)):
             self._has_woken_readers = True

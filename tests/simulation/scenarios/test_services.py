@@ -245,6 +245,19 @@ async def test_a_job_goes_on_at_a_worker_that_fell_silent_as_it_started(world, s
 
 
 @simulated
+async def test_the_only_worker_gets_the_remaining_jobs_after_it_was_evasive(world):
+    lan, runs = world.link(), Counter()
+    worker = await start_worker(world.host("worker", lan), runs, limit=1)
+    boss = await world.host("boss", lan).start_node(evasive=1, expired=30)
+    working = boss.run(collect(boss.node, [[n, 1] for n in range(3)]))
+    await until(lambda: runs[0])
+    with world.drop(lambda packet, _: packet.sender is worker.host):
+        await asyncio.sleep(4)
+    results = await asyncio.wait_for(working, 20)
+    assert [result.value for result in results] == [0, 1, 2]
+
+
+@simulated
 async def test_jobs_with_a_timeout_fail_if_no_worker_ever_starts_them(world):
     lan, runs = world.link(), Counter()
     await start_worker(world.host("worker", lan), runs, limit=1, thread=True)
