@@ -187,7 +187,8 @@ def read_columns(head: bytes, content: bytes) -> Columns:
     has_topics = len(columns.index) == total or (not columns.index and len(columns.last) == 1)
     has_flags = len(columns.flags) in (1, total)
     has_numbers = len(columns.numbers) in (0, total)
-    if not all((has_data, has_topics, has_flags, has_numbers)):
+    is_consistent = has_data and has_topics and has_flags and has_numbers
+    if not is_consistent:
         raise ValueError("the columns of a batch differ in length")
     return columns
 

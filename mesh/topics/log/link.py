@@ -152,8 +152,13 @@ class Link:
                 self._write_poll((), may_grow=bool(self._ready))
                 if self.window.has_seen_queue:
                     return
-            if not self._ready or written >= _FLUSH_BYTES or not self._has_room():
+            if not self._ready or not self._has_room():
                 return
+            if written >= (self._max_frame_bytes() if self._carrier.is_local else _FLUSH_BYTES):
+                return
+
+    def _max_frame_bytes(self) -> int:
+        return max(self._carrier.max_frame_bytes, _FLUSH_BYTES)
 
     def _has_room(self) -> bool:
         if not self.takes_turns or self.is_closing:
@@ -233,7 +238,7 @@ class Link:
         # A frame that is stuck in the kernel's buffer hides the final numbers, and nobody could count its messages.
         has_one_message = bool(batch.head)
         if not has_one_message:
-            size = min(size, max(self._carrier.max_frame_bytes, _FLUSH_BYTES))
+            size = min(size, self._max_frame_bytes())
         return size
 
     def _at_same_piece(self, batch: Batch, offset: int) -> list[Cursor]:

@@ -85,6 +85,9 @@ class Log(Generic[T]):
         self._pending: list[Any] = []
         """The topic, time, flags and data of each message that is in no batch yet. A flat list is the cheapest."""
         self._pending_bytes = 0
+        """The size of the messages since the last flush. Writing each large one by itself would double its cost."""
+        self._outlets: dict[Outlet | None, None] = {}
+        """Those whose cursors have had a batch since the last flush."""
         self._followers: PatternIndex[tuple[Cursor, TopicPattern]] = PatternIndex()
         self._unkept: OrderedDict[str, T] = OrderedDict()
         self._unkept_bytes = 0
@@ -154,7 +157,8 @@ class Log(Generic[T]):
                 continue
             for cursor in topic.cursors:
                 wanted.setdefault(cursor, set()).add(topic.name)
-        self._distribute([(select(batch, names), [cursor]) for cursor, names in wanted.items()])
+        self._append([(select(batch, names), [cursor]) for cursor, names in wanted.items()])
+        self.flush()
 
     # -- publishing
 
@@ -166,8 +170,7 @@ class Log(Generic[T]):
         """
         size = len(data)
         if size >= LARGE:  # It gets a batch of its own, which avoids a copy.
-            self.flush()
-            self._pending_bytes = MAX_BATCH_BYTES
+            self._encode()
         now = self._clock() + self._epoch
         if now <= self._time:
             now = self._time + 1
@@ -181,6 +184,8 @@ class Log(Generic[T]):
         self._pending_bytes += size + ROW_OVERHEAD
         if self._pending_bytes >= MAX_BATCH_BYTES:
             self.flush()
+        elif size >= LARGE:
+            self._encode()
         return now
 
     def publish_many(self, topic: T, flags: int, data: Sequence[bytes]) -> None:
@@ -255,23 +260,36 @@ class Log(Generic[T]):
             self._deleted_bytes -= len(oldest)
         batch = batch_of_rows(row.time, {}, [row], Reason.MISSED)
         self.recent.add([batch])
-        self._distribute([(batch, topic.cursors)])
+        self._append([(batch, topic.cursors)])
+        self.flush()
         return row.time
 
     def flush(self) -> None:
-        """Append the pending messages to the cursors, as batches. Whatever needs a position calls this first."""
+        """Append the pending messages to the cursors, and send them. Whatever needs a position calls this first.
+
+        Sending begins only when all cursors have their batches, so that those of one connection can share frames.
+        """
+        self._pending_bytes = 0
+        self._encode()
+        outlets = self._outlets
+        self._outlets = {}
+        for outlet in outlets:
+            if outlet is not None:
+                outlet.send()
+
+    def _encode(self) -> None:
+        """Make batches of the pending messages, and append them to the cursors."""
         pending = self._pending
         if not pending:
             return
         self._pending = []
-        self._pending_bytes = 0
         if len(pending) == _FIELDS:
             topic, time, flags, data = pending
             topic.last_time = time
             self.on_flush(topic, time, flags, data)
             batch = batch_of_one(topic.name, time, topic.number, flags, data)
             self.recent.add((batch,))
-            self._distribute(((batch, topic.cursors),))
+            self._append(((batch, topic.cursors),))
             return
         ends = _ends_by_topic(pending)
         for topic, end in ends.items():
@@ -284,11 +302,11 @@ class Log(Generic[T]):
         if len(audiences) == 1:
             batch = _encode_pending(pending[1 - _FIELDS], pending, ends)
             self.recent.add((batch,))
-            self._distribute(((batch, pending[0].cursors),))
+            self._append(((batch, pending[0].cursors),))
         else:
-            self._flush_parts(pending, audiences)
+            self._encode_parts(pending, audiences)
 
-    def _flush_parts(self, pending: list[Any], audiences: dict[tuple[Cursor, ...], list[T]]) -> None:
+    def _encode_parts(self, pending: list[Any], audiences: dict[tuple[Cursor, ...], list[T]]) -> None:
         """Divide messages whose topics have different cursors. Each cursor gets one batch, in order of publication."""
         until = pending[1 - _FIELDS]
         groups = [*audiences.values()]
@@ -316,18 +334,13 @@ class Log(Generic[T]):
             merged = chain.from_iterable(compress(rows, map(selected.__contains__, topics)))
             return _encode_pending(until, [*merged], selected)
 
-        self._distribute([(batch_for(positions), cursors) for positions, cursors in readers.items()])
+        self._append([(batch_for(positions), cursors) for positions, cursors in readers.items()])
 
-    def _distribute(self, batches: Iterable[tuple[Batch, Iterable[Cursor]]]) -> None:
-        """Append batches to cursors. They are sent only then, so that the cursors of a connection can share them."""
-        outlets: dict[Outlet | None, None] = {}
+    def _append(self, batches: Iterable[tuple[Batch, Iterable[Cursor]]]) -> None:
         for batch, cursors in batches:
             for cursor in cursors:
                 cursor.append(batch)
-                outlets[cursor.outlet] = None
-        for outlet in outlets:
-            if outlet is not None:
-                outlet.send()
+                self._outlets[cursor.outlet] = None
 
     # -- cursors
 
@@ -406,7 +419,8 @@ class Log(Generic[T]):
         self.flush()
         pages = paginate(Row("", number, 0, 0, frame) for number, frame in enumerate(frames))
         batches = [batch_of_frames(self.now(), [row.data for row in page]) for page in pages]
-        self._distribute((batch, [cursor]) for batch in batches)
+        self._append((batch, [cursor]) for batch in batches)
+        self.flush()
         return batches[-1].until
 
     def add_cursor(self, owner: Owner, number: int, **options: Any) -> Cursor:

@@ -6,8 +6,10 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import reduce
 from itertools import count
 from math import ceil
+from operator import or_
 from typing import TYPE_CHECKING, Any
 
 from covey.messaging.pipe import Pipe
@@ -382,9 +384,7 @@ class NativeProtocol(Protocol):
             for frame in frames:
                 self._handle_shared(frame)
             return
-        flags = 0
-        for flag in set(columns.flags):
-            flags |= flag
+        flags = columns.flags[0] if len(columns.flags) == 1 else reduce(or_, set(columns.flags), 0)
         if messages and stream.subscription.is_snapshot:
             self._note_answer(stream.subscription)
         has_kept = bool(flags & KEEP)
