@@ -74,6 +74,7 @@ class Session(Recipient):
         seat: its place in a multicast feed, if it has been offered one.
         attempt: that of its latest connection; see `Hello`.
         unopened: the subscriptions that this connection has announced, but not opened yet.
+        last_sent: by cursor, the position that its last connection had reached when it ended.
         invited_at: the timestamp of its invitation; 0 if it has none.
         tombstones: the frames that it is invited to hold.
         may_resume: whether it keeps its cursors when its connection ends.
@@ -99,6 +100,7 @@ class Session(Recipient):
         self.is_local = False
         self.attempt = 0
         self.unopened: set[int] = set()
+        self.last_sent: dict[int, int] = {}
         self.invited_at = 0
         self.tombstones: list[bytes] = []
         self.may_resume = True
@@ -153,6 +155,7 @@ class Session(Recipient):
     def disconnect(self, *, keeps_memory: bool) -> None:
         """Rewind all cursors, because the connection has ended. With `keeps_memory`, unread frames stay valid."""
         self.pipe = None
+        self.last_sent = {number: cursor.position for number, cursor in self.cursors.items()}
         self.leave_feed()
         for cursor in self.cursors.values():
             cursor.attach(None)

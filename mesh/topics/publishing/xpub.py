@@ -497,6 +497,9 @@ class PublisherSocket(Socket):
             dropped_before = self._connections.dropped
             for cursor in session.cursors.values():
                 cursor.acknowledge(session.invited_at if cursor.id < 0 else 0)
+                if session.pipe is None and not session.was_cut_off:
+                    # It has closed the connection itself, usually because it is leaving too, and has what was sent.
+                    cursor.acknowledge(session.last_sent.get(cursor.id, 0))
                 cursor.attach(None)
                 cursor.compact(Reason.MISSED, cursor.end, is_final=True)
             if (lost := self._connections.dropped - dropped_before) and not session.invited_at:

@@ -480,3 +480,17 @@ async def test_a_closing_publisher_counts_no_loss_for_a_subscriber_that_has_ever
         await anext(heard)
         await publisher.socket.close(60_000)
     assert (publisher.dropped, caplog.text) == (0, "")
+
+
+@pytest.mark.parametrize("later", [0, 2])
+async def test_a_closing_publisher_counts_only_later_messages_for_a_subscriber_that_has_disconnected(
+    subscribe, reader, publisher, later
+):
+    heard = await subscribe("t")
+    publisher.publish("t", b"unacknowledged")
+    await anext(heard)
+    await reader.close()
+    await until(lambda: not publisher.subscribers)
+    publish_numbers(publisher, "t", later)
+    await publisher.socket.close(10)
+    assert publisher.dropped == later
