@@ -147,9 +147,12 @@ class Link:
         """
         written = 0
         while True:
-            written += self._write_piece()
+            size = self._write_piece()
+            written += size
             if self._is_poll_due():
-                self._write_poll((), may_grow=bool(self._ready))
+                # A large batch that went whole needs spare room too, or the next one may have to go in pieces.
+                needs_room = bool(self._ready) or size > self._piece_size()
+                self._write_poll((), may_grow=needs_room)
                 if self.window.has_seen_queue:
                     return
             if not self._ready or not self._has_room():
