@@ -81,6 +81,7 @@ class Cursor:
         "_is_kept",
         "_loose_batches",
         "_loose_bytes",
+        "_round_until",
         "acknowledged",
         "evicted_bytes",
         "id",
@@ -127,6 +128,8 @@ class Cursor:
         self.messages_until = 0
         self._loose_bytes = 0
         self._loose_batches = 0
+        self._round_until = 0
+        """With `latest`, the end of the summaries that it has begun to send; see `_is_in_round`."""
         self._is_kept = is_kept
 
     @property
@@ -138,6 +141,10 @@ class Cursor:
     def end(self) -> int:
         """The position of a subscription that has all these batches."""
         return self.unsent[-1].until if self.unsent else self.position
+
+    def has_start_after(self, position: int) -> bool:
+        """Return whether the batch that gives the subscription its first numbers is unsent, and follows a position."""
+        return any(batch.reason is Reason.START and batch.until > position for batch in self.unsent)
 
     # -- the queue
 
@@ -189,8 +196,20 @@ class Cursor:
         if self.max_age and self.unsent[0].until < arrival - self.max_age:
             self.compact(Reason.EXPIRED, arrival - self.max_age)
         has_new_messages = self._loose_batches > 0 or self.waited_bytes > 0
-        if self.latest and has_new_messages and len(self.unsent) > 1:
+        if (
+            self.latest
+            and has_new_messages
+            and len(self.unsent) > 1
+            and not self._is_in_round(self.unsent[0])
+        ):
             self.compact(Reason.SKIPPED, self.end)
+
+    def _is_in_round(self, batch: Batch) -> bool:
+        """Return whether a batch belongs to the newest messages of all topics, of which some have been sent.
+
+        Newer messages do not replace it. Otherwise, a slow link would only ever carry the first topic of each burst.
+        """
+        return batch.retention is Retention.SUMMARY and batch.until <= self._round_until
 
     def compact(self, reason: Reason, until: int, *, is_final: bool = False) -> None:
         """Replace the unsent batches up to a position with their numbers, and with the messages that must survive.
@@ -198,7 +217,7 @@ class Cursor:
         | reason | what survives, besides last words and deletions |
         | --- | --- |
         | MISSED | batches with `wait=True`, and values that are still kept |
-        | SKIPPED | the newest message of each topic |
+        | SKIPPED | the newest message of each topic, and the rest of a round that has begun |
         | EXPIRED | nothing |
         | MISSED with `is_final`, because the publisher is closing | nothing, not even a batch that is partly sent |
         """
@@ -210,6 +229,8 @@ class Cursor:
         spares_waited = reason is Reason.MISSED and not is_final
 
         def stays(batch: Batch) -> bool:
+            if reason is Reason.SKIPPED and self._is_in_round(batch):
+                return True
             is_waited = batch.retention is Retention.WAITED
             return batch.retention is Retention.FIXED or (is_waited and spares_waited)
 
@@ -268,6 +289,8 @@ class Cursor:
         """Record that this many bytes of the first unsent batch were sent."""
         self.offset += size
         batch = self.unsent[0]
+        if self.latest and batch.retention is Retention.SUMMARY and not self._is_in_round(batch):
+            self._round_until = self.end
         if self.offset == len(batch.content):
             self.offset = 0
             self.sent.append(self.unsent.popleft())
@@ -299,6 +322,7 @@ class Cursor:
             self.outlet.release(self)
         self.outlet = outlet
         self.offset = 0
+        self._round_until = 0
         while self.sent:
             self.unsent.appendleft(self.sent.pop())
             self._account(self.unsent[0], 1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
+from itertools import islice
 from typing import Final, Protocol
 
 from covey.transports.link import Message
@@ -197,10 +198,10 @@ class Link:
         cursor = next(iter(ready))
         offset = cursor.offset
         if (cursor.max_age or cursor.latest) and not offset:
-            cursor.refresh(self._arrival_of(cursor.unsent[0]))
+            cursor.refresh(self._arrival_of(cursor))
         batch = cursor.unsent[0]
         total = len(batch.content)
-        sharing = [cursor] if len(ready) == 1 else self._at_same_piece(batch, offset)
+        sharing = [cursor] if len(ready) == 1 else self._at_same_piece(cursor)
         piece_size = self._piece_size()
         end = total
         if total - offset > min(piece_size, _FLUSH_BYTES):
@@ -244,10 +245,17 @@ class Link:
             size = min(size, self._max_frame_bytes())
         return size
 
-    def _at_same_piece(self, batch: Batch, offset: int) -> list[Cursor]:
-        found = []
+    def _at_same_piece(self, first: Cursor) -> list[Cursor]:
+        """Return the first ready cursor, and the others that want its next piece."""
+        batch = first.unsent[0]
+        offset = first.offset
+        found = [first]
         misses = 0
-        for cursor in self._ready:
+        for cursor in islice(self._ready, 1, None):
+            would_begin = cursor.unsent[0] is batch and not (offset or cursor.offset)
+            if would_begin and (cursor.max_age or cursor.latest):
+                # It may never come first, and would then be dragged through the backlog of a plain subscription.
+                cursor.refresh(self._arrival_of(cursor))
             if cursor.unsent[0] is batch and cursor.offset == offset:
                 found.append(cursor)
                 continue
@@ -256,13 +264,13 @@ class Link:
                 break
         return found
 
-    def _arrival_of(self, batch: Batch) -> int:
-        """Estimate when a batch will have arrived, if it is begun now and shares the path with the other cursors."""
+    def _arrival_of(self, cursor: Cursor) -> int:
+        """Estimate when a cursor's next batch will have arrived, if it is begun now and shares the path with others."""
         window = self.window
-        round_trips = 1 + len(self._ready) * len(batch.content) / window.size
+        round_trips = 1 + len(self._ready) * len(cursor.unsent[0].content) / window.size
         delay = int(1e9 * window.rtt * round_trips) if window.has_seen_queue else 0
         # However slow the path seems, the newer batches are tried. Otherwise the estimate could never improve.
-        return self._now() + min(delay, 3 * next(iter(self._ready)).max_age // 4)
+        return self._now() + min(delay, 3 * cursor.max_age // 4)
 
     def _report_order(self, frame: Data, recipients: list[Cursor]) -> None:
         """Name the subscriptions that a frame overtakes, and those that catch up with it."""

@@ -484,7 +484,8 @@ class Log(Generic[T]):
                 topic.cursors += (cursor,)
                 added.append(topic)
             else:
-                topic.cursors = tuple(other for other in topic.cursors if other is not cursor)
+                at = topic.cursors.index(cursor)
+                topic.cursors = topic.cursors[:at] + topic.cursors[at + 1 :]
             self.on_topic(topic)
         return added
 

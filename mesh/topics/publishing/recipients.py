@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
+from operator import attrgetter
 from uuid import UUID
 
 from covey.messaging.pipe import Pipe
@@ -18,6 +19,8 @@ from .held import NewestKept
 from .recipient import ANONYMOUS, Recipient
 from .reporter import Receivers
 from .session import Session
+
+_owner_of = attrgetter("owner")
 
 
 def recipients_of(topic: CountedTopic) -> Iterator[tuple[Recipient, Cursor]]:
@@ -51,14 +54,14 @@ class Recipients:
 
     def recount(self, topic: CountedTopic) -> None:
         """Update the number of subscribers that `publish` reports for a topic."""
-        topic.receivers = len({owner for owner, _ in recipients_of(topic) if owner.is_counted})
+        owners = set(map(_owner_of, topic.cursors))  # One node may have thousands of them.
+        topic.receivers = sum(isinstance(owner, Recipient) and owner.is_counted for owner in owners)
 
     def recount_for(self, recipient: Recipient) -> None:
         """Update that number for the topics of a subscriber that has connected or gone."""
-        for cursor in recipient.cursors.values():
-            for pattern in cursor.patterns:
-                for topic in self._log.index.matching(pattern):
-                    self.recount(topic)
+        patterns = (pattern for cursor in recipient.cursors.values() for pattern in cursor.patterns)
+        for topic in {topic for pattern in patterns for topic in self._log.index.matching(pattern)}:
+            self.recount(topic)
 
     def count_connected(self, topic: CountedTopic) -> int:
         """Return the number of connections that get a topic."""

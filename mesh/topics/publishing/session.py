@@ -248,9 +248,8 @@ class Session(Recipient):
         cursor = self.cursors.get(request.id)
         is_repeated = cursor is not None and cursor.outlet is not None
         if cursor is not None and not is_repeated:
-            has_lost_place = request.position < cursor.acknowledged or (
-                cursor.acknowledged > 0 and not request.has_numbers
-            )
+            gets_numbers = request.has_numbers or cursor.has_start_after(request.position)
+            has_lost_place = request.position < cursor.acknowledged or not gets_numbers
             # It has discarded what it knew of this node, so the cursor lacks what it needs.
             if has_lost_place:
                 self._close(request.id)

@@ -28,7 +28,7 @@ from covey.transports.stream import StreamLink
 from ..host import AccessPolicy, NodeCounters, TopicHost
 from ..interest import read_interest
 from ..log.batch import Reason
-from ..log.frames import CURSORS_PROPERTY, Hello, read_request
+from ..log.frames import CURSORS_PROPERTY, Clock, Hello, encode, read_request
 from ..log.log import Log
 from ..tombstones import TombstoneLog
 from ..wire import FLAGS_PROPERTY, NODE_PROPERTY, PROPERTY, PROTOCOL, Kind
@@ -338,7 +338,12 @@ class PublisherSocket(Socket):
         return []
 
     def _hold(self, pipe: Pipe, requests: list[Message]) -> None:
-        self._held.setdefault(pipe, []).extend(requests)
+        for request in requests:
+            if (clock := _clock_request(pipe, request)) is not None:
+                # Half of the delay would become an error in the age of every message.
+                pipe.write(encode(Clock(clock.asked_at, self.log.now())))
+            else:
+                self._held.setdefault(pipe, []).append(request)
         self.batcher.expect_subscriber()
         if pipe.link is not None and pipe.link.received > _MAX_HELD_BYTES:
             self.pipe_refused(pipe, "it has sent too many requests to a node that is still starting")
@@ -520,6 +525,16 @@ class PublisherSocket(Socket):
         self._memory_pool.close()
         if self._check_timer is not None:
             self._check_timer.cancel()
+
+
+def _clock_request(pipe: Pipe, request: Message) -> Clock | None:
+    """Return a request if it asks for the time."""
+    knows_cursors = pipe.properties is not None and CURSORS_PROPERTY in pipe.properties.metadata
+    if knows_cursors and isinstance(request, bytes):
+        with suppress(ValueError):
+            frame = read_request(request)
+            return frame if isinstance(frame, Clock) else None
+    return None
 
 
 def _node_of(pipe: Pipe) -> UUID:

@@ -1,12 +1,14 @@
 """Topics between nodes, in both their protocols, and with plain sockets."""
 
 import asyncio
+from collections import Counter
 
 import pytest
 
 import covey
 from covey.mesh.connections.publishers import topics_endpoint
 from covey.mesh.topics.log import cursor
+from covey.mesh.topics.publishing.recipients import Recipients
 from tests.mesh.timings import with_small_mesh
 from tests.mesh.topics.ends import use_old_protocol
 from tests.simulation import TCP, simulated
@@ -234,3 +236,70 @@ async def test_a_publisher_that_leaves_a_slow_subscriber_behind_tells_it_the_cou
     await asyncio.sleep(15)
     assert received[-1].value == "offline"
     assert 0 < subscription.missed == 301 - len(received) == publisher.node.statistics().publish_dropped
+
+
+@simulated
+async def test_messages_with_wait_survive_outages_during_the_first_catch_up(world):
+    publisher, subscriber = await start_pair(world)
+    for number in range(20):
+        await publish(publisher, f"t/map/{number}", [bytes(50_000)], keep=True)
+    await asyncio.sleep(70)  # The recent batches return to their usual size.
+    subscriber.host.interface.bandwidth = 1e5
+    subscription, received = await listen(subscriber, "t/")
+    await publisher.run(publisher.node.wait_subscribed("t/log"))
+    await publish(publisher, "t/log", [bytes([number]) * 100_000 for number in range(40)], wait=True)
+    for values in (2, 4):
+        await until(lambda: len(received) >= values, interval=0.1, timeout=30)  # noqa: B023
+        subscriber.host.reset_connections()
+    subscriber.host.interface.bandwidth = 1e7
+    await asyncio.sleep(20)
+    assert ([message.data[0] for message in received[20:]], subscription.missed) == ([*range(40)], 0)
+
+
+@simulated
+async def test_latest_serves_every_topic_on_a_full_link(world):
+    publisher, subscriber = await start_pair(world)
+    subscription, received = await listen(subscriber, "cam/", latest=True)
+    await publisher.run(publisher.node.wait_subscribed("cam/0"))
+    subscriber.host.interface.bandwidth = 2e5
+
+    async def film():
+        for number in range(80):
+            for camera in range(4):
+                await publisher.node.publish(f"cam/{camera}", bytes([number]) * 40_000)
+            await asyncio.sleep(0.1)
+
+    await publisher.run(film())
+    in_second_half = Counter(message.topic for message in received if message.data[0] >= 40)
+    assert min(in_second_half[f"cam/{camera}"] for camera in range(4)) >= 3
+    await asyncio.sleep(5)
+    assert [message.data[0] for message in received[-4:]] == [79] * 4
+    assert (len(received) + subscription.skipped, subscription.missed) == (320, 0)
+
+
+@pytest.mark.parametrize("option", [{"latest": True}, {"max_age": 1}], ids=["latest", "max_age"])
+@simulated
+async def test_a_subscription_stays_fresh_next_to_a_plain_one_with_a_backlog(world, option):
+    publisher, subscriber = await start_pair(world)
+    await listen(subscriber, "cam")
+    _, received = await listen(subscriber, "cam", **option)
+    await publisher.run(publisher.node.wait_subscribed("cam"))
+    subscriber.host.interface.bandwidth = 1e5
+    for number in range(80):
+        await publish(publisher, "cam", [bytes([number]) * 20_000])
+        await asyncio.sleep(0.1)
+    assert received[-1].data[0] > 60
+
+
+@simulated
+async def test_an_outage_does_not_recount_the_receivers_of_a_topic_for_each_subscription(world, monkeypatch):
+    publisher, subscriber = await start_pair(world)
+    for _ in range(20):
+        await listen(subscriber, "t")
+    await publish(publisher, "t", [0])
+    await asyncio.sleep(1)
+    recounted = []
+    monkeypatch.setattr(Recipients, "recount", lambda _, topic: recounted.append(topic.name))
+    subscriber.host.reset_connections()
+    await asyncio.sleep(5)
+    assert 0 < len(recounted) < 5

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 import covey
+from covey.mesh.trust import list_check
 from tests.simulation import simulated
 from tests.simulation.explorer.security import MESH, Certificates
 
@@ -19,12 +20,12 @@ class Lab:
         self.members = {}
         self.got = {"server": [], "stolen": []}
         link = world.link()
-        self._hosts = {name: world.host(name, link) for name in ("server", "stolen", "cron")}
-        for name in self._hosts:
+        self.hosts = {name: world.host(name, link) for name in ("server", "stolen", "cron")}
+        for name in self.hosts:
             self.security.enroll(name, restricted=False)
 
     async def start_node(self, name):
-        return await self._hosts[name].start_node(mesh=MESH, **self.security.credentials(name))
+        return await self.hosts[name].start_node(mesh=MESH, **self.security.credentials(name))
 
     async def start(self):
         for name, got in self.got.items():
@@ -109,3 +110,20 @@ async def test_a_newer_list_that_never_arrives_delays_calls_for_a_limited_time(w
         await cron.run(cron.node.call("store", 0, timeout=0.1))
     await cron.run(cron.node.call("store", 1, timeout=15))
     assert lab.got["stolen"] == [1]
+
+
+@simulated
+async def test_waiting_for_a_list_does_not_distort_the_age_of_messages(world, tmp_path, monkeypatch):
+    lab = await Lab(world, tmp_path).start()
+    check_list = list_check.check_list
+    monkeypatch.setattr(
+        list_check, "check_list", lambda gate, discovery, _: check_list(gate, discovery, lambda: True)
+    )
+    server = lab.members["server"]
+    lab.hosts["cron"].clock_offset = 100
+    commands = await server.enter(server.call(server.node.subscribe, "drive", max_age=0.5))
+    cron = await lab.start_node("cron")
+    await cron.run(cron.node.wait_subscribed("drive"))
+    await cron.run(cron.node.publish("drive", "stop"))
+    command = await asyncio.wait_for(server.run(anext(commands)), 5)
+    assert command.value == "stop"
