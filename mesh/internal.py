@@ -46,6 +46,17 @@ async def current_values(
     )
 
 
+async def ask_keepers(node: Node, pattern: str, timeout: float, *, exact: bool) -> list[TopicMessage[Any]]:
+    """Like `current_values`, but wait for busy keepers; see `Topics.ask_keepers`."""
+    running = node._authorize_pattern("subscribe", pattern)
+    return await running.topics.ask_keepers(pattern, timeout, exact=exact)
+
+
+def has_keepers(node: Node) -> bool:
+    """Return whether a node has a keeper, or one of its subscriptions is connected to one."""
+    return node._running.topics.has_keepers
+
+
 def release(node: Node, topic: str) -> None:
     """Stop keeping the value of a topic; see `Topics.release`."""
     node._running.topics.release(topic)

@@ -50,6 +50,8 @@ _LOOKBACK = 2.0
 entered. Programs that start together thus get each other's first messages, even on a busy machine."""
 _FIRST_MESSAGE_GRACE = 1.0
 """Seconds after its first message during which a leaving node waits for subscribers to connect."""
+_KEEPER_TIMEOUT = 90.0
+"""Seconds for which `ask_keepers` waits for a keeper. A stopped one is declared dead after a minute."""
 _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
 
@@ -120,7 +122,7 @@ class Topics:
         self.will_waiter = self.publication.will_waiter
         self.confirmations = Confirmations(tasks, host, self.publication.stored.keepers)
         self._reader = TopicReader(tasks, host, access, tombstones)
-        self._will_order = WillOrder(tasks, self.get)
+        self._will_order = WillOrder(tasks, self.ask_keepers)
         self._closing: dict[asyncio.Future[None], Inbox[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
         self._local = LocalDelivery(self.publication.batcher, self._reader.wills, host)
@@ -341,6 +343,31 @@ class Topics:
             self._reader.warn_if_truncated(snapshot)
 
         return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout, **options)
+
+    @property
+    def has_keepers(self) -> bool:
+        """Whether this node has a keeper, or is connected to one."""
+        return bool(self.publication.stored.keepers or self._reader.keepers())
+
+    async def ask_keepers(self, pattern: str, timeout: float, *, exact: bool) -> list[TopicMessage[Any]]:
+        """Return the deletions and current values, for a caller that must not take a busy keeper for an empty one.
+
+        Only peers without a keeper are given up after `timeout` seconds. That needs no warning, because the caller's
+        subscription gets their values.
+        """
+        from .subscribing.snapshot import collect
+
+        async def fill(snapshot: Inbox[Any]) -> None:
+            for keeper in self.publication.stored.keepers:
+                await keeper.deliver_to(snapshot)
+            with suppress(TimeoutError):
+                async with timers.timeout(timeout):
+                    await self._host.wait_for_publishers(snapshot)
+                    await self._reader.wait_complete(snapshot)
+            await self._reader.wait_for_keepers(snapshot)
+
+        options: dict[str, Any] = {"exact": exact, "only_current": True, "since": None}
+        return await collect(pattern, self._open, self._close, fill, timeout=_KEEPER_TIMEOUT, **options)
 
     async def ping_publishers(self, topic: str, timeout: float) -> frozenset[UUID]:
         """Wait until all subscriptions have what was published so far, and return the publishers that do not answer.

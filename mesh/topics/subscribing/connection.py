@@ -181,6 +181,11 @@ class Connection(Socket):
         return self._protocol is not None and self._protocol.has_seen_end
 
     @property
+    def has_keeper(self) -> bool:
+        """Whether the peer has said that it has a keeper."""
+        return self._protocol is not None and self._protocol.has_keeper
+
+    @property
     def is_still_receiving(self) -> bool:
         """Whether more messages are likely. The kernel of a killed publisher goes on sending what was queued."""
         if self._is_detached or self._protocol is None or self._link is None:

@@ -33,14 +33,14 @@ class WillOrder:
 
     Args:
         tasks: runs the lookups.
-        get: `Topics.get`.
+        ask_keepers: `Topics.ask_keepers`.
     """
 
     def __init__(
-        self, tasks: asyncio.TaskGroup, get: Callable[..., Awaitable[list[TopicMessage[Any]]]]
+        self, tasks: asyncio.TaskGroup, ask_keepers: Callable[..., Awaitable[list[TopicMessage[Any]]]]
     ) -> None:
         self._tasks = tasks
-        self._look_up = partial(get, since=None, timeout=_TIMEOUT, only_current=True)
+        self._look_up = partial(ask_keepers, timeout=_TIMEOUT)
         self._disputed: dict[Inbox[Any], set[str]] = {}
         self._task: asyncio.Task[None] | None = None
         self._is_closed = False

@@ -573,3 +573,47 @@ async def test_a_keeper_does_not_bring_back_what_was_cleared_while_no_bridge_ran
         await until(lambda: not robot.peers())
         await bridges(mosquitto)
         assert await retained(mosquitto) == {}
+
+
+async def test_a_busy_keeper_is_not_taken_for_one_without_values(
+    mosquitto, bridges, robot, loopback, tmp_path, monkeypatch
+):
+    async with robot.keeper("house/**", tmp_path / "keeper.db") as keeper:
+        async with covey.Node("panel", interface=loopback) as panel:
+            await panel.publish("house/door", "open", keep=True)
+            await until(lambda: keeper.stored)
+        await bridges(mosquitto)
+        await becomes_retained(mosquitto, {"house/door": b"open"})
+        find, answered = keeper.find, []
+
+        async def find_slowly(*arguments):
+            await asyncio.sleep(0.5)
+            async for found in find(*arguments):
+                yield found
+            answered.append(arguments)
+
+        async with client(mosquitto) as watcher:
+            monkeypatch.setattr(stored, "_LOOKUP_TIMEOUT", 0.1)
+            monkeypatch.setattr(keeper, "find", find_slowly)
+            await until(lambda: len(answered) >= 2 or len(watcher.heard) > 1)
+            await watcher.sync()
+            assert watcher.heard == [("house/door", b"open", True)]
+
+
+async def test_without_a_keeper_kept_values_are_not_fetched_again(mosquitto, bridges, robot, monkeypatch):
+    monkeypatch.setattr(stored, "_REFRESH_INTERVAL", 0.01)
+    await robot.publish("map", b"large", keep=True)
+    await robot.publish("goal", b"dock", keep=True)
+    await bridges(mosquitto)
+    await becomes_retained(mosquitto, {"map": b"large", "goal": b"dock"})
+    refreshes = []
+
+    async def look_up_all(self):
+        refreshes.append(self)
+        return []
+
+    await robot.forget("goal")
+    await becomes_retained(mosquitto, {"map": b"large"})
+    monkeypatch.setattr(stored.StoredValues, "_look_up_all", look_up_all)
+    await asyncio.sleep(0.3)
+    assert not refreshes

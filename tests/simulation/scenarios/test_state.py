@@ -298,7 +298,7 @@ async def test_the_commands_fail_unless_somebody_stores_their_message(world, tmp
     assert [await house.command(clear), await house.command(pub, "1", "--retain")] == [1, 1]
     await house.broker()
     assert [await house.command(clear), await house.command(pub, "1", "--retain")] == [0, 1]
-    assert "no keeper has stored" in capsys.readouterr().err
+    assert "no keeper has confirmed" in capsys.readouterr().err
     keeper = await house.keeper(commit_interval=600)
     for value in "12":
         assert await house.command(pub, value, "--retain", "--json") == 0
@@ -602,3 +602,22 @@ async def test_last_words_that_follow_each_other_closely_keep_their_order(world,
     await asyncio.sleep(15)
     assert data(received) == [b"b", b"a"]
     assert await house.get() == [b"a"]
+
+
+@simulated
+async def test_ordering_last_words_does_not_warn_of_a_get_that_nobody_has_called(world, tmp_path, caplog):
+    house = House(world, tmp_path)
+    await house.keeper()
+    received = await house.follow()
+    bystander = await house.node("bystander")
+    await bystander.run(bystander.node.publish("garden", 1))
+    victims = [await house.node(name) for name in "ab"]
+    for victim in victims:
+        await victim.run(victim.node.last_words(TOPIC, victim.node.name.encode()))
+    await asyncio.sleep(3)
+    for victim in victims:
+        victim.host.crash()
+    bystander.stop()
+    await asyncio.sleep(30)
+    assert set(data(received)) == {b"a", b"b"}
+    assert "get(" not in caplog.text

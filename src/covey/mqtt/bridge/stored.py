@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Any
 
-from covey.mesh.internal import current_values
+from covey.mesh.internal import ask_keepers, has_keepers
 from covey.mesh.topics.current import MQTT_RETAIN
 from covey.mesh.topics.message import all_properties
 from covey.mesh.values.codec import Encoding
@@ -68,6 +68,10 @@ class StoredValues:
         while True:
             await wait_event(self._has_waiting, max(0, refresh_at - time.monotonic()))
             self._has_waiting.clear()
+            # A refresh also transfers all kept values, which is wasted if no keeper can have changed anything.
+            if not (self._waiting or self._kept.stored_topics() or has_keepers(self._node)):
+                refresh_at = time.monotonic() + _REFRESH_INTERVAL
+                continue
             self._asked = self._waiting
             self._waiting = set()
             await asyncio.sleep(_KEEPER_DELAY)
@@ -85,13 +89,13 @@ class StoredValues:
                 refresh_at = now + max(_REFRESH_INTERVAL, _MIN_IDLE_RATIO * (now - started))
 
     async def _look_up(self, topics: Collection[str]) -> list[TopicMessage[Any]]:
-        lookups = (current_values(self._node, topic, _LOOKUP_TIMEOUT, exact=True) for topic in topics)
+        lookups = (ask_keepers(self._node, topic, _LOOKUP_TIMEOUT, exact=True) for topic in topics)
         return [value for found in await asyncio.gather(*lookups) for value in found]
 
     async def _look_up_all(self) -> list[TopicMessage[Any]]:
         values = []
         for pattern in self._route.outward:
-            values += await current_values(self._node, pattern.text, _LOOKUP_TIMEOUT, exact=pattern.is_exact)
+            values += await ask_keepers(self._node, pattern.text, _LOOKUP_TIMEOUT, exact=pattern.is_exact)
         return values
 
 
