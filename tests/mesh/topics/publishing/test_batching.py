@@ -12,6 +12,7 @@ import pytest
 from covey.errors import MessageTooLarge
 from covey.mesh.headers import MAX_FRAME_SIZE
 from covey.mesh.topics.log import log
+from covey.mesh.topics.log.batch import MAX_BATCH_BYTES
 from covey.mesh.topics.log.cursor import Owner
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing import batching
@@ -105,7 +106,8 @@ async def test_the_event_loop_must_run_after_two_mebibytes(size: int) -> None:
         while not publisher.batcher.must_yield:
             publisher.batcher.publish("t", data)
             count += 1
-        assert count * size <= (2 << 20) + 2 * size  # the first and the last one are sent singly
+        # The first message is sent alone, and the others are counted when their batch is full.
+        assert count * size <= (2 << 20) + MAX_BATCH_BYTES + 2 * size
 
 
 async def test_a_message_that_is_too_large_is_refused_between_others() -> None:
