@@ -68,7 +68,7 @@ class Sources:
             try:
                 source = await stack.enter_async_context(medium(self._announcement, self._sighted))
                 self._use(source)
-                if isinstance(source, BeaconService):
+                if isinstance(source, BeaconService) and self._announcement.announcer is not None:
                     self.beacons = source
                     stack.callback(self._forget_beacons)
                 if not isinstance(source, DelayedMdns):  # mDNS may still fail later.
