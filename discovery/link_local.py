@@ -1,7 +1,8 @@
 """Machines with automatic IPv4 addresses (169.254.0.0/16) on several links.
 
 The system routes that whole network through one of them. A datagram can choose its interface, but a connection takes
-another link only if the sockets at both ends are bound to it. Strict reverse-path filtering drops even the datagrams.
+another link only if its socket is bound to it, at each end whose routes miss it. Strict reverse-path filtering drops
+even the datagrams.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from covey import timers
@@ -79,13 +80,14 @@ async def connect(place: SocketAddress, first: bytes = b"", interface: str = "")
     """Return a connected, non-blocking socket on which `first` has been sent. Raises OSError if that fails.
 
     Args:
-        interface: the interface to use; empty to follow the routes.
+        interface: the interface to use, if the system allows that; empty to follow the routes.
     """
     family, address = place
     sock = open_socket(family, socket.SOCK_STREAM)
     with closing_on_error(sock):
         if interface:
-            use_interface(sock, interface)
+            with suppress(OSError):  # Windows, BSD and Linux before 5.7 may refuse, and the routes may do.
+                use_interface(sock, interface)
         await asyncio.get_running_loop().sock_connect(sock, address)
         if first:
             await asyncio.get_running_loop().sock_sendall(sock, first)

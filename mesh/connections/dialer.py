@@ -1,8 +1,8 @@
 """Makes the dials and probes that `peers/dialing.py` plans. A connection gets the same options whichever route wins.
 
 A dial-back by datagram needs only working datagrams, and a caller whose mailbox the callee can reach. If neither side
-can connect, a hub must relay (`docs/wire/relay.md`). On a link that the routes miss (`discovery/link_local.py`), both
-ends of a dial-back are bound to their interfaces.
+can connect, a hub must relay (`docs/wire/relay.md`). On a link that the routes miss (`discovery/link_local.py`), a
+further direct attempt and both ends of a dial-back are bound to their interfaces.
 """
 
 from __future__ import annotations
@@ -106,9 +106,13 @@ class Dialer:
 
     @contextmanager
     def _port_for(self, uuid: UUID) -> Iterator[int]:
-        """Yield 0 if a peer can connect to the mailbox, and otherwise a port that answers on the peer's link."""
-        interface = self._interface_to_bind(uuid)
-        if not interface:
+        """Yield a port that answers on a peer's link if the routes miss that, and otherwise 0 for the mailbox."""
+        listening = None
+        if interface := self.interface_to_bind(uuid):
+            # Without a free port, or a way to bind to an interface, the mailbox may still be in the peer's reach.
+            with suppress(OSError):
+                listening = self.driver.ports.listen_on(interface)
+        if listening is None:
             yield 0
             return
 
@@ -116,14 +120,15 @@ class Dialer:
             self.driver.answers.accept(sock)
             return True
 
-        with self.driver.ports.listen_on(interface) as listening:
+        with listening:
             acceptor = Acceptor(listening, accept)
             try:
                 yield listening.getsockname()[1]
             finally:
                 acceptor.stop()
 
-    def _interface_to_bind(self, uuid: UUID) -> str:
+    def interface_to_bind(self, uuid: UUID) -> str:
+        """Return the interface of a peer's link if the routes miss that; otherwise empty."""
         return interface_to_bind(self.driver.announcer.direct_place(uuid))
 
     async def answer(self, caller: PeerRecord, request: DialBack) -> None:
@@ -134,7 +139,7 @@ class Dialer:
         with suppress(OSError):
             async with timers.timeout(timeouts.DIAL_BACK.at(self.driver.table.round_trip(caller.uuid))):
                 places = await lookup(address.host, request.port or address.port)
-                sock = await connect(places[0], encode(request.ticket), self._interface_to_bind(caller.uuid))
+                sock = await connect(places[0], encode(request.ticket), self.interface_to_bind(caller.uuid))
             self.driver.adopt(sock, request.target, str(address))
 
     async def is_at_hub(
@@ -311,8 +316,13 @@ class _PeerTransport(TcpTransport):
         delay, head_start = self._dialing.delays(uuid, self._direct_at)
         round_trip = self._driver.table.round_trip(uuid)
         timed = replace(options, connect_timeout=timeouts.CONNECT.at(round_trip))
+        interface = self._dialer.interface_to_bind(uuid) if endpoint.startswith("tcp://") else ""
         connecting = self._connect(endpoint, timed, delay, direct_failed)
         routes = [connecting, self._dial_back(head_start, direct_failed)]
+        if interface:
+            # This suffices if the peer's own routes lead back, and needs nothing that an older peer lacks.
+            bound = replace(timed, bindtodevice=interface)
+            routes.append(self._connect(endpoint, bound, delay, asyncio.Event()))
         timing = asyncio.create_task(self._time_path(), name="timing of a slow dial")
         try:
             sock, (is_direct, hub) = await first_connected(routes)

@@ -21,9 +21,18 @@ CALLEE = UUID(int=2)
 def dialer(send_request: Callable[..., bool], answers: Answers) -> Dialer:
     """Return the dialer of a node without hubs."""
     announcer = Mock(request_dial_back=send_request, direct_place=lambda _: None)
-    return Dialer(Mock(announcer=announcer, answers=answers, relays=None))
+    ports = Mock(listen_on=Mock(side_effect=OSError("binding is refused")))
+    return Dialer(Mock(announcer=announcer, answers=answers, relays=None, ports=ports))
 
 
+@pytest.fixture(params=["routed", "binding is refused"])
+def link(request, monkeypatch):
+    """Let the routes miss the peer's link, on a system that cannot bind sockets to it."""
+    if request.param != "routed":
+        monkeypatch.setattr("covey.mesh.connections.dialer.interface_to_bind", lambda _place: "missing0")
+
+
+@pytest.mark.usefixtures("link")
 async def test_the_callee_connects_and_each_end_has_the_connection() -> None:
     loop = asyncio.get_running_loop()
     taken: asyncio.Queue[tuple[socket.socket, int]] = asyncio.Queue()
