@@ -246,7 +246,7 @@ class Connections(PeerDriver):
             return 0
         for uuid in members:
             self.reach(uuid)
-        ready = {uuid for uuid in members if self.outgoing.has_room(uuid)}
+        ready = {uuid for uuid in members if self.outgoing.has_room_for_shout(uuid)}
         count = self.core.shout(group, content, to=ready)
         self.process_actions()
         self.shouts_dropped += len(members) - len(ready)

@@ -39,8 +39,11 @@ _MAX_DEALER_BYTES = 64 << 20
 """Maximum bytes that the DEALER queues."""
 _HARD_LIMIT = 2 * QUEUE_LIMIT
 """Queue length at which the peer exits as not responding: it requests replies but reads nothing."""
-_MAX_HELD = 2 * MAX_IN_FLIGHT
+_MAX_HELD = 65_000
 """Number of held messages at which it exits likewise: it requests replies but acknowledges nothing."""
+_MAX_HELD_FOR_SHOUTS = 60_000
+"""Held messages at which shouts skip the peer. They cannot wait, so a burst may exceed `MAX_IN_FLIGHT`, at the risk of
+a gap if the connection breaks then. Beyond the 65,536 sequence numbers, a duplicate could pass for a new message."""
 _SHORT_SESSION = 1000
 _SHORT_SESSION_BYTES = 1 << 18
 """Up to this many messages and bytes, acknowledged ones are retained too. They reach back to HELLO in a short
@@ -143,10 +146,14 @@ class OutgoingConnection:
     @property
     def has_room(self) -> bool:
         """Whether the queue and the retransmission buffer are below their limits."""
+        return self.has_room_below(MAX_IN_FLIGHT)
+
+    def has_room_below(self, max_held: int) -> bool:
+        """Like `has_room`, with the given limit for queued and unacknowledged messages."""
         queued = len(self._queue)
         return (
             queued - self._retransmissions < QUEUE_LIMIT
-            and queued + len(self._sent) < MAX_IN_FLIGHT
+            and queued + len(self._sent) < max_held
             and self._queued_bytes + self._sent_bytes < _MAX_HELD_BYTES
         )
 
@@ -516,6 +523,11 @@ class OutgoingConnections:
         """Whether a peer's queue has room."""
         connection = self._connections.get(uuid)
         return connection is not None and connection.has_room
+
+    def has_room_for_shout(self, uuid: UUID) -> bool:
+        """Whether a peer's queue has room for a message that would otherwise be dropped."""
+        connection = self._connections.get(uuid)
+        return connection is not None and connection.has_room_below(_MAX_HELD_FOR_SHOUTS)
 
     def has_unsent(self, uuid: UUID) -> bool:
         """Whether the kernel has yet to accept some messages for a peer."""

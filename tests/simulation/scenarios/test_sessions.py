@@ -117,3 +117,18 @@ async def test_two_remote_peers_check_their_idle_connections_with_three_messages
     between = [packet for _, packet in packets if {packet.source[0], packet.destination[0]} == pair]
     checks = 10
     assert 3 * checks <= sum(one.protocol is TCP and bool(one.data) for one in between) <= 3 * (checks + 1)
+
+
+@simulated
+async def test_a_burst_of_shouts_need_not_wait_for_acknowledgements(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.connections.outgoing.MAX_IN_FLIGHT", 100)
+    mesh = Mesh(world, "link")
+    sender, receiver = await mesh.add(), await mesh.add()
+    await receiver.run(receiver.node.join("all"))
+    await mesh.call_each_other()
+    await asyncio.sleep(5)
+
+    async def burst():
+        return [await sender.node.shout("all", b"news") for _ in range(300)]
+
+    assert await sender.run(burst()) == [1] * 300
