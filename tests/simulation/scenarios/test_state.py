@@ -621,3 +621,20 @@ async def test_ordering_last_words_does_not_warn_of_a_get_that_nobody_has_called
     await asyncio.sleep(30)
     assert set(data(received)) == {b"a", b"b"}
     assert "get(" not in caplog.text
+
+
+@simulated
+async def test_after_false_last_words_a_new_mqtt_client_gets_the_value_as_retained(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    broker = await house.broker()
+    panel = await house.node("panel")
+    await panel.run(panel.node.last_words(TOPIC, b"offline"))
+    await house.publish(panel, b"online", keep=True)
+    with world.cut(panel.host, [host for host in world.hosts.values() if host is not panel.host]):
+        await asyncio.sleep(15)
+        assert await house.retained(broker) == [b"offline"]
+    await asyncio.sleep(15)
+    for _ in range(2):
+        messages = await house.clients.run(retained_at(broker, TOPIC))
+        assert [(message.payload, message.retain) for message in messages] == [(b"online", True)]

@@ -623,7 +623,9 @@ class Retention:
             self._remember_last_words(value)
         elif will is not None and _refutes(value, will, is_peer):
             del self._last_words[key]
-            self._correct(batch, value.sent)
+            seen = self._seen.get(key)
+            self._router.correct(batch, math.inf if seen is None else seen.until)
+            self._mark_seen(batch, value.sent)
         else:
             self._offer(batch, value.sent)
         if key in self._seen and not current.is_deletable(value):

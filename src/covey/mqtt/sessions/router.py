@@ -206,6 +206,15 @@ class Router:
         batch.clear_cache()
         return has_subscribers
 
+    def correct(self, batch: Batch, made_after: float) -> None:
+        """Like `replay`, but older subscriptions have received a wrong value, and get this one as a new message."""
+        subscribers = (one for by_key in self._tree.matching(batch.topic) for one in by_key.values())
+        misled = {subscriber.session for subscriber in subscribers if subscriber.since <= made_after}
+        for part, route in self.deliveries(batch):
+            if route.session in misled:
+                route.session.deliver(part, route)
+        self.replay(batch, made_after)
+
     def _share(
         self, key: tuple[str, str], routes: list[ClientRoute], batch: Batch
     ) -> Iterator[tuple[Batch, ClientRoute]]:
