@@ -295,6 +295,8 @@ class StateScenario:
             retained = await self._clients.run(retained_at(role.process))
             for message in retained:
                 self._check_not_outranked(role, message, current.get(message.topic))
+                if not message.retain:
+                    self._fail(f"a new client of {role.host.name} gets {message.payload} as a live message")
             readers[f"a client of {role.host.name}"] = {
                 message.topic: message.payload for message in retained
             }
