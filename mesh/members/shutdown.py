@@ -200,10 +200,12 @@ class Shutdown:
             is_unreachable = not record.is_ready and record.path.failure is not None
             if has_announced_subscriptions and is_unreachable:
                 self.missed.append(record.name)
+        # These may only be computing. They know of no message, so nobody else can report the loss.
+        unheard = connections.topics.publication.unheard()
         others = [
             table.peers[uuid].name
             for uuid in unconnected
-            if uuid not in self._awaited and table.is_alive(uuid)
+            if uuid not in self._awaited and (table.is_alive(uuid) or uuid in unheard)
         ]
         if self.missed or others:
             _log.warning(

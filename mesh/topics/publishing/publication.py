@@ -147,7 +147,7 @@ class Publication:
     def count_unflushed(self) -> int:
         """Return the number of subscribers that may lack messages, and have no connection."""
         recipients = self._recipients
-        unconnected = {*recipients.missing(includes_away=True), *recipients.unheard(self._log.topics)}
+        unconnected = {*recipients.missing(includes_away=True), *self.unheard()}
         for uuid, session in recipients.sessions.items():
             if session.pipe is not None:
                 continue
@@ -215,6 +215,10 @@ class Publication:
     def unconnected(self, peers: Iterable[UUID], *, includes_away: bool = False) -> list[UUID]:
         """See `Recipients.unconnected`."""
         return self._recipients.unconnected(peers, includes_away=includes_away)
+
+    def unheard(self) -> list[UUID]:
+        """Return the evasive peers that have not connected, although their announced prefixes match a topic."""
+        return self._recipients.unheard(self._log.topics)
 
     def invited(self, *, with_messages: bool = False) -> Collection[UUID]:
         """Return the invited nodes that have not connected, or only those for which messages are waiting."""

@@ -30,6 +30,9 @@ ANONYMOUS: Final = UUID(int=0)
 MAX_WAITED_BYTES = 16 << 20
 """A publisher waits while a cursor has this many unsent bytes with `wait=True`. That is the largest window, so a
 link stays busy while the program waits."""
+_MAX_EVICTED_BYTES = 16 << 20
+"""The limit for `Cursor.evicted_bytes`. It holds about half a million topics, five times as many as the log. Beyond it,
+a subscriber loses its cursors, so a publisher with `wait=True` waits from half of it on."""
 FROZEN_AFTER: Final = 1.0
 """A subscriber that reads nothing for this many seconds may be waiting for the publisher, and gets the whole queue."""
 _DELAY_LIFETIME: Final = 3.0
@@ -85,6 +88,11 @@ class Recipient(Owner, ABC):
         """Whether `send` is running, and so continues by itself after a flush."""
         return False
 
+    @property
+    def has_too_many_evictions(self) -> bool:
+        """Whether one of its cursors has exceeded the limit for notices of evicted topics."""
+        return any(cursor.evicted_bytes > _MAX_EVICTED_BYTES for cursor in self.cursors.values())
+
     def wants(self, topic: bytes) -> bool:
         """Return whether one of its subscriptions matches a topic that it may receive."""
         return self.may_receive(topic) and any(pattern.matches(topic) for pattern in self.patterns.values())
@@ -96,7 +104,7 @@ class Recipient(Owner, ABC):
 
     def is_congested(self, cursor: Cursor) -> bool:
         """Return whether a message with `wait=True` must wait for one of its cursors."""
-        if cursor.id in self.paused:
+        if cursor.id in self.paused or cursor.evicted_bytes > _MAX_EVICTED_BYTES // 2:
             return True
         if cursor.waited_bytes < MAX_WAITED_BYTES:
             return False

@@ -55,8 +55,6 @@ _POLL_INTERVAL = 0.01
 """The polling interval in seconds for conditions that no event signals."""
 _MAX_HELD_BYTES = 16 << 20
 """The limit for one subscriber's held requests. One that exceeds it is disconnected, and asks again."""
-_MAX_EVICTED_BYTES = 16 << 20
-"""The limit for `Cursor.evicted_bytes`. It holds about half a million topics, five times as many as the log."""
 _SENDING_SHARE = 0.9
 """The fraction of the time for closing that is spent sending messages. The rest is for the final numbers."""
 _MIN_LINGER = 20
@@ -173,7 +171,7 @@ class PublisherSocket(Socket):
     def _limit_evictions(self) -> None:
         """Remove the cursors of subscribers that read nothing while topics come and go. They resume with a warning."""
         for recipient in self.recipients:
-            if all(cursor.evicted_bytes <= _MAX_EVICTED_BYTES for cursor in recipient.cursors.values()):
+            if not recipient.has_too_many_evictions:
                 continue
             if recipient.pipe is not None:
                 self._cut_off(recipient, "it is too far behind")

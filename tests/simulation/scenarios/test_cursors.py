@@ -303,3 +303,49 @@ async def test_an_outage_does_not_recount_the_receivers_of_a_topic_for_each_subs
     subscriber.host.reset_connections()
     await asyncio.sleep(5)
     assert 0 < len(recounted) < 5
+
+
+@simulated
+async def test_a_publisher_with_wait_does_not_evict_topics_until_a_subscriber_loses_its_cursor(
+    world, monkeypatch
+):
+    monkeypatch.setattr("covey.mesh.topics.log.log._MAX_TOPICS", 20)
+    monkeypatch.setattr("covey.mesh.topics.publishing.recipient._MAX_EVICTED_BYTES", 10_000)
+    for limit in ("log.recent.MAX_RECENT_BYTES", "publishing.batching.MAX_EXPANDED_BYTES"):
+        monkeypatch.setattr(f"covey.mesh.topics.{limit}", 5000)
+    publisher, subscriber = await start_pair(world)
+    _, received = await listen(subscriber, "job/")
+    await publisher.run(publisher.node.wait_subscribed("job/0"))
+
+    async def report():
+        for number in range(200):
+            await publisher.node.publish(f"job/{number}", number, wait=True)
+        await publisher.node.flush()
+
+    with world.cut(publisher.host, subscriber.host, protocol=TCP):
+        publisher.host.reset_connections()
+        await asyncio.sleep(0.1)
+        reporting = publisher.run(report())
+        await asyncio.sleep(5)
+    await reporting
+    await asyncio.sleep(1)
+    assert values_of(received) == [*range(200)]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "eager", "values", "warns"),
+    [("results/", False, [], True), ("results/", True, [42], False), ("other/", False, [], False)],
+)
+@simulated
+async def test_a_first_message_for_a_subscriber_that_computes_arrives_or_is_reported(
+    world, caplog, pattern, eager, values, warns
+):
+    job, subscriber = await start_pair(world)
+    _, received = await listen(subscriber, pattern, eager=eager)
+    await asyncio.sleep(40)
+    subscriber.block(6)
+    await asyncio.sleep(1)
+    await publish(job, "results/7", [42])
+    await job.exit()
+    await asyncio.sleep(20)
+    assert (values_of(received), "miss the last messages: 'subscriber'" in caplog.text) == (values, warns)

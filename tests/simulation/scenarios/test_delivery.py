@@ -993,7 +993,7 @@ async def test_a_subscriber_that_reads_nothing_while_topics_are_evicted_takes_bo
     world, monkeypatch, caplog
 ):
     monkeypatch.setattr("covey.mesh.topics.log.log._MAX_TOPICS", 100)
-    monkeypatch.setattr("covey.mesh.topics.publishing.xpub._MAX_EVICTED_BYTES", 10_000)
+    monkeypatch.setattr("covey.mesh.topics.publishing.recipient._MAX_EVICTED_BYTES", 10_000)
     for limit in ("log.recent.MAX_RECENT_BYTES", "publishing.batching.MAX_EXPANDED_BYTES"):
         monkeypatch.setattr(f"covey.mesh.topics.{limit}", 5000)
     publisher, reader, _, received = await start_unconnected(world, "job/")
