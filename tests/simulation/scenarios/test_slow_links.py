@@ -404,8 +404,7 @@ async def test_a_new_caller_reaches_a_worker_that_is_kept_busy(world, seconds):
     await asyncio.sleep(10)
     newcomer = await world.host("newcomer", lan).start_node(secret=secret)
     await newcomer.run(newcomer.node.wait_for_service("job", timeout=30))
-    # Each step of both handshakes waits for a job, which adds up to between 40 and 100 s, depending on the phase.
-    await newcomer.run(newcomer.node.call("job", 1, timeout=200))
+    await newcomer.run(newcomer.node.call("job", 1, timeout=90))
 
 
 @pytest.mark.parametrize("wifi", [False, True])
