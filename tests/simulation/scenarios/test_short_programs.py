@@ -366,8 +366,11 @@ async def test_a_new_member_that_has_stalled_does_not_hide_a_subscriber_that_it_
     assert values == [21.5]
 
 
+@pytest.mark.parametrize(("clock_offset", "expected"), [(0, ["after"]), (-100, ["before", "after"])])
 @simulated
-async def test_a_stall_gives_an_earlier_release_no_message_from_before_it_subscribed(world, monkeypatch):
+async def test_an_earlier_release_that_cannot_state_its_age_starts_by_its_own_clock(
+    world, monkeypatch, clock_offset, expected
+):
     subscribe_like_an_earlier_release(monkeypatch)
     lan = world.link()
     sensor = await world.host("sensor", lan).start_node()
@@ -376,9 +379,9 @@ async def test_a_stall_gives_an_earlier_release_no_message_from_before_it_subscr
     sensor.block(25)
     await asyncio.sleep(10)
     host = world.host("base", lan)
-    host.clock_offset = -100  # With a correct clock, its timestamp would exclude the message.
+    host.clock_offset = clock_offset
     values = await subscribe(await host.start_node())
     await asyncio.sleep(20)
     await sensor.run(sensor.node.publish("reading", "after", wait=True))
     await sensor.exit()
-    assert values == ["after"]
+    assert values == expected
