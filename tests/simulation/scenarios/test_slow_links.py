@@ -389,9 +389,13 @@ async def test_a_relayed_call_crosses_a_path_that_has_become_slow(world, is_met_
     assert await caller.run(caller.node.call("stop", timeout=120)) == "stopped"
 
 
-@pytest.mark.parametrize("seconds", [2.5])
+@pytest.mark.parametrize("seconds", [1.5, 2.5, 3.3])
 @simulated
 async def test_a_new_caller_reaches_a_worker_that_is_kept_busy(world, seconds):
+    """A simulated handler answers before its time has passed, so only one loop iteration lies between two calls.
+
+    The handshakes then take 20 to 45 calls, depending on where their timeouts fall. A real worker needs about ten.
+    """
     lan, secret = world.link(), covey.Secret.generate()
     worker, boss = [await world.host(name, lan).start_node(secret=secret) for name in ("worker", "boss")]
     await worker.enter(worker.node.serve("job", lambda _: time.sleep(seconds)))
@@ -404,7 +408,7 @@ async def test_a_new_caller_reaches_a_worker_that_is_kept_busy(world, seconds):
     await asyncio.sleep(10)
     newcomer = await world.host("newcomer", lan).start_node(secret=secret)
     await newcomer.run(newcomer.node.wait_for_service("job", timeout=30))
-    await newcomer.run(newcomer.node.call("job", 1, timeout=90))
+    await newcomer.run(newcomer.node.call("job", 1, timeout=60 * seconds))
 
 
 @pytest.mark.parametrize("wifi", [False, True])
