@@ -78,6 +78,8 @@ class HostRelay:
         for item in items:
             if item.path.is_relative_to(self._folder):
                 item.add_marker(pytest.mark.xdist_group(str(self._folder)))
+                # The guest has its own timeouts. One that fires here, outside of any test, would end the whole run.
+                item.add_marker(pytest.mark.timeout(0), append=False)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
