@@ -9,7 +9,19 @@ from typing import Final, Protocol
 
 from ..pattern import TopicPattern
 from ..properties import KEEP
-from .batch import EARLIER, FORGET, WILL, Batch, Reason, Retention, Row, batch_of_rows, select, summarize
+from .batch import (
+    EARLIER,
+    FORGET,
+    WILL,
+    Batch,
+    Reason,
+    Retention,
+    Row,
+    batch_of_frames,
+    batch_of_rows,
+    select,
+    summarize,
+)
 
 MAX_QUEUED_BYTES = 256 << 20
 """The limit for the loose batches of all cursors of one subscribing node. It equals that of a subscription's queue."""
@@ -145,6 +157,10 @@ class Cursor:
     def has_start_after(self, position: int) -> bool:
         """Return whether the batch that gives the subscription its first numbers is unsent, and follows a position."""
         return any(batch.reason is Reason.START and batch.until > position for batch in self.unsent)
+
+    def has_unsent_frames(self) -> bool:
+        """Return whether other frames, such as a keeper's, are waiting among the messages."""
+        return any(batch.reason is Reason.FRAMES for batch in self.unsent)
 
     # -- the queue
 
@@ -282,6 +298,13 @@ class Cursor:
             self.unsent.append(part)
             self._account(part, 1)
         self.attach(outlet)
+
+    def discard_frames(self) -> None:
+        """Empty the batches of other frames in a detached cursor. They keep their positions, which may be awaited."""
+        self.unsent = deque(
+            batch_of_frames(batch.until, []) if batch.reason is Reason.FRAMES else batch
+            for batch in self.unsent
+        )
 
     # -- sending
 

@@ -24,6 +24,9 @@ _MAX_PIECE_BYTES: Final = 512 << 10
 """Larger pieces would save no noticeable work, and only lengthen the turns of a fast path."""
 _POLL_BYTES: Final = 1 << 20
 """Without a window, a poll follows this many bytes, so that the cursors can release them."""
+_MAX_IN_FLIGHT_BYTES = 256 << 20
+"""Without a window, nothing is sent while this many bytes are unacknowledged, because the cursors cannot drop what was
+sent. That is far more than any path holds."""
 _FLUSH_BYTES: Final = 128 << 10
 """After this many bytes, the link finds out whether the kernel takes more. Frames that it has written beyond
 that could not be overtaken or dropped."""
@@ -165,8 +168,10 @@ class Link:
         return max(self._carrier.max_frame_bytes, _FLUSH_BYTES)
 
     def _has_room(self) -> bool:
-        if not self.takes_turns or self.is_closing:
+        if self.is_closing:
             return True
+        if not self.takes_turns:
+            return self.window.in_flight < _MAX_IN_FLIGHT_BYTES
         if self._is_emptying:
             return False
         window = self.window

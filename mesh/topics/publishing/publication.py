@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -166,7 +167,8 @@ class Publication:
         tombstone = self.socket.content.tombstones.create(topic.encoded, until)
         replicas = [one for one in self._recipients.subscribers.values() if _may_hold(one, topic.encoded)]
         for recipient in replicas[:REPLICAS]:
-            recipient.send_control(tombstone)
+            # A node of an earlier release is a subscriber before its requests have passed the gate.
+            self._host.list_gate.when_open(partial(_send_tombstone, recipient, tombstone, topic.encoded))
         self.socket.prospects.replicate(tombstone, topic.encoded, max(0, REPLICAS - len(replicas)))
 
     # -- last words
@@ -318,6 +320,11 @@ def _lacks_messages(session: Session) -> bool:
 def _lacks_waited(recipient: Recipient) -> bool:
     cursors = recipient.cursors.values()
     return any(one.waited_until and not recipient.has_confirmed(one, one.messages_until) for one in cursors)
+
+
+def _send_tombstone(recipient: Recipient, tombstone: bytes, topic: bytes) -> None:
+    if recipient.may_receive(topic):
+        recipient.send_control(tombstone)
 
 
 def _may_hold(recipient: Recipient, topic: bytes) -> bool:

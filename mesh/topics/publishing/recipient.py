@@ -32,7 +32,7 @@ MAX_WAITED_BYTES = 16 << 20
 link stays busy while the program waits."""
 _MAX_EVICTED_BYTES = 16 << 20
 """The limit for `Cursor.evicted_bytes`. It holds about half a million topics, five times as many as the log. Beyond it,
-a subscriber loses its cursors, so a publisher with `wait=True` waits from half of it on."""
+a subscription loses its cursor, so a publisher with `wait=True` waits from half of it on."""
 FROZEN_AFTER: Final = 1.0
 """A subscriber that reads nothing for this many seconds may be waiting for the publisher, and gets the whole queue."""
 _DELAY_LIFETIME: Final = 3.0
@@ -88,10 +88,9 @@ class Recipient(Owner, ABC):
         """Whether `send` is running, and so continues by itself after a flush."""
         return False
 
-    @property
-    def has_too_many_evictions(self) -> bool:
-        """Whether one of its cursors has exceeded the limit for notices of evicted topics."""
-        return any(cursor.evicted_bytes > _MAX_EVICTED_BYTES for cursor in self.cursors.values())
+    def overfull_cursors(self) -> list[Cursor]:
+        """Return the cursors that have exceeded the limit for notices of evicted topics."""
+        return [cursor for cursor in self.cursors.values() if cursor.evicted_bytes > _MAX_EVICTED_BYTES]
 
     def wants(self, topic: bytes) -> bool:
         """Return whether one of its subscriptions matches a topic that it may receive."""

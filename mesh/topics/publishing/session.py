@@ -159,6 +159,8 @@ class Session(Recipient):
         self.leave_feed()
         for cursor in self.cursors.values():
             cursor.attach(None)
+            cursor.discard_frames()  # Keepers answer the next connection anew, by the permissions of that time.
+        self._stored_until.clear()
         if self._memory is not None:
             self._memory.close_descriptor()
             if not keeps_memory:
@@ -176,6 +178,14 @@ class Session(Recipient):
         """End all its subscriptions."""
         for number in [*self.patterns]:
             self._close(number)
+
+    def close_overfull(self) -> None:
+        """End the cursors that have too many notices of evicted topics. The others may have `wait=True` messages."""
+        for cursor in self.overfull_cursors():
+            if cursor.id < 0:
+                self.end_invitation()
+            else:
+                self._close(cursor.id)
 
     # -- requests
 
@@ -435,11 +445,12 @@ class Session(Recipient):
 
     def send_stored(self, number: int, frames: Sequence[bytes]) -> None:
         """Implement `Recipient.send_stored`."""
-        if (cursor := self.cursors.get(number)) is not None:
-            self.leave_feed(cursor)
-            if self.link is not None:
-                self.link.is_paced = True
-            self._stored_until[number] = self._log.append_frames(cursor, frames)
+        cursor = self.cursors.get(number)
+        if cursor is None or self.link is None:
+            return
+        self.link.is_paced = True
+        self.leave_feed(cursor)
+        self._stored_until[number] = self._log.append_frames(cursor, frames)
 
     def is_sending_to(self, number: int) -> bool:
         """Implement `Recipient.is_sending_to`."""

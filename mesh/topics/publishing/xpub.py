@@ -171,13 +171,13 @@ class PublisherSocket(Socket):
     def _limit_evictions(self) -> None:
         """Remove the cursors of subscribers that read nothing while topics come and go. They resume with a warning."""
         for recipient in self.recipients:
-            if not recipient.has_too_many_evictions:
+            if not recipient.overfull_cursors():
                 continue
             if recipient.pipe is not None:
                 self._cut_off(recipient, "it is too far behind")
             if isinstance(recipient, Session):
-                recipient.end_invitation()
-                self._end(recipient)
+                recipient.close_overfull()
+                self._release(recipient)
 
     def _consider_multicast(self) -> None:
         if self.multicast is None:
@@ -257,9 +257,14 @@ class PublisherSocket(Socket):
                 permitted = access.topics_permitted_to_key(self._host.public_key_of(recipient.uuid))
             else:
                 permitted = access.topics_permitted_to(properties)
-            if recipient.permit(permitted):
-                self.log.apply_permissions(recipient)
-                recipient.send()
+            if not recipient.permit(permitted):
+                continue
+            has_frames = any(cursor.has_unsent_frames() for cursor in recipient.cursors.values())
+            if has_frames and recipient.pipe is not None:
+                # They cannot be filtered by topic, so the subscriber must ask for them again.
+                self._cut_off(recipient, "its permissions have changed")
+            self.log.apply_permissions(recipient)
+            recipient.send()
         self.prospects.apply_permissions()
         self.changed.wake_all()
 

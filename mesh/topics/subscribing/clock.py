@@ -6,6 +6,9 @@ import time
 
 from ..wire import MAX_TIME
 
+_MIN_STEP = 100_000_000
+"""A smaller difference in nanoseconds between the wall clock and the monotonic one may be due to coarse clocks."""
+
 
 class PublisherClock:
     """Estimates the offset between a publisher's clock and ours from round trips."""
@@ -18,6 +21,22 @@ class PublisherClock:
         self.has_answered = False
         """Whether the publisher has sent its time, even if that gave no sample."""
         self._round_trip = 0
+        self._sampled_at = 0
+        """Our Unix time at the sample that gave `shift`."""
+        self._sampled_at_monotonic = 0.0
+
+    def their_time(self, monotonic: float) -> int:
+        """Return the publisher's time, even if our clock was set back since the sample.
+
+        A step forward cannot be told from a suspension of this machine, during which the publisher's time goes on.
+
+        Args:
+            monotonic: a reading of `time.monotonic` that precedes this call.
+        """
+        now = time.time_ns()
+        expected = self._sampled_at + int(1e9 * (monotonic - self._sampled_at_monotonic))
+        was_set_back = self.is_known and now < expected - _MIN_STEP
+        return (expected if was_set_back else now) - self.shift
 
     def compare(self, sent_at: int, theirs: int) -> None:
         """Add a sample. Short round trips are preferred as more precise, but that bias decays with each sample.
@@ -36,6 +55,8 @@ class PublisherClock:
             shift = (sent_at + now) // 2 - theirs
             self.shift = shift if abs(shift) > trip // 2 else 0  # A smaller offset is measurement noise.
             self._round_trip = trip
+            self._sampled_at = now
+            self._sampled_at_monotonic = time.monotonic()
             self.is_known = True
         else:
             self._round_trip *= 2

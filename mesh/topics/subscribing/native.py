@@ -119,14 +119,15 @@ class NativeProtocol(Protocol):
         stream = self._start_request(subscription)
         clock = self._progress.clock
         # The clocks are read in this order so that a preemption in between can only make the start earlier.
-        connected_for = int(1e9 * (time.monotonic() - self._connected_at))
+        now = time.monotonic()
+        connected_for = int(1e9 * (now - self._connected_at))
         request = Open(
             subscription.number,
             subscription.pattern,
             exact=subscription.matcher.is_exact,
             position=stream.reader.position,
             has_numbers=stream.reader.has_numbers,
-            sent_at=max(0, time.time_ns() - clock.shift),
+            sent_at=max(0, clock.their_time(now)),
             is_synchronized=clock.is_known,
             age=ceil(1e9 * (time.monotonic() - subscription.opened_at)),
             lookback=int(1e9 * subscription.lookback),

@@ -8,7 +8,10 @@ import pytest
 import covey
 from covey.mesh.connections.publishers import topics_endpoint
 from covey.mesh.topics.log import cursor
+from covey.mesh.topics.publishing.recipient import Recipient
 from covey.mesh.topics.publishing.recipients import Recipients
+from covey.mesh.topics.subscribing.native import NativeProtocol
+from covey.security.trust.patterns import Patterns
 from tests.mesh.timings import with_small_mesh
 from tests.mesh.topics.ends import use_old_protocol
 from tests.simulation import TCP, simulated
@@ -118,6 +121,54 @@ async def test_a_keeper_stores_serves_and_forgets(world, tmp_path, is_old):
 
     assert values_of(await reader.run(reader.node.get("t/"))) == [2]
     assert values_of(await reader.run(reader.node.get("t/", since=1))) == [1, 2]
+
+
+@pytest.mark.parametrize("since", [None, 1])
+@simulated
+async def test_an_outage_does_not_cut_short_the_answer_of_a_keeper(
+    world, tmp_path, monkeypatch, is_old, since
+):
+    monkeypatch.setattr("covey.mesh.topics.storage.store._PAGE_BYTES", 50_000)
+    publisher, keeper = await start_pair(world)
+    await keeper.enter(keeper.call(keeper.node.keeper, "t/", tmp_path / "kept.db"))
+    await publisher.run(publisher.node.wait_subscribed("t/0"))
+    for number in range(60):
+        await publish(publisher, f"t/{number}", [bytes(20_000)], keep=True, wait=True)
+    await publisher.exit()
+    reader = await start(world, keeper.host.interface.link, "reader")
+    await asyncio.sleep(3)
+    reader.host.interface.bandwidth = 2e5
+    getting = reader.run(reader.node.get("t/", since=since, timeout=60))
+    await asyncio.sleep(1.5)
+    reader.host.reset_connections()
+    assert len(await getting) == 60
+
+
+@simulated
+async def test_a_keeper_withholds_queued_values_that_are_no_longer_permitted(
+    world, tmp_path, monkeypatch, is_old
+):
+    publisher, keeper = await start_pair(world)
+    await keeper.enter(keeper.call(keeper.node.keeper, "t/", tmp_path / "kept.db"))
+    await publisher.run(publisher.node.wait_subscribed("t/public"))
+    for number in range(100):
+        await publish(publisher, f"t/private/{number}", [bytes(30_000)], keep=True, wait=True)
+    await publish(publisher, "t/public", [1], keep=True, wait=True)
+    await publisher.exit()
+    reader = await start(world, keeper.host.interface.link, "reader")
+    await asyncio.sleep(3)
+    reader.host.interface.bandwidth = 2e5
+    _, received = await listen(reader, "t/")
+    await asyncio.sleep(1)
+
+    # Only the keeper learns of the change, so the reader discards nothing itself.
+    permit = Recipient.permit
+    monkeypatch.setattr(Recipient, "permit", lambda self, _: permit(self, Patterns(("t/public",))))
+    keeper.call(keeper.node._running.topics.publication.apply_permissions)
+    await asyncio.sleep(30)
+    topics = [message.topic for message in received]
+    assert len(topics) < 20  # These were on their way.
+    assert topics[-1] == "t/public"
 
 
 @simulated
@@ -330,6 +381,64 @@ async def test_a_publisher_with_wait_does_not_evict_topics_until_a_subscriber_lo
     await reporting
     await asyncio.sleep(1)
     assert values_of(received) == [*range(200)]
+
+
+@simulated
+async def test_a_flood_of_new_topics_does_not_end_the_cursor_of_another_subscription(world, monkeypatch):
+    monkeypatch.setattr("covey.mesh.topics.log.log._MAX_TOPICS", 20)
+    monkeypatch.setattr("covey.mesh.topics.publishing.recipient._MAX_EVICTED_BYTES", 10_000)
+    for limit in ("log.recent.MAX_RECENT_BYTES", "publishing.batching.MAX_EXPANDED_BYTES"):
+        monkeypatch.setattr(f"covey.mesh.topics.{limit}", 5000)
+    publisher, subscriber = await start_pair(world)
+    _, flood = await listen(subscriber, "job/")
+    _, orders = await listen(subscriber, "orders")
+    await publisher.run(publisher.node.wait_subscribed("orders"))
+    with world.cut(publisher.host, subscriber.host, protocol=TCP):
+        publisher.host.reset_connections()
+        await asyncio.sleep(0.1)
+        await publish(publisher, "orders", range(5), wait=True)
+        for number in range(200):
+            await publish(publisher, f"job/{number}", [number])
+    await asyncio.sleep(5)
+    assert values_of(orders) == [*range(5)]
+    assert flood[0].value > 0
+    assert flood[-1].value == 199
+
+
+@pytest.mark.parametrize("step", [-3600, -5])
+@simulated
+async def test_a_new_subscription_gets_no_earlier_messages_after_its_clock_was_set_back(world, step):
+    publisher, subscriber = await start_pair(world)
+    await listen(subscriber, "t")
+    await publisher.run(publisher.node.wait_subscribed("t"))
+    await asyncio.sleep(10)
+    await publish(publisher, "t", ["earlier"])
+    await asyncio.sleep(1)
+    subscriber.host.clock_offset += step
+    _, received = await listen(subscriber, "t")
+    await publish(publisher, "t", ["later"])
+    await asyncio.sleep(1)
+    assert values_of(received) == ["later"]
+
+
+@simulated
+async def test_a_subscriber_that_never_acknowledges_cannot_fill_the_memory_of_its_publisher(
+    world, monkeypatch
+):
+    monkeypatch.setattr("covey.mesh.topics.log.link._MAX_IN_FLIGHT_BYTES", 2 << 20)
+    publisher, subscriber = await start_pair(world)
+    _, received = await listen(subscriber, "t")
+    await publisher.run(publisher.node.wait_subscribed("t"))
+    polls = []
+    with monkeypatch.context() as patch:
+        patch.setattr(NativeProtocol, "_answer", lambda *arguments: polls.append(arguments))
+        await publish(publisher, "t", [bytes(100_000)] * 60)
+        await asyncio.sleep(5)
+    assert 20 <= len(received) < 35
+    for protocol, poll in polls:
+        subscriber.call(protocol._answer, poll)
+    await asyncio.sleep(5)
+    assert len(received) == 60
 
 
 @pytest.mark.parametrize(
