@@ -126,6 +126,7 @@ class Batch(Struct, frozen=True, gc=False):
             empty, and `content` has the columns.
         flags: those that any of its messages has.
         size: the memory that it takes, in bytes.
+        count: the number of its messages.
     """
 
     until: int
@@ -136,6 +137,7 @@ class Batch(Struct, frozen=True, gc=False):
     retention: Retention
     flags: int
     size: int
+    count: int
 
     def columns(self) -> Columns:
         """Decode the messages."""
@@ -204,7 +206,7 @@ def batch_of_one(name: str, time: int, number: int, flags: int, data: bytes) -> 
         content = data
     retention = Retention.WAITED if flags & WAITED else Retention.LOOSE
     size = len(head) + len(content) + _BATCH_OVERHEAD
-    return Batch(time, last, head, content, Reason.MISSED, retention, flags, size)
+    return Batch(time, last, head, content, Reason.MISSED, retention, flags, size, 1)
 
 
 def batch_of(
@@ -235,7 +237,7 @@ def batch_of(
     if retention is None:
         retention = Retention.WAITED if any_flags & WAITED else Retention.LOOSE
     size = len(head) + len(content) + _BATCH_OVERHEAD
-    return Batch(until, last, head, content, reason, retention, any_flags, size)
+    return Batch(until, last, head, content, reason, retention, any_flags, size, len(times))
 
 
 def batch_of_rows(

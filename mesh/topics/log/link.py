@@ -32,6 +32,8 @@ _FLUSH_BYTES: Final = 128 << 10
 that could not be overtaken or dropped."""
 _FRAME_OVERHEAD: Final = 60
 """The bytes that a frame takes on the path besides its piece."""
+_MIN_SHARED_MESSAGE_BYTES: Final = 256
+"""One read can bring all 8 MiB of the shared memory. Of smaller messages, that would overfill a subscription."""
 _MAX_MISSES: Final = 64
 """The search for cursors at the same piece ends after this many others, so that it takes no quadratic time. Cursors
 that are in step stay next to each other, and any that it misses get another copy."""
@@ -221,7 +223,7 @@ class Link:
                 del ready[one]
 
         head = batch.head if offset + len(piece) == total else b""
-        is_large = len(piece) >= LARGE
+        is_large = len(piece) >= LARGE and self._may_be_separate(batch)
         frame = Data(after, batch.until, offset, total, head, b"" if is_large else piece)
         if self._not_overtaken or self._overtaken:
             self._report_order(frame, sharing)
@@ -236,6 +238,10 @@ class Link:
             for one in filter(ready.__contains__, sharing):
                 ready.move_to_end(one)
         return size
+
+    def _may_be_separate(self, batch: Batch) -> bool:
+        """Return whether a batch's pieces may be frames of their own, which on one machine use shared memory."""
+        return not self._carrier.is_local or len(batch.content) >= batch.count * _MIN_SHARED_MESSAGE_BYTES
 
     def _next_size(self, batch: Batch, offset: int, *, is_alone: bool) -> int:
         """Return how much of a large batch to send in one frame. Pieces cost two copies, so they need a reason."""

@@ -15,7 +15,6 @@ from covey.transports.link import Message
 from covey.transports.shared_memory import MemoryPool, MemoryWriter
 from covey.transports.stream import StreamLink
 
-from ..log.batch import MAX_BATCH_BYTES
 from ..log.catch_up import Past, Start
 from ..log.cursor import Cursor
 from ..log.frames import (
@@ -407,10 +406,7 @@ class Session(Recipient):
     def max_frame_bytes(self) -> int:
         """Implement `Carrier.max_frame_bytes`."""
         link = None if self.pipe is None else self.pipe.link
-        if not isinstance(link, StreamLink):
-            return 0
-        # With shared memory, the kernel gets only the position of a large frame.
-        return link.max_batch_bytes if link.memory is None else MAX_BATCH_BYTES
+        return link.max_batch_bytes if isinstance(link, StreamLink) else 0
 
     def is_blocked(self) -> bool:
         """Implement `Carrier.is_blocked`."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import importlib
 import time
+from types import SimpleNamespace
 from uuid import UUID
 
 import pytest
@@ -12,6 +13,7 @@ import pytest
 import covey.mesh
 from covey.errors import OptionError, StateError
 from covey.mesh.peer import Peer
+from covey.mesh.topics import inbox
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.subscribing import registry
@@ -63,6 +65,22 @@ async def test_a_slow_callback_lets_other_tasks_run_within_a_burst():
         heard.put_many([TopicMessage("t", data, Peer(UUID(int=1), "a", "")) for data in (b"1", b"2")])
         await until(lambda: b"2" in calls)
     assert calls[:3] == [b"1", "other", b"2"]
+
+
+async def test_a_fast_reader_empties_a_long_queue_before_more_is_received(monkeypatch):
+    """Otherwise a flood keeps the event loop busy with messages that the queue drops."""
+    read = 0
+    monkeypatch.setattr(inbox, "time", SimpleNamespace(monotonic=lambda: read * 1e-6, time=time.time))
+    heard = Inbox("t", bool, bool)
+    async with Subscription(heard) as subscription:
+        for _ in range(10):
+            heard.put_many([TopicMessage("t", b"", Peer(UUID(int=1), "a", ""))] * 5000)
+        await anext(subscription)
+        others = []
+        asyncio.get_running_loop().call_soon(others.append, "ran")
+        for read in range(1, 50_000):  # noqa: B007
+            await anext(subscription)
+        assert others == []
 
 
 @pytest.mark.integration

@@ -64,6 +64,19 @@ async def test_messages_of_several_sizes_keep_their_order(enter: Callable[..., A
             assert [int.from_bytes((await anext(messages)).data) for _ in range(30)] == list(range(30))
 
 
+@pytest.mark.parametrize(("size", "is_shared"), [(32, False), (1000, True)])
+async def test_a_burst_of_tiny_messages_stays_out_of_shared_memory(enter, size, is_shared) -> None:
+    publisher, reader = await enter("a"), await enter("b")
+    async with reader.subscribe("t") as messages:
+        await publisher.wait_subscribed("t", timeout=60)
+        await publisher.publish_many("t", [bytes(size)] * 2000)
+        async with asyncio.timeout(30):
+            for _ in range(2000):
+                await anext(messages)
+        (session,) = publisher._running.topics.publisher.recipients.sessions.values()
+        assert (session._memory is not None) == is_shared
+
+
 @pytest.mark.parametrize("size", [100, 257, 1000])
 async def test_consecutive_messages_arrive_complete_and_in_order(
     enter: Callable[..., Any], size: int
