@@ -76,7 +76,9 @@ class RetrySchedule:
                 retries.cancel(uuid)
 
 
-class _Entry(Struct):
+class _Retry(Struct):
+    """When one node's next attempt is due, and how many came before it."""
+
     due: float
     delay: float
     subject: Any = None
@@ -113,7 +115,7 @@ class Retries:
         self._longest = longest or first
         self._backoff = backoff
         self.wake_at = inf
-        self._entries: BoundedTable[UUID, _Entry] = BoundedTable(_MAX_NODES)
+        self._entries: BoundedTable[UUID, _Retry] = BoundedTable(_MAX_NODES)
         self._rate = budget[0]
         self.budget = TokenBucket(*budget)
         self._scan_interval = _URGENT_SCAN_INTERVAL if is_urgent else _SCAN_INTERVAL
@@ -129,7 +131,7 @@ class Retries:
     def add(self, uuid: UUID, now: float, delay: float | None = None, subject: object = None) -> None:
         """Start retrying, unless that has started. With an infinite `delay`, only `retry_all` causes an attempt."""
         if uuid not in self._entries:
-            entry = _Entry(inf, self.first if delay is None else delay, subject)
+            entry = _Retry(inf, self.first if delay is None else delay, subject)
             self._entries[uuid] = entry
             self.hasten(uuid, now + entry.delay)
 
@@ -166,7 +168,7 @@ class Retries:
 
     def plan(self, uuid: UUID, due: float) -> None:
         """Make the next attempt at `due`, in place of a planned one. Its subject is the node."""
-        self._entries[uuid] = _Entry(inf, inf, uuid)
+        self._entries[uuid] = _Retry(inf, inf, uuid)
         self.hasten(uuid, due)
 
     def cancel(self, uuid: UUID) -> bool:
@@ -225,7 +227,7 @@ class Retries:
             self.wake_at = inf
         return subjects
 
-    def _advance(self, entry: _Entry, now: float) -> None:
+    def _advance(self, entry: _Retry, now: float) -> None:
         if entry.delay < inf:
             entry.delay = min(self._backoff * entry.delay, self._longest)
         entry.due = now + entry.delay

@@ -34,7 +34,7 @@ from .certificate import REVOCATIONS_TITLE as REVOCATIONS_TITLE
 from .fingerprint import Fingerprint
 from .issuer_folder import SIGNING_KEY_FILE as SIGNING_KEY_FILE
 from .issuer_folder import IssuerFolder, read_keys, read_rotation
-from .journal import Entry, Journal
+from .journal import Journal, JournalEntry
 from .membership import MEMBERSHIP_TITLE as MEMBERSHIP_TITLE
 from .membership import REQUEST_TITLE as REQUEST_TITLE
 from .membership import Membership
@@ -149,7 +149,7 @@ class Issuer:
             self._signer = new
             self.rotation = rotation
             self._write_keys(passphrase, cost, overwrite=True)
-            self._commit(Entry("rotated", now, number=current.number + 1))
+            self._commit(JournalEntry("rotated", now, number=current.number + 1))
             return self.revocations()
 
     @property
@@ -204,12 +204,14 @@ class Issuer:
             members = self.members()
             names = tuple(member.name for member in members)
             certificates = tuple(member.encode() for member in members)
-            known = Entry("began", current.issued, names, certificates, current.revoked, current.number)
+            known = JournalEntry(
+                "began", current.issued, names, certificates, current.revoked, current.number
+            )
             journal.add(known, self._signer)
             return
         if not current.is_issued_by(self.public_key):
             files.write_public_key()
-            self._commit(Entry("rotated", current.issued, number=current.number + 1))
+            self._commit(JournalEntry("rotated", current.issued, number=current.number + 1))
             return
         last = journal.entries[-1]
         missing = [member for member in last.members() if files.is_newer(member)]
@@ -226,7 +228,7 @@ class Issuer:
             self.has_withdrawn = True
         self.notices.append(f"completed an interrupted command: {', '.join(last.names)} {last.action}")
 
-    def _commit(self, entry: Entry) -> None:
+    def _commit(self, entry: JournalEntry) -> None:
         """Append an entry to the journal, apply it, and check the result."""
         assert self._journal is not None, "the folder must be locked"
         current = self.revocations()
@@ -244,14 +246,14 @@ class Issuer:
                 self.revocations_path, "was changed by another program at the same time; try again"
             )
 
-    def _apply(self, entry: Entry, new_list: RevocationList | None) -> None:
+    def _apply(self, entry: JournalEntry, new_list: RevocationList | None) -> None:
         files = self._files
         for member in filter(files.is_newer, entry.members()):
             files.write_member(member)
         if new_list is not None:
             files.write_list(new_list)
 
-    def _next_list(self, entry: Entry, revoked: frozenset[bytes]) -> RevocationList:
+    def _next_list(self, entry: JournalEntry, revoked: frozenset[bytes]) -> RevocationList:
         """Return the signed list for an entry, with a new secret for the remaining members."""
         files = self._files
         new_list = RevocationList(self.mesh, entry.number, entry.time, revoked)
@@ -313,7 +315,9 @@ class Issuer:
                 self.has_withdrawn = True
                 number += 1
             time = now or certificate.not_before
-            self._commit(Entry("approved", time, (signed.name,), (signed.encode(),), withdrawn, number))
+            self._commit(
+                JournalEntry("approved", time, (signed.name,), (signed.encode(),), withdrawn, number)
+            )
             return signed
 
     def members(self) -> list[Certificate]:
@@ -375,7 +379,7 @@ class Issuer:
             ids = frozenset(map(key_id, curve_keys)) - current.revoked
             if ids:
                 names = tuple(member.name for member in self.members() if key_id(member.curve_key) in ids)
-                self._commit(Entry("revoked", issued, names, (), ids, current.number + 1))
+                self._commit(JournalEntry("revoked", issued, names, (), ids, current.number + 1))
             return self.revocations()
 
     def merge(self, other: str | os.PathLike[str], now: int) -> RevocationList:
@@ -392,7 +396,7 @@ class Issuer:
                 self._commit(entry)
             return self.revocations()
 
-    def history(self) -> tuple[list[Entry], list[str]]:
+    def history(self) -> tuple[list[JournalEntry], list[str]]:
         """Return the journal's entries, and descriptions of changes that were made without the authority's key."""
         journal = Journal(self.folder, self._files.public_keys)
         faults = [f"{journal.path}: {fault}" for fault in journal.faults]
@@ -410,7 +414,7 @@ class Issuer:
     def confirm(self, now: int) -> RevocationList:
         """Re-sign the revocation list to show that it is up to date. Raises OptionError after too many lists."""
         with self.transaction():
-            self._commit(Entry("confirmed", now, number=self.revocations().number + 1))
+            self._commit(JournalEntry("confirmed", now, number=self.revocations().number + 1))
             return self.revocations()
 
     def _secret_of(self, number: int) -> bytes:

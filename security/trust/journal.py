@@ -30,7 +30,7 @@ _INITIAL_SIGNATURE = bytes(SIGNATURE_SIZE)
 """Takes the place of the previous signature for the first line."""
 
 
-class Entry(Value):
+class JournalEntry(Value):
     """One command, with everything needed to replay it."""
 
     _hidden_fields: ClassVar = frozenset({"certificates"})
@@ -61,7 +61,7 @@ class Entry(Value):
         return json.dumps(fields).encode("ascii")
 
     @classmethod
-    def decode(cls, data: bytes) -> Entry:
+    def decode(cls, data: bytes) -> JournalEntry:
         """Return the entry in a line. Raises ValueError if it is malformed."""
         try:
             found: dict[str, Any] = json.loads(data)
@@ -89,7 +89,7 @@ class Journal:
 
     def __init__(self, folder: str, public_keys: Sequence[bytes]) -> None:
         self.path = os.path.join(folder, JOURNAL_FILE)
-        self.entries: list[Entry] = []
+        self.entries: list[JournalEntry] = []
         self.signatures: list[bytes] = []
         """The signatures of all lines; each covers all lines before it."""
         self.faults: list[str] = []
@@ -111,7 +111,7 @@ class Journal:
                 signature = bytes.fromhex(digits.decode("ascii"))
                 # If this line is unreadable, the next one chains either to it or, if added since, to an earlier one.
                 predecessors.append(signature)
-                entry = Entry.decode(text)
+                entry = JournalEntry.decode(text)
                 entry.members()
             except (ValueError, ProtocolError):
                 self.faults.append(f"line {number} cannot be read")
@@ -125,7 +125,7 @@ class Journal:
             self.signatures.append(signature)
             predecessors = [signature]
 
-    def add(self, entry: Entry, signer: Signer) -> None:
+    def add(self, entry: JournalEntry, signer: Signer) -> None:
         """Append an entry and sync it to disk. On failure, raise KeyFileError and leave the journal unchanged."""
         text = entry.encode()
         previous = self.signatures[-1] if self.signatures else _INITIAL_SIGNATURE

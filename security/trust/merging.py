@@ -9,7 +9,7 @@ from covey.errors import KeyFileError
 
 from .certificate import Certificate, RevocationList, certificate_id, key_id, permits_more
 from .issuer_folder import IssuerFolder
-from .journal import Entry
+from .journal import JournalEntry
 from .membership import MEMBERSHIP_FILE, MEMBERSHIP_TITLE, Membership
 from .signing import read_document
 
@@ -31,7 +31,7 @@ class OtherCopy:
         self._lists = [found for found in lists if found.is_issued_by(ours.public_key)]
         self._retired_lists = [found for found in lists if found not in self._lists]
 
-    def missing_entry(self, current: RevocationList, now: int) -> Entry | None:
+    def missing_entry(self, current: RevocationList, now: int) -> JournalEntry | None:
         """Return the journal entry that adds what our folder lacks, or None. `current` is our revocation list."""
         theirs = max(self._lists, key=lambda revocations: revocations.number, default=current)
         updated = [member for member in self._members if self._ours.is_newer(member)]
@@ -48,7 +48,7 @@ class OtherCopy:
                 names.append(member.name)
         certificates = tuple(member.encode() for member in updated)
         list_number = max(theirs.number, current.number) + 1
-        return Entry("merged", now, tuple(names), certificates, revoked, list_number)
+        return JournalEntry("merged", now, tuple(names), certificates, revoked, list_number)
 
     def _superseded(self) -> set[bytes]:
         """Return the ids of certificates, in either copy, that permit more than a newer one for the same key."""

@@ -25,7 +25,7 @@ _SEARCH: Final[int] = getattr(os, "O_PATH", getattr(os, "O_SEARCH", os.O_RDONLY)
 _MAX_LINKS: Final = 40
 
 
-class Entry(Value):
+class FolderEntry(Value):
     """A name in an open folder. It need not exist."""
 
     folder: int | None
@@ -47,9 +47,9 @@ class Entry(Value):
         """Open the entry unless it is a link, and return its descriptor."""
         return os.open(self.name, flags | NO_FOLLOW, mode, dir_fd=self.folder)
 
-    def sibling(self, name: str) -> Entry:
+    def sibling(self, name: str) -> FolderEntry:
         """Return another entry of the same folder."""
-        return Entry(self.folder, os.path.join(os.path.dirname(self.name), name))
+        return FolderEntry(self.folder, os.path.join(os.path.dirname(self.name), name))
 
     def give_to_invoking_user(self, descriptor: int) -> None:
         """Give a file that root has just created to the user behind sudo, if the folder is that user's."""
@@ -61,7 +61,7 @@ class Entry(Value):
 
 
 @contextmanager
-def resolved(path: str, *, follow: bool = True, for_reading: bool = False) -> Iterator[Entry]:
+def resolved(path: str, *, follow: bool = True, for_reading: bool = False) -> Iterator[FolderEntry]:
     """Yield the entry that a path leads to.
 
     Args:
@@ -73,7 +73,7 @@ def resolved(path: str, *, follow: bool = True, for_reading: bool = False) -> It
         OSError: the path cannot be resolved, or another user's link leads to a file that is not that user's.
     """
     if sys.platform == "win32":
-        yield Entry(None, os.path.realpath(path) if follow else os.path.abspath(path))
+        yield FolderEntry(None, os.path.realpath(path) if follow else os.path.abspath(path))
         return
     entry, link_owners = _walk(path, follow=follow)
     assert entry.folder is not None
@@ -87,7 +87,7 @@ def resolved(path: str, *, follow: bool = True, for_reading: bool = False) -> It
         os.close(entry.folder)
 
 
-def _walk(path: str, *, follow: bool) -> tuple[Entry, set[int]]:
+def _walk(path: str, *, follow: bool) -> tuple[FolderEntry, set[int]]:
     """Return the entry at the end of a path, and the owners of the links on the way. The caller closes the folder."""
     names = _names(path)
     owners = list[int]()
@@ -95,7 +95,7 @@ def _walk(path: str, *, follow: bool) -> tuple[Entry, set[int]]:
     try:
         while True:
             name = names.pop()
-            status = Entry(folder, name).status() if names or follow else None
+            status = FolderEntry(folder, name).status() if names or follow else None
             if status is not None and stat.S_ISLNK(status.st_mode):
                 if len(owners) > 2 * _MAX_LINKS:
                     raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
@@ -106,7 +106,7 @@ def _walk(path: str, *, follow: bool) -> tuple[Entry, set[int]]:
                 names += _names(target)
                 name = "/" if os.path.isabs(target) else "."
             elif not names:
-                return Entry(folder, name), set(owners)
+                return FolderEntry(folder, name), set(owners)
             previous = folder
             folder = os.open(name, _SEARCH | _FOLDER, dir_fd=previous)
             os.close(previous)
@@ -120,7 +120,7 @@ def _names(path: str) -> list[str]:
     return [name for name in reversed(path.split("/")) if name] or ["."]
 
 
-def _is_accessible_to(user: int, entry: Entry, *, for_reading: bool) -> bool:
+def _is_accessible_to(user: int, entry: FolderEntry, *, for_reading: bool) -> bool:
     status = entry.status()
     folder = entry.folder_status()
     owns_entry = status is not None and user == status.st_uid

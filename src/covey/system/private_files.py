@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from .accounts import own_uid
-from .entries import Entry, resolved
+from .entries import FolderEntry, resolved
 from .files import BINARY, LOCK_FILE, replace_file, sync_file
 from .permissions import GROUP_SECRET_MODE, SHARED_FOLDER_MODE, check_new_secret, is_shared_folder, is_trusted
 
@@ -57,7 +57,7 @@ def share_folder(path: str, group: int) -> None:
                     os.chmod(entry.path, GROUP_SECRET_MODE)
 
 
-def _overwrite(entry: Entry, content: bytes, secret: str) -> None:
+def _overwrite(entry: FolderEntry, content: bytes, secret: str) -> None:
     """Replace a file. Here and below, `secret` is the file's name for errors, or empty if it is public."""
     old = entry.status()
     if old is not None and not stat.S_ISREG(old.st_mode):
@@ -89,7 +89,7 @@ def _may_be_planted(file: os.stat_result, folder: os.stat_result) -> bool:
     return file.st_nlink > 1 and is_foreign
 
 
-def _replace(entry: Entry, content: bytes, secret: str, old: os.stat_result | None = None) -> None:
+def _replace(entry: FolderEntry, content: bytes, secret: str, old: os.stat_result | None = None) -> None:
     scratch = entry.sibling(f".{os.path.basename(entry.name)}.{os.urandom(8).hex()}")
     _create(scratch, content, secret, None if old is None else (entry, old))
     try:
@@ -100,7 +100,7 @@ def _replace(entry: Entry, content: bytes, secret: str, old: os.stat_result | No
 
 
 def _create(
-    entry: Entry, content: bytes, secret: str, like: tuple[Entry, os.stat_result] | None = None
+    entry: FolderEntry, content: bytes, secret: str, like: tuple[FolderEntry, os.stat_result] | None = None
 ) -> None:
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | BINARY
     descriptor = entry.open(flags, _SECRET_MODE if secret else _PUBLIC_MODE)
@@ -120,12 +120,12 @@ def _create(
         raise
 
 
-def _remove(entry: Entry) -> None:
+def _remove(entry: FolderEntry) -> None:
     with suppress(FileNotFoundError):
         os.unlink(entry.name, dir_fd=entry.folder)
 
 
-def _set_new_access(entry: Entry, descriptor: int, *, is_secret: bool) -> None:
+def _set_new_access(entry: FolderEntry, descriptor: int, *, is_secret: bool) -> None:
     """Let those who use a folder read a new file in it."""
     if sys.platform == "win32":
         return
@@ -136,7 +136,7 @@ def _set_new_access(entry: Entry, descriptor: int, *, is_secret: bool) -> None:
         entry.give_to_invoking_user(descriptor)
 
 
-def _copy_access(source: Entry, old: os.stat_result, descriptor: int, *, is_secret: bool) -> None:
+def _copy_access(source: FolderEntry, old: os.stat_result, descriptor: int, *, is_secret: bool) -> None:
     if sys.platform == "win32":
         return
     new = os.fstat(descriptor)
@@ -162,7 +162,7 @@ def _kept_mode(old: os.stat_result, *, is_secret: bool) -> int:
     return mode
 
 
-def _copy_attributes(source: Entry, descriptor: int) -> None:
+def _copy_attributes(source: FolderEntry, descriptor: int) -> None:
     """Copy the access control list and the SELinux label, which Linux stores as extended attributes."""
     if sys.platform == "linux":
         with suppress(OSError), open(source.open(os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
@@ -170,7 +170,7 @@ def _copy_attributes(source: Entry, descriptor: int) -> None:
                 os.setxattr(descriptor, name, os.getxattr(file.fileno(), name))
 
 
-def _write_in_place(entry: Entry, old: os.stat_result, content: bytes, secret: str) -> bool:
+def _write_in_place(entry: FolderEntry, old: os.stat_result, content: bytes, secret: str) -> bool:
     """Write into the existing file; return False if that is not permitted, or would expose a secret."""
     if _kept_mode(old, is_secret=bool(secret)) != old.st_mode & 0o777:
         return False
@@ -187,7 +187,7 @@ def _write_in_place(entry: Entry, old: os.stat_result, content: bytes, secret: s
     return True
 
 
-def _sync_folder(entry: Entry) -> None:
+def _sync_folder(entry: FolderEntry) -> None:
     """Sync the directory entry to disk on systems that support it."""
     with suppress(OSError):
         descriptor = entry.sibling(os.curdir).open(os.O_RDONLY)

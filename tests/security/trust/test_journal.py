@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from covey.errors import KeyFileError, OptionError
 from covey.security.key_file import write_key_file
 from covey.security.trust.issuer import Issuer
-from covey.security.trust.journal import Entry, Journal
+from covey.security.trust.journal import Journal, JournalEntry
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
 from tests.security.trust.helpers import NOW, certificate_for, keys_of
@@ -259,7 +259,7 @@ def test_a_retired_key_cannot_add_to_the_journal(issuer: Issuer) -> None:
     issuer.rotate(None, NOW)
     journal = Journal(issuer.folder, issuer._files.public_keys)
     for _ in range(2):
-        journal.add(Entry("confirmed", NOW), retired)
+        journal.add(JournalEntry("confirmed", NOW), retired)
     entries, faults = issuer.history()
     assert entries[-1].action == "rotated"
     assert len(faults) == 2

@@ -158,7 +158,7 @@ export class MeshMap {
     }
     for (const { ports, y, height } of anchors.values()) {
       ports.sort((a, b) => a.other.y - b.other.y);
-      ports.forEach(({ pair, index }, turn) => { pair.at[index] = y + height * (.12 + (.76 * (turn + .5)) / ports.length); });
+      ports.forEach(({ pair, index }, position) => { pair.at[index] = y + height * (.12 + (.76 * (position + .5)) / ports.length); });
     }
     this.links.replaceChildren(...this.drawn.map((pair) => {
       const [a, b] = pair.ends.map((end) => anchors.get(end));
