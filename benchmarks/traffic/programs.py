@@ -8,6 +8,7 @@ import json
 import os
 import threading
 import time
+from abc import abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
@@ -63,9 +64,9 @@ class Program:
     async def call(self, value: object) -> Any:
         """Return the answer of `echo`."""
 
+    @abstractmethod
     async def read_answers(self, count: int) -> int:
         """Ask the service `count` for that many answers; return how many have arrived."""
-        raise NotImplementedError
 
     async def run_calls(self, calls: Calls) -> None:
         """Make all calls of a case."""
