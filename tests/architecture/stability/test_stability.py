@@ -55,6 +55,16 @@ def test_blocking_programs_find_the_same_names() -> None:
     assert [name for name in exported if not hasattr(covey.blocking, name)] == []
 
 
+def test_blocking_programs_find_the_same_arguments_and_defaults() -> None:
+    broken = []
+    for name, promised in PROMISED["names"].items():
+        path = name.removeprefix("covey.")
+        if promised and path.partition(".")[0] in covey.__all__:
+            now = listing.signature(listing.find(f"covey.blocking.{path}"))
+            broken += [f"{name}: {why}" for why in listing.differences(promised, now)]
+    assert broken == []
+
+
 @imports_every_name
 def test_errors_are_caught_by_the_same_classes() -> None:
     assert missing_words(PROMISED["error bases"], listing.error_bases()) == []
