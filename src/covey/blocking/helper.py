@@ -23,6 +23,7 @@ from covey.internals import socket_pair
 from covey.native import native
 from covey.unexpected import note
 
+from .gil import switch_interval
 from .signals import Lock
 
 TICK: Final = 0.01
@@ -115,7 +116,9 @@ class Helper:
         self._wakes_at = inf  # Any time that the next line misses must wake this thread.
         wakes_at = min(self._check_times.copy().values(), default=inf)
         self._wakes_at = wakes_at
+        switch_interval.restore()
         readable = self._wait_readable(min(max(0.0, wakes_at - monotonic()), _MAX_SLEEP))
+        switch_interval.shorten()
         self._wakes_at = -inf
         if self._reader.fileno() in readable:
             self._reader.recv(4096)

@@ -32,6 +32,7 @@ from covey.system import greenlets
 from covey.unexpected import note
 
 from . import logs
+from .gil import switch_interval
 from .helper import BATCH_TICK, TICK, helper
 from .selector import Ready, Selector
 from .signals import Interrupted, Lock, signals
@@ -466,19 +467,25 @@ class Loop(NativeLoop):
         Neither the result nor the next job then passes between threads. This does not count among the `waits`, because
         the helper must take over at once when the job begins.
         """
-        with self.lock:
-            if self.is_closed():
-                return
-            self._take_from_helper()  # The answer to the result might otherwise wake it.
-            try:
-                with self:
-                    report()
-                if not (self.has_waiter or is_patched() or has_job()):
-                    self._take_from_helper()
-                    self._lead(lambda: has_job() or self._followers, _NEVER)
-            except BaseException as error:  # The worker must be there for its next job.
-                note("an event loop in the background", error)
-            self._hand_over()
+        switch_interval.shorten()
+        try:
+            with self.lock:
+                if not self.is_closed():
+                    self._run_as_worker(report, has_job)
+        finally:
+            switch_interval.restore()
+
+    def _run_as_worker(self, report: Callable[[], object], has_job: Callable[[], object]) -> None:
+        self._take_from_helper()  # The answer to the result might otherwise wake it.
+        try:
+            with self:
+                report()
+            if not (self.has_waiter or is_patched() or has_job()):
+                self._take_from_helper()
+                self._lead(lambda: has_job() or self._followers, _NEVER)
+        except BaseException as error:  # The worker must be there for its next job.
+            note("an event loop in the background", error)
+        self._hand_over()
 
     def call_unlocked(self, function: Callable[[], object]) -> None:
         """Call application code soon, in the thread that runs the log handlers."""
@@ -611,7 +618,12 @@ class Loop(NativeLoop):
         if timeout is None or timeout > left:
             timeout = None if left == _NEVER else left
         changes = self._selecting.changes
-        ready = self.lock.wait(select, timeout)
+        if self._leader in switch_interval.threads:
+            switch_interval.restore()
+            ready = self.lock.wait(select, timeout)
+            switch_interval.shorten()
+        else:
+            ready = self.lock.wait(select, timeout)
         # asyncio still handles an event after `stop`, which saves an iteration. A wake-up needs that iteration, because
         # reading it may also consume the wake-up of a callback that comes too late for this one.
         if self._is_first_wait and len(ready) == 1 and ready[0][0].fd not in self._own_descriptors:

@@ -1,0 +1,59 @@
+"""Lets covey's background threads wait only once for the GIL per wake-up, while the program computes.
+
+A thread gives up the GIL in every system call and cipher, and a thread that computes then keeps it for Python's switch
+interval of 5 ms. Answering a call takes about ten such steps. So the interval is short while a background thread works
+for covey, and has the program's value again before that thread sleeps or calls the program's code.
+"""
+
+from __future__ import annotations
+
+import os
+from sys import getswitchinterval, setswitchinterval
+from typing import Final
+
+from covey.native import native
+
+_SHORT_MICROSECONDS: Final = 203
+"""Long enough for the work between two system calls. The odd value tells it from one that the program has set."""
+_SHORT: Final = _SHORT_MICROSECONDS * 1e-6
+"""The same as `getswitchinterval` returns it."""
+_ROUNDING: Final = 0.5e-6
+"""`setswitchinterval` truncates to microseconds, so a value could otherwise shrink each time that it is restored."""
+_get_ident = native("_thread", "get_ident")
+
+
+class SwitchInterval:
+    """Python's switch interval, which all threads share.
+
+    Attributes:
+        threads: the identifiers of the threads for which it is short.
+    """
+
+    def __init__(self) -> None:
+        self.threads: set[int] = set()
+        self._original = getswitchinterval()
+
+    def shorten(self) -> None:
+        """Keep the interval short until this thread calls `restore`."""
+        self.threads.add(_get_ident())
+        current = getswitchinterval()
+        if current > _SHORT:
+            self._original = current
+            setswitchinterval(_SHORT + _ROUNDING)
+
+    def restore(self) -> None:
+        """Undo `shorten`. A value that the program has set meanwhile stays."""
+        self.threads.discard(_get_ident())
+        if not self.threads and getswitchinterval() == _SHORT:
+            setswitchinterval(self._original + _ROUNDING)
+
+    def reset_after_fork(self) -> None:
+        """Restore the interval in a forked child, which inherits none of the background threads."""
+        self.threads.clear()
+        self.restore()
+
+
+switch_interval: Final = SwitchInterval()
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=switch_interval.reset_after_fork)
