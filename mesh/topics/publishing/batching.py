@@ -203,9 +203,14 @@ class Batcher:
         size = len(data)
         if size >= LARGE or not self.log.fits_pending(size):
             return None
-        if not self._period_ends_at:
+        if keep < 0:
+            return None  # `publish` raises the error.
+        ends_at = self._period_ends_at
+        if not ends_at:
             return None  # Only the loop can begin a period.
-        return self.publish(name, data, encoding, keep)
+        if self.log.publish(topic, encoding, data, keep) >= ends_at:
+            self.must_yield = True
+        return topic.receivers
 
     def publish_will(self, name: str, data: bytes, encoding: int) -> None:
         """Publish last words as the node leaves."""

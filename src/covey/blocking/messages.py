@@ -119,23 +119,12 @@ def as_dict(properties: Any) -> Any:
     return dict(properties) if isinstance(properties, Mapping) else properties
 
 
-def _collect(
-    program: Loop, node: Any, topic: str, content: bytes, kind: int, keep: int
-) -> tuple[int | None, bool]:
-    """Add a message to the batch if possible. Return the number of its receivers or None, and whether to yield."""
-    table = node._table or node._permitted_table(topic)
-    if table is None:
-        return None, False
-    program.uses += 1
-    program.waits += 1  # The helper leaves the batch open while this changes.
-    return table.collect(topic, content, kind, keep), table.must_yield
-
-
 def _make_publish() -> Callable[..., int]:
     # Programs with only sockets do not import this.
     from covey.mesh.values.codec import Encoding, encode_value
     from covey.mesh.values.models import PLAIN_TYPES
 
+    bytes_kind = Encoding.BYTES.value
     names = {kind.value: kind.name.lower() for kind in Encoding}
 
     def publish(
@@ -156,14 +145,13 @@ def _make_publish() -> Callable[..., int]:
         can_wait = program.bursts.note_call(monotonic())
         is_plain_call = not (wait or encoding or properties)
         if is_plain_call and program.is_usable:
-            kind, content = encode_value(data)
+            kind, content = (bytes_kind, data) if type(data) is bytes else encode_value(data)
             keep = int(keep) if keep else 0
             count: int | None = None
-            if can_wait:
-                count, must_yield = program.lock.call_in_burst(
-                    _collect, program, node, topic, content, kind, keep
-                )
-                if must_yield:
+            if can_wait and (table := node._table or node._permitted_table(topic)):
+                program.waits += 1  # The helper leaves the batch open while this changes.
+                count = program.lock.call_in_burst(table.collect, topic, content, kind, keep)
+                if table.must_yield:
                     program.run_one_iteration()
             elif len(content) < SMALL:  # After a large message, the loop must run to read the answers.
                 with program:
