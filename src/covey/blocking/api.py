@@ -685,10 +685,11 @@ def _next(self: Blocking, *, timeout: float | None = None) -> Any:
         StopIteration: there are no more items.
     """
     reader: Reader = self._reader  # type: ignore[assignment]
-    try:
-        return reader.finished.popleft()  # This saves a call for nearly every message of a stream.
-    except IndexError:
-        pass
+    if reader.finished:
+        try:
+            return reader.finished.popleft()  # This saves a call for nearly every message of a stream.
+        except IndexError:  # Another thread took it.
+            pass
     return reader.read(timeout)
 
 

@@ -72,18 +72,16 @@ class Reader:
         """Return the next item. Raises TimeoutError, and StopIteration at the end."""
         deadline = None if timeout is None else _deadline_after(timeout)
         while True:
+            if not self.buffer and not self._wait(timeout, deadline, many=self._reads_ahead):
+                raise StopIteration
             try:
                 item = self.buffer.popleft()
-            except IndexError:
-                pass
-            else:
-                if self._is_plain:
-                    return item
-                if fresh := self._finish([item]):
-                    return fresh[0]
+            except IndexError:  # Another thread took it.
                 continue
-            if not self._wait(timeout, deadline, many=self._reads_ahead):
-                raise StopIteration
+            if self._is_plain:
+                return item
+            if fresh := self._finish([item]):
+                return fresh[0]
 
     def read_many(self, timeout: float | None) -> list[Any]:
         """Return all messages that have arrived, at least one.
