@@ -1,24 +1,31 @@
-"""Lets covey's background threads wait only once for the GIL per wake-up, while the program computes.
+"""Lets a thread that runs the event loop wait only once for the GIL per wake-up, while the main thread computes.
 
 A thread gives up the GIL in every system call and cipher, and a thread that computes then keeps it for Python's switch
-interval of 5 ms. Answering a call takes about ten such steps. So the interval is short while a background thread works
-for covey, and has the program's value again before that thread sleeps or calls the program's code.
+interval of 5 ms. Answering a call takes about ten such steps. So the interval is short while such a thread works for
+covey, and has the program's value again before that thread sleeps or returns to the program's code.
 """
 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from sys import getswitchinterval, setswitchinterval
-from typing import Final
+from time import monotonic
+from typing import Any, Final, TypeVar
 
 from covey.native import native
 
-_SHORT_MICROSECONDS: Final = 203
-"""Long enough for the work between two system calls. The odd value tells it from one that the program has set."""
+T = TypeVar("T")
+_SHORT_MICROSECONDS: Final = 1003 if os.name == "nt" else 203
+"""Long enough for the work between two system calls. Windows rounds down to milliseconds, and would spin with less.
+The odd value tells it from one that the program has set."""
 _SHORT: Final = _SHORT_MICROSECONDS * 1e-6
 """The same as `getswitchinterval` returns it."""
 _ROUNDING: Final = 0.5e-6
 """`setswitchinterval` truncates to microseconds, so a value could otherwise shrink each time that it is restored."""
+_MIN_GIL_WAIT: Final = 0.004
+"""A sleep of fewer seconds cannot include a wait of Python's usual interval, so no thread is computing. The interval
+then stays as it is, because a short one makes busy workers interrupt each other, which costs a fifth more CPU time."""
 _get_ident = native("_thread", "get_ident")
 
 
@@ -32,9 +39,21 @@ class SwitchInterval:
     def __init__(self) -> None:
         self.threads: set[int] = set()
         self._original = getswitchinterval()
+        self._may_be_contended = False
+
+    def sleep(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a function that blocks, with `restore` before it and `shorten` after it."""
+        self.restore()
+        began = monotonic()
+        result = function(*arguments)
+        self._may_be_contended = monotonic() - began >= _MIN_GIL_WAIT
+        self.shorten()
+        return result
 
     def shorten(self) -> None:
-        """Keep the interval short until this thread calls `restore`."""
+        """Keep the interval short until this thread calls `restore`, if another thread may be computing."""
+        if not self._may_be_contended:
+            return
         self.threads.add(_get_ident())
         current = getswitchinterval()
         if current > _SHORT:
@@ -48,7 +67,7 @@ class SwitchInterval:
             setswitchinterval(self._original + _ROUNDING)
 
     def reset_after_fork(self) -> None:
-        """Restore the interval in a forked child, which inherits none of the background threads."""
+        """Restore the interval in a forked child, which inherits none of the other threads."""
         self.threads.clear()
         self.restore()
 

@@ -116,9 +116,8 @@ class Helper:
         self._wakes_at = inf  # Any time that the next line misses must wake this thread.
         wakes_at = min(self._check_times.copy().values(), default=inf)
         self._wakes_at = wakes_at
-        switch_interval.restore()
-        readable = self._wait_readable(min(max(0.0, wakes_at - monotonic()), _MAX_SLEEP))
-        switch_interval.shorten()
+        timeout = min(max(0.0, wakes_at - monotonic()), _MAX_SLEEP)
+        readable = switch_interval.sleep(self._wait_readable, timeout)
         self._wakes_at = -inf
         if self._reader.fileno() in readable:
             self._reader.recv(4096)

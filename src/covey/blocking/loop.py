@@ -378,6 +378,8 @@ class Loop(NativeLoop):
             return bool(is_done())
         finally:
             self._hand_over()
+            if switch_interval.threads:
+                switch_interval.restore()
             if self.observer is not None:
                 self.observer()
         return True
@@ -618,12 +620,10 @@ class Loop(NativeLoop):
         if timeout is None or timeout > left:
             timeout = None if left == _NEVER else left
         changes = self._selecting.changes
-        if self._leader in switch_interval.threads:
-            switch_interval.restore()
+        if self._leader == signals.main:
             ready = self.lock.wait(select, timeout)
-            switch_interval.shorten()
         else:
-            ready = self.lock.wait(select, timeout)
+            ready = switch_interval.sleep(self.lock.wait, select, timeout)
         # asyncio still handles an event after `stop`, which saves an iteration. A wake-up needs that iteration, because
         # reading it may also consume the wake-up of a callback that comes too late for this one.
         if self._is_first_wait and len(ready) == 1 and ready[0][0].fd not in self._own_descriptors:

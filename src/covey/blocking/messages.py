@@ -17,7 +17,6 @@ from covey.messaging.sending import as_payload
 from covey.transports.link import Message
 
 from .bursts import MAX_GAP
-from .loop import Loop
 from .socket import LARGE, MAX_BATCH, SMALL, BlockingSocket
 
 T = TypeVar("T")
