@@ -14,7 +14,8 @@ from covey import timers
 from covey.durations import check_duration
 from covey.errors import CoveyError, NoRoute, StateError
 from covey.marks import asynchronous
-from covey.security.group.messages import Key, group_of
+from covey.security.group import group_of
+from covey.security.group.messages import Key
 from covey.security.sealed_group import KeyDelivery, SealedGroup
 from covey.system.loops import check_loop, check_loop_to_close
 

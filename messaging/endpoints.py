@@ -10,7 +10,6 @@ from covey.errors import EndpointError, OptionError, SocketClosed
 from covey.security.mechanism import Security
 from covey.transports.link import LinkSettings
 from covey.transports.listener import Listener
-from covey.transports.names import BoundName, NameService
 from covey.transports.registry import group_transport, link_transport, name_service, stream_transport
 from covey.transports.transport import (
     Binding,
@@ -25,11 +24,11 @@ from covey.transports.transport import (
 
 from . import events as socket_events
 from .connections import Connections
-from .named_peers import NamedPeers
 from .pipe import Pipe
 
 if TYPE_CHECKING:
     from covey.security.sealed_group import SealedGroup
+    from covey.transports.names import BoundName, NameService
     from covey.transports.sealed_group_link import SealedGroupLink
 
 _SEALED_GROUP = "GROUP"
@@ -112,6 +111,8 @@ class Endpoints:
         self._socket.check_proxy()
         named = None
         if names is not None:
+            from .named_peers import NamedPeers
+
             named = NamedPeers(self._connections, canonical)
             await named.follow(names, self._node)
         pipe = self._connections.new_pipe(canonical, connecting=True)

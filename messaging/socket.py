@@ -18,9 +18,7 @@ from covey.errors import MessageTooLarge, SocketClosed, StateError
 from covey.marks import asynchronous, role
 from covey.security.mechanism import Security
 from covey.system.loops import check_loop_to_close, warn_from_finalizer
-from covey.transports.inproc import InprocLink
 from covey.transports.link import Link, Message
-from covey.transports.stream import StreamLink
 from covey.transports.zmtp.events import PeerProperties
 
 from . import events as socket_events
@@ -186,7 +184,7 @@ class Socket(SocketType):
     def tell_missed(self, pipe: Pipe) -> None:
         """Report the number of missed messages to a subscriber whose queue has drained. libzmq ignores the report."""
         link = pipe.link
-        if pipe.missed and isinstance(link, (StreamLink, InprocLink)):
+        if pipe.missed and link is not None and hasattr(link, "send_missed"):
             link.send_missed(pipe.missed)
             pipe.missed = 0
 

@@ -365,7 +365,7 @@ def _blockbuster() -> BlockBuster:
         function.can_block_in("environment.py", "resolve_trust")
         function.can_block_in("member_files.py", ("memberships", "stores"))
         function.can_block_in("covey/internals.py", "resume")  # The test's own task continues in it.
-        function.can_block_in("system/readers.py", "interrupt")  # It waits only for a thread switch.
+        function.can_block_in("system/select_thread.py", "interrupt")  # It waits only for a thread switch.
         function.can_block_in("blocking/coroutines.py", "work")  # The application's own code runs in it.
         function.can_block_in("blocking/program.py", "run_in_executor")  # At exit, no thread can start.
         function.can_block_in("system/linux_devices.py", "is_radio")  # sysfs is not on a disk.

@@ -5,13 +5,15 @@ from __future__ import annotations
 from errno import EPROTONOSUPPORT
 from functools import cache
 from importlib import import_module
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from covey.endpoint import split_endpoint
 from covey.errors import EndpointError
 
-from .names import NameService
 from .transport import GroupTransport, LinkTransport, StreamTransport
+
+if TYPE_CHECKING:
+    from .names import NameService
 
 STREAM_SCHEMES = {
     "tcp": ("covey.transports.tcp", "TcpTransport"),

@@ -36,8 +36,8 @@ from covey.transports.transport import StreamOptions, StreamTransport
 from covey.unexpected import contained
 
 from ..reach import source_towards
-from ..relay.wire import MAGIC as RELAYED
-from ..relay.wire import NONCE_SIZE, UNKNOWN_NONCE
+from ..relay.framing import MAGIC as RELAYED
+from ..relay.framing import NONCE_SIZE, UNKNOWN_NONCE
 from .core import GossipCore
 from .wire import HUB_ID_SIZE, MAX_HUBS, ControlMessage, encode
 

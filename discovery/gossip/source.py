@@ -26,7 +26,7 @@ from covey.values import Value
 from ..interfaces import routable_addresses
 from ..medium import Announcement, SightingSink
 from ..reach import own_address
-from ..relay.wire import MAGIC as RELAYED
+from ..relay.framing import MAGIC as RELAYED
 from . import hubs
 from .core import GossipCore
 from .hubs import HubConnections

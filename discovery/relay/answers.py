@@ -10,8 +10,9 @@ from contextlib import contextmanager
 
 from covey.errors import ProtocolError
 
+from .framing import TICKET_SIZE, CallAnswer
 from .sockets import Reception
-from .wire import TICKET_SIZE, CallAnswer, Unsealed, decode
+from .wire import Unsealed, decode
 
 
 class Answers(Reception):

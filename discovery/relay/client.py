@@ -20,10 +20,11 @@ from covey.transports.lookup import SocketAddress, lookup
 from ..announce.retry_schedule import RetrySchedule
 from . import wire
 from .answers import Answers
+from .framing import UNKNOWN_NONCE, CallAnswer, Target
 from .hub import RelayHub, RelayMember
 from .sequences import ReplayWindow
 from .sockets import abandon, connect, first_connected, read_exactly, send_request
-from .wire import UNKNOWN_NONCE, CallAnswer, Notification, Seen, Target
+from .wire import Notification, Seen
 
 _log = logging.getLogger(__name__)
 _NEXT_HUB_DELAY = 0.25

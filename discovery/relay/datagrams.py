@@ -14,7 +14,8 @@ from msgspec import Struct
 from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
 
-from .wire import NOBODY, Forward, encode, member_digest
+from .framing import member_digest
+from .wire import NOBODY, Forward, encode
 
 _OPT_IN = Forward(NOBODY, 0, b"")
 """Tells a hub that the member accepts datagrams."""

@@ -24,11 +24,12 @@ from covey.values import Value
 
 from . import wire
 from .datagrams import DatagramClient, DatagramSwitch
+from .framing import HEAD_SIZE, CallAnswer, Target
 from .passing import Splice, WorkShare
 from .sequences import SequenceNumbers
 from .sockets import Reception
 from .switchboard import MAX_PAIRS, MAX_PENDING_CALLS, Invitations, Switchboard
-from .wire import HEAD_SIZE, CallAnswer, CallMember, HubSealing, Invite, Target, Wait, decode, encode
+from .wire import CallMember, HubSealing, Invite, Wait, decode, encode
 
 _INVITATION_TIMEOUT = 600.0
 """Seconds for which a member can wait for a new machine."""

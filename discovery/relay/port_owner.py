@@ -15,8 +15,8 @@ from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
 from covey.transports.lookup import lookup
 
+from .framing import MAGIC, member_digest
 from .sockets import connect
-from .wire import MAGIC, member_digest
 
 _HEAD = MAGIC + b"\x08\x00\x08"
 """The header of IDENTIFY: kind 8, and a content length of 8 bytes for the digest of a uuid."""

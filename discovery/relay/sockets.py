@@ -15,7 +15,7 @@ from covey.system.descriptors import closing_on_error
 from covey.system.sockets import open_socket, use_interface
 from covey.transports.lookup import SocketAddress
 
-from .wire import HEAD_SIZE, NONCE_SIZE, UNKNOWN_NONCE, CallAnswer, content_size
+from .framing import HEAD_SIZE, NONCE_SIZE, UNKNOWN_NONCE, CallAnswer, content_size
 
 _log = logging.getLogger(__name__)
 _MAX_UNREAD = 64

@@ -10,8 +10,6 @@ from __future__ import annotations
 import enum
 import re
 from collections.abc import Callable
-from functools import lru_cache
-from hashlib import blake2s
 from typing import Final, Protocol
 from uuid import UUID
 
@@ -19,16 +17,17 @@ from covey.errors import ProtocolError
 from covey.fields import Fields, uuid_of
 from covey.values import Value
 
-MAGIC: Final = b"CVL\x01"
-HEAD_SIZE: Final = 7
-MAX_CONTENT: Final = 9216
-"""The content may include the sender's certificate."""
-TICKET_SIZE: Final = 16
-NONCE_SIZE: Final = 16
-UNKNOWN_NONCE: Final = bytes(NONCE_SIZE)
-"""Stands in for the nonce of a hub that has not stated one. No hub that has a nonce accepts it."""
-_DIGEST_SIZE: Final = 8
-NOBODY: Final = bytes(_DIGEST_SIZE)
+from .framing import (
+    DIGEST_SIZE,
+    HEAD_SIZE,
+    MAGIC,
+    NONCE_SIZE,
+    TICKET_SIZE,
+    Target,
+    content_size,
+)
+
+NOBODY: Final = bytes(DIGEST_SIZE)
 """The recipient of a FORWARD that is meant for the hub's relay itself."""
 _MAX_DATAGRAM: Final = 1472
 _MAX_ADDRESS: Final = 128
@@ -48,27 +47,6 @@ class HubMessage(enum.IntEnum):
     INVITE = 5
     JOIN = 6
     FORWARD = 7
-
-
-class Target(enum.IntEnum):
-    """What a caller wants to connect to."""
-
-    MAILBOX = 0
-    TOPICS = 1
-
-
-class CallAnswer(enum.IntEnum):
-    """The hub's reply to a request."""
-
-    JOINED = 1
-    UNKNOWN = 2
-    """The callee is not registered at this hub."""
-    BUSY = 3
-    """The hub joins no more connections now, or the number of an invitation is taken."""
-    WAITING = 4
-    """The callee's host was notified, or an invitation waits for a new machine. Another reply follows."""
-    WRONG_NONCE = 5
-    """The hub's nonce follows, and the request may be repeated with it once."""
 
 
 class Sealed(Value):
@@ -146,12 +124,6 @@ Message = Sealed | JoinByCode | Forward | bytes
 _UNSEALED: Final = frozenset({HubMessage.ANSWER, HubMessage.JOIN, HubMessage.FORWARD})
 
 
-@lru_cache(2048)
-def member_digest(uuid: UUID) -> bytes:
-    """Return the name of a member in FORWARD, which does not reveal its UUID to an eavesdropper."""
-    return blake2s(uuid.bytes, digest_size=_DIGEST_SIZE).digest()
-
-
 class HubSealing(Protocol):
     """Seals messages. Their content begins with the uuid of the sender."""
 
@@ -209,14 +181,6 @@ def _content(message: Sealed) -> tuple[HubMessage, bytes]:
     return HubMessage.WAIT, b""
 
 
-def content_size(head: bytes) -> int:
-    """Return the length of the content that follows a header. Raises ProtocolError if the header is invalid."""
-    size = int.from_bytes(head[5:HEAD_SIZE])
-    if len(head) != HEAD_SIZE or not head.startswith(MAGIC) or size > MAX_CONTENT:
-        raise ProtocolError("a relay message has an invalid header")
-    return size
-
-
 def decode(data: bytes, sealing: HubSealing) -> Message:
     """Decode a message. Raises ProtocolError if it is malformed, or its sender is not a member."""
     size = content_size(data[:HEAD_SIZE])
@@ -255,7 +219,7 @@ def _read_notification(fields: Fields) -> Notification:
 
 
 def _read_forward(fields: Fields) -> Forward:
-    recipient = fields.take(_DIGEST_SIZE)
+    recipient = fields.take(DIGEST_SIZE)
     attempt = fields.number(1)
     is_returned = bool(fields.number(1))
     if fields.left > _MAX_DATAGRAM:

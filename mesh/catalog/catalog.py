@@ -347,7 +347,7 @@ class Catalog:
         is_own = uuid == config.uuid
         if is_own:
             groups = frozenset(members.groups)
-            services = self._services.provider.names
+            services = self._services.names
             peer = Peer(uuid, config.name, "", config.headers, groups, services=services)
         if peer is None or not _is_listed(peer):
             self._entries.pop(uuid, None)

@@ -21,9 +21,9 @@ from msgspec.structs import replace
 from covey import timeouts, timers
 from covey.discovery.announce.wire import DialBack
 from covey.discovery.link_local import interface_to_bind
+from covey.discovery.relay.framing import Target
 from covey.discovery.relay.port_owner import has_other_owner
 from covey.discovery.relay.sockets import abandon, connect, first_connected
-from covey.discovery.relay.wire import Target, encode
 from covey.endpoint import parse_tcp
 from covey.system.acceptor import Acceptor
 from covey.system.descriptors import closing_on_error
@@ -133,6 +133,8 @@ class Dialer:
 
     async def answer(self, caller: PeerRecord, request: DialBack) -> None:
         """Connect to a caller that has asked by datagram."""
+        from covey.discovery.relay.wire import encode
+
         if caller.is_on_tipc:
             return  # Its TCP port is unknown. Its own direct attempt is still running.
         address = parse_tcp(caller.endpoint, for_bind=False)

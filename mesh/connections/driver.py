@@ -7,7 +7,6 @@ import socket
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
-from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -26,7 +25,6 @@ from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendRepo
 from ..peers.host import MembershipHost, PortReport
 from ..peers.membership import Membership
 from .arrivals import Arrivals
-from .owner import Owner
 from .ports import Ports
 from .publishers import Publishers
 
@@ -38,6 +36,7 @@ if TYPE_CHECKING:
 
     from ..topics.manager import Topics
     from ..zre.core import ZreCore
+    from .owner import Owner
 
 _BACKLOG_TIME = 10.0
 """Seconds allowed for reading the datagrams that piled up while the process was stalled."""
@@ -78,6 +77,7 @@ class PeerDriver(MembershipHost, ABC):
         self.table = self.membership.table
         self.announcer = self.membership.announcer
         self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL)
+        self._answers: Answers | None = None
         self.publishers = Publishers(self.table, lambda: self.topics if self.is_open else None)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
         self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)
@@ -200,12 +200,14 @@ class PeerDriver(MembershipHost, ABC):
 
     # -- hubs
 
-    @cached_property
+    @property
     def answers(self) -> Answers:
-        """Matches incoming connections with the requests for a dial-back."""
-        from covey.discovery.relay.answers import Answers
+        """Matches incoming connections with the requests for a dial-back; created on first use."""
+        if self._answers is None:
+            from covey.discovery.relay.answers import Answers
 
-        return Answers()
+            self._answers = Answers()
+        return self._answers
 
     def use_relays(self) -> RelayClient | None:
         """Return the relay client, creating it on first use; None if relaying is disabled."""

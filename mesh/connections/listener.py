@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Protocol
 from uuid import UUID
 
-from covey.discovery.relay.wire import MAGIC
+from covey.discovery.relay.framing import MAGIC
 from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
 from covey.messaging import Router

@@ -34,7 +34,6 @@ from ..peers.ping_schedule import OwnIntervals
 from ..peers.table import entry_events
 from .diagnosis import why_unreached
 from .driver import PeerDriver
-from .owner import Owner
 from .ports import Ports
 from .wifi import LINK_HEADERS, link_headers
 
@@ -44,6 +43,7 @@ if TYPE_CHECKING:
     from .dialer import Dialer
     from .listener import PeerListener
     from .outgoing import OutgoingConnections
+    from .owner import Owner
     from .probe import Prober
     from .zre_io import ZreIo
 
@@ -150,7 +150,8 @@ class Connections(PeerDriver):
         """Send the last messages, for at most `timeout` seconds, and close all connections."""
         if self.is_open:
             self._reading.cancel()
-            self.answers.close()
+            if self._answers is not None:
+                self._answers.close()
             try:
                 await self.topics.close()
             finally:

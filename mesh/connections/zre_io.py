@@ -10,7 +10,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.discovery.relay.wire import Target
+from covey.discovery.relay.framing import Target
 from covey.unexpected import note
 
 from ..config import NodeConfig

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.discovery.announce.topics_listener import TopicsListener
-from covey.discovery.relay.wire import Target
+from covey.discovery.relay.framing import Target
 from covey.unexpected import contained
 
 from ..completeness.prefixes import announces_match, header_text, with_prefix

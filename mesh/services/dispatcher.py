@@ -7,6 +7,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from covey.draining import DEFAULT_DRAIN
 from covey.errors import ProtocolError
 
@@ -37,10 +39,11 @@ from .messages import (
     decode_bundle,
 )
 from .pieces import Joiner
-from .provider import Provider
 from .sender import Sender
 
 if TYPE_CHECKING:
+    from ..statistics import NodeStatistics
+    from .provider import Provider
     from .server import Handler, Serving
 
 
@@ -81,31 +84,65 @@ class ServiceDispatcher:
         self._sender = sender
         self._permits = permits
         self.may_offer = may_offer
-        self.caller = Caller(sender, self._peer_of, self.may_offer, lambda name: name in self.provider.names)
-        self.provider = Provider(
-            sender,
-            permits,
-            authorize,
-            self._changed,
-            self._send_offers,
-        )
+        self._authorize = authorize
+        self._provider: Provider | None = None
+        self.caller = Caller(sender, self._peer_of, self.may_offer, lambda name: name in self.names)
         for peer in members.peers():
             for service in peer.services:
                 self.caller.providers.offered(peer.uuid, service)
+
+    @property
+    def provider(self) -> Provider:
+        """The side that answers calls, created on first use. A node that only calls starts faster without it."""
+        if self._provider is None:
+            from .provider import Provider
+
+            self._provider = Provider(
+                self._sender, self._permits, self._authorize, self._changed, self._send_offers
+            )
+        return self._provider
+
+    @property
+    def names(self) -> frozenset[str]:
+        """The names of this node's current services."""
+        return frozenset() if self._provider is None else self._provider.names
+
+    @property
+    def _has_offered(self) -> bool:
+        return self._provider is not None and self._provider.has_offered
+
+    def add_counters(self, counters: NodeStatistics) -> NodeStatistics:
+        """Return a node's statistics with the numbers of its calls."""
+        caller = self.caller
+        counters = replace(counters, calls=caller.made, calls_failed=caller.failed, answers_late=caller.late)
+        if (provider := self._provider) is None:
+            return counters
+        return replace(
+            counters, served=provider.answered, served_failed=provider.failed, served_refused=provider.refused
+        )
 
     def _peer_of(self, uuid: UUID) -> Peer | None:
         return self._itself if uuid == self._itself.uuid else self._members.peer(uuid)
 
     def has_calls(self, uuid: UUID) -> bool:
         """Return whether calls to or from a peer are pending, so that its silence may only mean that it is busy."""
-        return self.caller.is_calling(uuid) or self.provider.is_serving(uuid) or self._sender.has_pieces(uuid)
+        is_serving = self._provider is not None and self._provider.is_serving(uuid)
+        return is_serving or self.caller.is_calling(uuid) or self._sender.has_pieces(uuid)
+
+    async def leave(self, error: object) -> None:
+        """Send what is queued, and drain all services. Cancel: the running calls are cancelled at once."""
+        if self._provider is None:
+            self._sender.flush()
+        else:
+            await self._provider.leave(error)
 
     async def close(self) -> None:
         """Stop all handlers and end all calls."""
         self._is_closed = True
         self.caller.close()
         self._sender.close()
-        await self.provider.close()
+        if self._provider is not None:
+            await self._provider.close()
 
     # -- for the application
 
@@ -137,30 +174,33 @@ class ServiceDispatcher:
             self.caller.notify()
         elif isinstance(event, Exited):
             self.caller.exited(event.peer.uuid)
-            self.provider.exited(event.peer.uuid)
+            if self._provider is not None:
+                self._provider.exited(event.peer.uuid)
             self._sender.exited(event.peer.uuid)
             self._joiners.pop(event.peer.uuid, None)
 
     def introduce(self, peer: Peer) -> None:
         """Send this node's services to a newly connected peer."""
         self._sender.restart(peer.uuid)
-        if self.provider.has_offered and HEADER_MESH in peer.headers:
+        if self._has_offered and HEADER_MESH in peer.headers:
             self._sender.send(peer.uuid, self.provider.offers)
             self.provider.introduce(peer.uuid)
 
     def recheck_permissions(self, peer: Peer) -> None:
         """End the calls from and to a peer that its new certificate does not permit."""
-        self.provider.recheck_permissions(peer)
+        if self._provider is not None:
+            self._provider.recheck_permissions(peer)
         self.caller.recheck_permissions(peer)
 
     def restrict_to(self, may_offer: Callable[[str], bool], may_call: Callable[[str], bool]) -> None:
         """Withdraw the services and fail the calls for which this node no longer has permission."""
-        self.provider.withdraw_all_but(may_offer)
+        if self._provider is not None:
+            self._provider.withdraw_all_but(may_offer)
         self.caller.fail_all_but(may_call)
 
     def repeat_offers(self) -> None:
         """Send this node's services again, if it ever had any."""
-        if self.provider.has_offered:
+        if self._has_offered:
             self._changed()
 
     def set_details(self, details: str) -> None:
@@ -221,7 +261,7 @@ class ServiceDispatcher:
             for message in messages:
                 # Nearly all messages are of these two types, so they skip a call and its slower checks.
                 if type(message) is Request:
-                    self.provider.handle_call(peer, message)
+                    (self._provider or self.provider).handle_call(peer, message)
                 elif type(message) is Answer:
                     self.caller.handle_answer(peer, message)
                 else:

@@ -57,6 +57,8 @@ class Inbox(MessageQueue, Generic[T]):
     directly, and iterate over it in the same way.
     """
 
+    is_watch = False
+    """Whether it is a `TrafficWatch`, which gets counters instead of messages."""
     latest: bool = False
     max_age: float | None = None
     missed: int = 0

@@ -23,7 +23,6 @@ from ..peer import Peer
 from .confirmations import Confirmations
 from .current import SAME_TIME, rank, restored_mark, with_marks
 from .host import AccessPolicy, NodeCounters, TopicHost
-from .inbox import Inbox
 from .interest import read_answer, read_interest
 from .message import TopicMessage
 from .multicast.threshold import Threshold
@@ -32,15 +31,16 @@ from .publishing.history import serve_locally
 from .publishing.publication import Publication
 from .subscribing.local import LocalDelivery
 from .subscribing.reader import TopicReader
-from .subscribing.traffic import TrafficWatch, wants
 from .subscribing.will_order import WillOrder
-from .subscription import Subscription, inbox_of
 from .tombstones import Signatures, TombstoneLog
 from .wire import Kind
 
 if TYPE_CHECKING:
+    from .inbox import Inbox
     from .publishing.batching import Batcher
     from .storage.keeper import Keeper
+    from .subscribing.traffic import TrafficWatch
+    from .subscription import Subscription
 
 _log = logging.getLogger(__name__)
 _ANSWER = bytes((Kind.ANSWER,))
@@ -287,6 +287,8 @@ class Topics:
         requested_at: float,
     ) -> Subscription[Any]:
         """Implement `Node.subscribe`, which was called at the monotonic time `requested_at`."""
+        from .inbox import Inbox
+        from .subscription import Subscription
 
         def start(subscription: Inbox[Any]) -> None:
             entered_at = self._host.entered_at()
@@ -374,6 +376,8 @@ class Topics:
 
         This subscribes to `topic`, which must be unused.
         """
+        from .inbox import Inbox
+
         probe = Inbox[Any](topic, self._open, self._close, exact=True)
         probe.is_barrier = True
         async with probe:
@@ -385,6 +389,7 @@ class Topics:
 
     def traffic(self, pattern: str, *, nodes: bool, values: str, exact: bool = False) -> TrafficWatch:
         """Implement `Node.traffic`."""
+        from .subscribing.traffic import TrafficWatch, wants
 
         def start(watch: Inbox[Any]) -> None:
             if nodes:
@@ -417,6 +422,7 @@ class Topics:
         """Implement `Node.keeper`."""
         from .storage.keeper import Keeper
         from .storage.store import MessageStore
+        from .subscription import inbox_of
 
         self.start_publishing()
         open_store = partial(MessageStore, path, max_size, max_age)

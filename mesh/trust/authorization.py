@@ -15,13 +15,13 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.discovery.announce.wire import Advertisement
-from covey.discovery.relay.wire import MAGIC as RELAY_MAGIC
+from covey.discovery.relay.framing import MAGIC as RELAY_MAGIC
 from covey.discovery.sighting import Sighting
 from covey.errors import HandshakeTimeout, MechanismMismatch, PeerRefused, RemoteError, Tampered
 from covey.messaging.events import Disconnected, HandshakeFailure, SocketEvent
 from covey.messaging.events import EventStream as SocketEvents
 from covey.messaging.events import Refused as TurnedAway
-from covey.security.group.messages import MAGIC, group_of
+from covey.security.group import MAGIC, group_of
 from covey.transports.zmtp.events import WrongListener
 from covey.transports.zmtp.greeting import ForeignProtocol
 from covey.unexpected import contained, keep_running

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from covey.errors import PermissionDenied
+from covey.security.group import group_of
 from covey.security.group import messages as group_messages
-from covey.security.group.messages import group_of
 from covey.security.trust.patterns import MAX_MATCHED, Patterns
 from covey.security.trust.permissions import UNRESTRICTED, Action
 

@@ -17,6 +17,7 @@ from struct import Struct
 from covey.errors import ProtocolError
 from covey.values import Value
 
+from . import MAGIC, group_of
 from .generation import CHAIN_SIZE, EPOCH_SIZE, KEY_ID_SIZE
 
 MESSAGE_OVERHEAD = 5
@@ -71,7 +72,6 @@ def unpack(content: bytes) -> list[Message]:
     return messages
 
 
-MAGIC = b"CVG\x01"
 _KEY = 1
 _HAVE = 2
 _WANT = 3
@@ -128,15 +128,6 @@ def encode(group: bytes, message: KeyMessage) -> bytes:
         kind = _WANT
         content = b""
     return MAGIC + bytes((kind, len(group))) + group + content
-
-
-def group_of(message: bytes) -> bytes | None:
-    """Return the group of a key-exchange message, or None for any other message."""
-    start = len(MAGIC) + 2
-    if not message.startswith(MAGIC) or len(message) < start:
-        return None
-    end = start + message[start - 1]
-    return message[start:end] if end <= len(message) else None
 
 
 def decode(message: bytes) -> tuple[bytes, KeyMessage]:

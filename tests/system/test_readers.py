@@ -100,7 +100,7 @@ def test_a_pending_callback_is_not_called_after_its_removal(runner: asyncio.Runn
 def test_closed_or_excess_sockets_do_not_block_others(
     runner: asyncio.Runner, pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.system.readers._MAX_SOCKETS", 3)
+    monkeypatch.setattr("covey.system.select_thread._MAX_SOCKETS", 3)
     mine, theirs = pair
 
     async def main() -> bytes:

@@ -8,9 +8,10 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from covey import timers
+from covey.discovery.relay.framing import CallAnswer
 from covey.discovery.relay.sequences import SequenceNumbers
 from covey.discovery.relay.sockets import connect, read_exactly, send_request
-from covey.discovery.relay.wire import CallAnswer, Invite, JoinByCode, encode
+from covey.discovery.relay.wire import Invite, JoinByCode, encode
 from covey.discovery.seeds import seed_endpoint
 from covey.endpoint import parse_tcp
 from covey.errors import CoveyError

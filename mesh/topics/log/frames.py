@@ -255,4 +255,3 @@ Reply = Opened | Data | Poll | Will | End | Clock | Memory | Join | Key | Repair
 
 encode = msgpack.Encoder().encode
 read_request = msgpack.Decoder(Request).decode
-read_reply = msgpack.Decoder(Reply).decode

@@ -6,12 +6,16 @@ from collections.abc import Sequence
 from itertools import repeat
 from typing import Final, NamedTuple
 
+from msgspec import msgpack
+
 from .batch import EARLIER, Columns, Reason
-from .frames import Data
+from .frames import Data, Reply
 
 _MAX_TOPICS: Final = 1_000_000
 """A publisher evicts topics long before a reader has this many, unless they have kept values."""
 _UNCOUNTED: Final = (Reason.EARLIER, Reason.START)
+
+read_reply = msgpack.Decoder(Reply).decode
 
 
 class Gap(NamedTuple):

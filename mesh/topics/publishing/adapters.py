@@ -113,6 +113,8 @@ class ZmqSubscriber(Adapter):
         tell_missed: tells the peer how many messages were dropped, if it understands that.
     """
 
+    is_plain = True
+
     def __init__(self, pipe: Pipe, content: Content, tell_missed: Callable[[Pipe], None]) -> None:
         super().__init__(ANONYMOUS, pipe, content)
         self._tell_missed = tell_missed

@@ -30,7 +30,6 @@ from ..interest import Answer, Interest
 from ..log.cursor import Cursor
 from ..log.frames import Will
 from ..tombstones import REPLICAS, TombstoneLog
-from .adapters import ZmqSubscriber
 from .closing import Barrier, wait_while_progressing
 from .recipient import FROZEN_AFTER, Recipient
 from .recipients import recipients_of
@@ -329,7 +328,7 @@ def _send_tombstone(recipient: Recipient, tombstone: bytes, topic: bytes) -> Non
 
 def _may_hold(recipient: Recipient, topic: bytes) -> bool:
     """Return whether a subscriber can pass the tombstone of a topic on to keepers."""
-    if isinstance(recipient, ZmqSubscriber) or recipient.is_legacy:
+    if recipient.is_plain or recipient.is_legacy:
         return False
     is_closing = isinstance(recipient, Session) and recipient.is_dismissed
     return not is_closing and recipient.may_receive(topic)

@@ -49,10 +49,12 @@ class Recipient(Owner, ABC):
         dropped: by topic, the messages that its cursors have dropped.
         delays: by subscription, the nanoseconds that its messages take, and the monotonic time of that report.
         was_cut_off: whether this node has closed its connection, or given it up, because it has stopped answering.
+        is_plain: whether it is a plain SUB socket, and not a node.
         is_legacy: whether it understands no flags in the encoding byte.
         reads_deletions: whether it knows the messages that delete a topic's value, and does not take them for values.
     """
 
+    is_plain = False
     is_legacy = False
     reads_deletions = False
 

@@ -13,7 +13,6 @@ from ..host import TopicHost
 from ..log.batch import ENCODING
 from ..log.cursor import Cursor
 from ..log.log import Log
-from .adapters import ZmqSubscriber
 from .batching import CountedTopic
 from .held import NewestKept
 from .recipient import ANONYMOUS, Recipient
@@ -77,7 +76,7 @@ class Recipients:
         nodes = tuple(
             (b"" if owner.uuid == ANONYMOUS else owner.uuid.bytes, owner.dropped[topic.name])
             for owner in owners
-            if not isinstance(owner, ZmqSubscriber)
+            if not owner.is_plain
         )
         fed = {
             owner

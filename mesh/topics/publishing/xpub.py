@@ -32,12 +32,10 @@ from ..log.frames import CURSORS_PROPERTY, Clock, Hello, encode, read_request
 from ..log.log import Log
 from ..tombstones import TombstoneLog
 from ..wire import FLAGS_PROPERTY, NODE_PROPERTY, PROPERTY, PROTOCOL, Kind
-from .adapters import ZmqSubscriber
 from .batching import Batcher, CountedTopic
 from .closing import close_in_order
 from .content import Content
 from .history import HistoryServer
-from .old_nodes import OldSubscriber
 from .prospects import Prospects
 from .recipient import ANONYMOUS, Recipient
 from .recipients import Recipients
@@ -277,8 +275,12 @@ class PublisherSocket(Socket):
             return
         metadata = properties.metadata
         if metadata.get(PROPERTY) != PROTOCOL:
+            from .adapters import ZmqSubscriber
+
             self._add(pipe, ZmqSubscriber(pipe, self.content, self.tell_missed))
         elif CURSORS_PROPERTY not in metadata:
+            from .old_nodes import OldSubscriber
+
             is_legacy = FLAGS_PROPERTY not in metadata
             self._add(pipe, OldSubscriber(_node_of(pipe), pipe, self.content, is_legacy=is_legacy))
             self._host.warn_of_old_release(_node_of(pipe))
@@ -376,13 +378,16 @@ class PublisherSocket(Socket):
 
     def pipe_lost(self, pipe: Pipe, error: Exception | None, lost: int) -> None:
         """Handle a broken connection. The frames in transit to a node are no losses, because its cursors have them."""
-        is_plain = isinstance(self.recipients.subscribers.get(pipe), ZmqSubscriber)
-        super().pipe_lost(pipe, error, lost if is_plain else 0)
+        super().pipe_lost(pipe, error, lost if self._is_plain(pipe) else 0)
 
     def pipe_closing(self, pipe: Pipe) -> None:
         """Keep the socket from counting unsent frames as messages, unless they are."""
-        if not isinstance(self.recipients.subscribers.get(pipe), ZmqSubscriber):
+        if not self._is_plain(pipe):
             self._connections.dropped -= pipe.unsent
+
+    def _is_plain(self, pipe: Pipe) -> bool:
+        recipient = self.recipients.subscribers.get(pipe)
+        return recipient is not None and recipient.is_plain
 
     def pipe_detached(self, pipe: Pipe) -> None:
         """Remove a connection."""
@@ -409,7 +414,7 @@ class PublisherSocket(Socket):
             recipient.pipe = None
             self.content.reporter.unwatch_all(recipient)
             self.log.remove_cursor(recipient.cursors[0])
-            if isinstance(recipient, OldSubscriber) and not self.closed:
+            if not recipient.is_plain and not self.closed:
                 self.batcher.expect_subscriber()
         self.content.stored.flushed(pipe)
         self.changed.wake_all()

@@ -7,7 +7,7 @@ import time
 from collections.abc import Collection
 from itertools import groupby
 from operator import attrgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
@@ -23,8 +23,10 @@ from .delays import DelayMonitor
 from .progress import Progress, Stream
 from .sinks import Subscriptions
 from .state import State
-from .traffic import TrafficWatch
 from .wills import WillFilter
+
+if TYPE_CHECKING:
+    from .traffic import TrafficWatch
 
 _log = logging.getLogger(__name__)
 
@@ -229,7 +231,7 @@ class Delivery:
 
     def handle_report(self, subscription: Inbox[Any], frame: bytes) -> None:
         """Handle a TRAFFIC frame."""
-        if isinstance(subscription, TrafficWatch):
-            subscription.handle_report(
+        if subscription.is_watch:
+            cast("TrafficWatch", subscription).handle_report(
                 self._peer, frame, self._progress.clock.shift, self._reader.access.may_receive
             )

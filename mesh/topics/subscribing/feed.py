@@ -16,7 +16,8 @@ from covey.transports.multicast.stripes import StripedReceiver
 from covey.transports.stream import StreamLink
 
 from ..host import TopicHost
-from ..log.frames import Data, Join, Key, Leave, Poll, Repair, Status, encode, read_reply
+from ..log.frames import Data, Join, Key, Leave, Poll, Repair, Status, encode
+from ..log.reader import read_reply
 from ..multicast import network, tuning
 from ..multicast.receiver import FeedReceiver
 from ..multicast.wire import DATAGRAM, MAX_WINDOW

@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.timers import EarliestTimer
 
 from ..host import TopicHost
-from ..inbox import Inbox
 from ..interest import MAX_INTEREST_BYTES, Interest, RetryTimers, Use
-from .traffic import TrafficWatch
+
+if TYPE_CHECKING:
+    from ..inbox import Inbox
 
 _FIRST_RETRY = 0.25
 _MAX_RETRIES = 2
@@ -188,7 +189,7 @@ class Interests:
 
 def _needs_all_publishers(subscription: Inbox[Any]) -> bool:
     # A traffic watch gets the counters of all publishers, even of those without a matching topic.
-    return subscription.is_eager or isinstance(subscription, TrafficWatch)
+    return subscription.is_eager or subscription.is_watch
 
 
 def _size_of(pattern: tuple[str, int]) -> int:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ..current import SAME_TIME, as_kept
 from ..host import TopicHost
-from ..inbox import Inbox
 from ..message import TopicMessage, message_of
 from ..pattern import PatternIndex, TopicPattern
 from .wills import WillRegistry
+
+if TYPE_CHECKING:
+    from ..inbox import Inbox
 
 
 class OwnTopics(Protocol):

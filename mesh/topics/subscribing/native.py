@@ -41,16 +41,14 @@ from ..log.frames import (
     Repair,
     Will,
     encode,
-    read_reply,
 )
-from ..log.reader import ALL, Gap
+from ..log.reader import ALL, Gap, read_reply
 from ..message import Messages, TopicMessage, message_of, messages_of
 from ..properties import KEEP, WAITED
 from ..wire import MAX_FRAME_BYTES, MAX_TIME, Kind
 from .progress import Progress, Stream
 from .protocol import Protocol
 from .sinks import Subscriptions, lose_skipped
-from .traffic import TrafficWatch
 
 if TYPE_CHECKING:
     from .feed import FeedReader
@@ -143,7 +141,7 @@ class NativeProtocol(Protocol):
             connected_for=connected_for,
         )
         self._send(request)
-        self.has_seen_end &= isinstance(subscription, TrafficWatch)
+        self.has_seen_end &= subscription.is_watch
 
     def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.unsubscribe`."""

@@ -31,7 +31,6 @@ from .progress import Progress, Stream
 from .protocol import Protocol
 from .sinks import Subscriptions, lose_skipped
 from .state import State
-from .traffic import TrafficWatch
 
 _MARGIN = 10 + int(2000 * MONOTONIC_STEP)
 """Milliseconds that are added to an age, for rounding, coarse clocks and the time that the request takes."""
@@ -83,7 +82,7 @@ class PlainProtocol(_Unaddressed):
 
     def subscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.subscribe`. Such a socket has no counters, and would send the messages themselves."""
-        if self.link is not None and not isinstance(subscription, TrafficWatch):
+        if self.link is not None and not subscription.is_watch:
             self.link.send_subscription(subscription.matcher.prefix, subscribe=True)
         self._go_live(self._start_request(subscription), is_complete=True)
 

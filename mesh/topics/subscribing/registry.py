@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.errors import OptionError
 
 from ...peer import Peer
 from ..host import AccessPolicy, TopicHost
-from ..inbox import Inbox
 from ..pattern import PatternIndex, PrefixWarnings
 from ..tombstones import TombstoneLog
 from ..wire import MAX_SUBSCRIPTIONS, MAX_TOTAL_PATTERN_BYTES, MAX_WATCHES
-from .traffic import TrafficWatch
 from .wills import WillRegistry
+
+if TYPE_CHECKING:
+    from ..inbox import Inbox
 
 
 class Registry:
@@ -40,7 +41,7 @@ class Registry:
 
     def _register(self, subscription: Inbox[Any]) -> None:
         self.check_limits(subscription)
-        if not isinstance(subscription, TrafficWatch):
+        if not subscription.is_watch:
             self._announce(subscription)
         self._pattern_bytes += subscription.matcher.size
         self.by_number[subscription.number] = subscription
@@ -52,7 +53,7 @@ class Registry:
         del self.by_number[subscription.number]
         self._index.remove(subscription)
         self._pattern_bytes -= subscription.matcher.size
-        if not isinstance(subscription, TrafficWatch) and not self._has_message_subscription():
+        if not subscription.is_watch and not self._has_message_subscription():
             self.host.announce_subscribing(subscribes=False)
         self._dropped += subscription.dropped
 
@@ -78,12 +79,11 @@ class Registry:
         if self._pattern_bytes + subscription.matcher.size > MAX_TOTAL_PATTERN_BYTES:
             limit = MAX_TOTAL_PATTERN_BYTES >> 20
             raise OptionError("pattern", f"the patterns of a node can take at most {limit} MiB; {advice}")
-        is_watch = isinstance(subscription, TrafficWatch)
-        if is_watch and sum(isinstance(other, TrafficWatch) for other in self.subscriptions) >= MAX_WATCHES:
+        if subscription.is_watch and sum(other.is_watch for other in self.subscriptions) >= MAX_WATCHES:
             raise OptionError("pattern", f"a node can have at most {MAX_WATCHES} traffic watches; {advice}")
 
     def _has_message_subscription(self) -> bool:
-        return any(not isinstance(subscription, TrafficWatch) for subscription in self.subscriptions)
+        return any(not subscription.is_watch for subscription in self.subscriptions)
 
     def dropped(self) -> int:
         """Return the number of messages that subscriptions dropped."""

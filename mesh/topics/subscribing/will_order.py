@@ -12,14 +12,16 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from covey.errors import OptionError
 from covey.unexpected import keep_running
 
 from ..current import SAME_TIME_NS, is_last_words
-from ..inbox import Inbox
 from ..message import TopicMessage
+
+if TYPE_CHECKING:
+    from ..inbox import Inbox
 
 _DELAY = 5.0
 """Seconds within which keepers and brokers notice a death that this node has noticed."""

@@ -16,9 +16,10 @@ from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.relay import client
 from covey.discovery.relay.answers import Answers
 from covey.discovery.relay.client import Hub, RelayClient
+from covey.discovery.relay.framing import Target
 from covey.discovery.relay.hub import RelayHub, RelayMember
 from covey.discovery.relay.sockets import read_exactly
-from covey.discovery.relay.wire import Target, Unsealed
+from covey.discovery.relay.wire import Unsealed
 from covey.system.readers import socket_watcher
 
 

@@ -7,7 +7,8 @@ from uuid import UUID
 import pytest
 
 from covey.discovery.relay.datagrams import DatagramClient, DatagramListener, DatagramSwitch, SwitchListener
-from covey.discovery.relay.wire import Forward, Unsealed, decode, encode, member_digest
+from covey.discovery.relay.framing import member_digest
+from covey.discovery.relay.wire import Forward, Unsealed, decode, encode
 from covey.errors import ProtocolError
 
 

@@ -12,23 +12,21 @@ import pytest
 
 from covey.discovery.relay import hub as hub_module
 from covey.discovery.relay import passing
+from covey.discovery.relay.framing import CallAnswer, Target, member_digest
 from covey.discovery.relay.hub import RelayHub, RelayMember
 from covey.discovery.relay.sockets import read_exactly
 from covey.discovery.relay.wire import (
     NOBODY,
-    CallAnswer,
     CallMember,
     Forward,
     Invite,
     JoinByCode,
     Notification,
     Seen,
-    Target,
     Unsealed,
     Wait,
     decode,
     encode,
-    member_digest,
 )
 
 OWN, CALLER, CALLEE = (UUID(int=number) for number in (1, 2, 3))

@@ -5,9 +5,10 @@ from __future__ import annotations
 import random
 from uuid import UUID
 
+from covey.discovery.relay.framing import UNKNOWN_NONCE
 from covey.discovery.relay.sequences import ReplayWindow
 from covey.discovery.relay.switchboard import MAX_PAIRS, MAX_PAIRS_PER_MEMBER, Switchboard
-from covey.discovery.relay.wire import UNKNOWN_NONCE, Invite, Wait
+from covey.discovery.relay.wire import Invite, Wait
 
 MEMBER, NONCE, STARTED = UUID(int=99), b"n" * 16, 1000.0
 

@@ -7,6 +7,7 @@ from uuid import UUID
 
 import pytest
 
+from covey.discovery.relay.framing import Target, content_size
 from covey.discovery.relay.wire import (
     CallMember,
     Forward,
@@ -16,10 +17,8 @@ from covey.discovery.relay.wire import (
     Notification,
     Sealed,
     Seen,
-    Target,
     Unsealed,
     Wait,
-    content_size,
     decode,
     encode,
 )

@@ -12,7 +12,8 @@ import pytest
 
 from covey.discovery.announce.wire import DialBack
 from covey.discovery.relay.answers import Answers
-from covey.discovery.relay.wire import Target, encode
+from covey.discovery.relay.framing import Target
+from covey.discovery.relay.wire import encode
 from covey.mesh.connections.dialer import Dialer
 
 CALLEE = UUID(int=2)

@@ -8,7 +8,7 @@ from uuid import uuid4
 
 import pytest
 
-from covey.discovery.relay.wire import MAGIC
+from covey.discovery.relay.framing import MAGIC
 from covey.mesh import Refused
 from covey.mesh.connections.probe import Prober
 from covey.mesh.node import Node

@@ -11,8 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from covey.errors import CoveyError, OptionError, ProtocolError
+from covey.security.group import group_of
 from covey.security.group.generation import HEADER
-from covey.security.group.messages import Have, Key, Want, decode, encode, group_of, pack, packed_size, unpack
+from covey.security.group.messages import Have, Key, Want, decode, encode, pack, packed_size, unpack
 from covey.security.group.receiver import (
     KEY_TIMEOUT,
     LOOK_AHEAD,

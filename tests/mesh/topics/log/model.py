@@ -13,10 +13,10 @@ from covey.mesh.topics.log import recent
 from covey.mesh.topics.log.batch import EARLIER, FORGET, Reason, Retention, read_columns
 from covey.mesh.topics.log.catch_up import Start
 from covey.mesh.topics.log.cursor import Owner
-from covey.mesh.topics.log.frames import Ack, Data, Poll, read_reply
+from covey.mesh.topics.log.frames import Ack, Data, Poll
 from covey.mesh.topics.log.link import Link
 from covey.mesh.topics.log.log import Log
-from covey.mesh.topics.log.reader import Gap, Reader
+from covey.mesh.topics.log.reader import Gap, Reader, read_reply
 from covey.mesh.topics.log.topic import Topic
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.properties import WAITED

@@ -9,7 +9,8 @@ from contextlib import suppress
 import pytest
 
 from covey.errors import ProtocolError
-from covey.mesh.topics.log.frames import Join, Key, Repair, encode, read_reply
+from covey.mesh.topics.log.frames import Join, Key, Repair, encode
+from covey.mesh.topics.log.reader import read_reply
 from covey.mesh.topics.multicast import wire
 from covey.mesh.topics.multicast.member import Failure
 from covey.mesh.topics.multicast.receiver import FeedReceiver
