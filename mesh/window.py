@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections import deque
 from itertools import takewhile
 from math import inf
-from typing import NamedTuple
+
+from covey.values import Value
 
 _TARGET_DELAY = 0.02
 """Seconds that the pieces in flight may add to the round-trip time."""
@@ -39,7 +40,7 @@ _FIRST_UNMEASURED_BYTES = 128 << 10
 burst overflows a slow link's queue, and the repair takes many round trips."""
 
 
-class _Sent(NamedTuple):
+class _Sent(Value):
     """A piece in flight, with the time and the total of acknowledged bytes at which it was sent."""
 
     serial: int
@@ -50,7 +51,7 @@ class _Sent(NamedTuple):
     is_in_series: bool
 
 
-class _Burst(NamedTuple):
+class _Burst(Value):
     """The start of a burst of acknowledgements, the seconds without any before it, and the window's state then."""
 
     time: float

@@ -16,7 +16,7 @@ import sys
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import chain
-from typing import Any, NamedTuple, Protocol, cast
+from typing import Any, Protocol, cast
 
 from covey.errors import MessageTooLarge, StateError
 from covey.security.mechanism import Security
@@ -56,7 +56,7 @@ MAX_FRAME_SIZE = "X-Largest-Frame"
 _MAX_BATCH = 1024  # maximum number of messages queued before a flush, however high the mark is
 
 
-class Limits(NamedTuple):
+class Limits(Value):
     """High-water marks of a pipe."""
 
     sent: int

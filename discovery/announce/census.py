@@ -10,10 +10,10 @@ from __future__ import annotations
 from binascii import crc32
 from collections.abc import Collection, Sequence
 from math import inf
-from typing import NamedTuple
 from uuid import UUID
 
 from covey.bounded import BoundedTable
+from covey.values import Value
 
 from ..sighting import Place
 from .wire import USES_SEVERAL_LINKS, WANTS_CENSUS, WANTS_SUBSCRIBERS, Census, Notice
@@ -25,12 +25,12 @@ _REUSE_TIME = 0.1
 """Seconds for which a large mesh's list of members is reused. Otherwise its start would have cubic cost."""
 
 
-class _Reply(NamedTuple):
+class _Reply(Value):
     census: Census
     is_relayed: bool
 
 
-class CensusRequest(NamedTuple):
+class CensusRequest(Value):
     """A new node that asks which members it should find."""
 
     asker: UUID

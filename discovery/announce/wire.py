@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from struct import Struct, pack, unpack
 from types import MappingProxyType
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
 
 from covey.errors import ProtocolError
@@ -377,7 +377,7 @@ def decode_reference(content: bytes, maximum: int = _MAX_NUMBER) -> tuple[bytes,
     raise ProtocolError(f"a notice needs an identifier and a number up to {maximum}")
 
 
-class DialBack(NamedTuple):
+class DialBack(Value):
     """A request for a reverse connection."""
 
     ticket: bytes

@@ -24,7 +24,7 @@ from covey.values import Value
 
 from . import wire
 from .datagrams import DatagramClient, DatagramSwitch
-from .framing import HEAD_SIZE, CallAnswer, Target
+from .framing import HEAD_SIZE, NONCE_SIZE, CallAnswer, Target
 from .passing import Splice, WorkShare
 from .sequences import SequenceNumbers
 from .sockets import Reception
@@ -91,7 +91,7 @@ class RelayHub(Reception):
     ) -> None:
         super().__init__(self._handle_connection)
         self.datagrams = DatagramSwitch(own.uuid, self._send_datagram, own.datagrams)
-        self.nonce = os.urandom(wire.NONCE_SIZE)
+        self.nonce = os.urandom(NONCE_SIZE)
         self._own = own
         self._send = send
         self._silence = silence

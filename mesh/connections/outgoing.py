@@ -392,7 +392,7 @@ class OutgoingConnection:
 
     def _start_warning_timer(self) -> None:
         self._warning_round_trip = self.pool.round_trip(self.uuid)
-        timeout = timeouts.RECONNECT._replace(seconds=self._warn_after).at(self._warning_round_trip)
+        timeout = replace(timeouts.RECONNECT, seconds=self._warn_after).at(self._warning_round_trip)
         self._warning_timer.set(asyncio.get_running_loop().time() + timeout)
 
     def _warn(self) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from math import inf
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 from uuid import UUID
+
+from covey.values import Value
 
 from ..completeness.tracker import Completeness
 from ..headers import HEADER_DETAILS
@@ -20,7 +22,7 @@ if TYPE_CHECKING:
 __all__ = ["ChangeStream", "Completeness", "Known", "Members", "PeerPath"]
 
 
-class PeerPath(NamedTuple):
+class PeerPath(Value):
     """How this node reaches a peer."""
 
     endpoint: str

@@ -11,10 +11,10 @@ import logging
 from collections.abc import Mapping
 from math import inf
 from types import MappingProxyType
-from typing import NamedTuple
 from uuid import UUID
 
 from covey.discovery.sighting import Place, Sighting
+from covey.values import Value
 
 from .meeting import Attempt, Meeting, after
 from .path_timing import PathTiming
@@ -74,7 +74,7 @@ _TRANSITIONS = {
 _COLUMNS = {state: column for column, state in enumerate(Route)}
 
 
-class Relay(NamedTuple):
+class Relay(Value):
     """The hub that carries a connection."""
 
     uuid: UUID | None

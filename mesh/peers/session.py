@@ -12,9 +12,10 @@ deliver old messages seconds after the next session has begun.
 from __future__ import annotations
 
 import struct
-from typing import Any, NamedTuple
+from typing import Any
 
 from covey.errors import ProtocolError
+from covey.values import Value
 
 FIRST_SEQUENCE = 1
 """The sequence number of HELLO; later messages count up from it, modulo 65536."""
@@ -36,7 +37,7 @@ _PING_AFTER_BYTES = 4 << 20
 """A PING follows this many messages or bytes. A busy session has no other, and could release nothing without them."""
 
 
-class _Checkpoint(NamedTuple):
+class _Checkpoint(Value):
     """The sequence of a PING, and how many messages its reply acknowledges."""
 
     sequence: int

@@ -11,12 +11,12 @@ import enum
 from binascii import crc32
 from collections.abc import Callable
 from struct import Struct, error
-from typing import NamedTuple
 from uuid import UUID
 
 import msgspec
 
 from covey.errors import ProtocolError
+from covey.values import Value
 
 from .host import Count, TopicHost
 from .wire import MAX_TIME, Kind
@@ -64,7 +64,7 @@ def digest_of(pattern: str, *, is_exact: bool) -> int:
     return crc32(pattern.encode(), is_exact)
 
 
-class Answer(NamedTuple):
+class Answer(Value):
     """The ANSWER frame.
 
     Attributes:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from covey import timeouts, timers
 from covey.errors import OptionError, ProtocolError
 from covey.security.mechanism import Security
+from covey.values import Value
 
 from ..peer import Peer
 from .confirmations import Confirmations
@@ -56,7 +57,7 @@ _MAX_REQUEST_BYTES = 1 << 17
 """Largest frame that a subscriber may send. A pattern is at most half as long."""
 
 
-class TopicCounters(NamedTuple):
+class TopicCounters(Value):
     """The topic fields of `NodeStatistics`."""
 
     published: int

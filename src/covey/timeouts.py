@@ -8,10 +8,11 @@ the path, because an unauthenticated host can make it as slow as it likes.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+
+from covey.values import Value
 
 
-class Timeout(NamedTuple):
+class Timeout(Value):
     """A timeout that grows with the round trip."""
 
     seconds: float

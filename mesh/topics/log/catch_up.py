@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+
+from covey.values import Value
 
 from ..properties import KEEP
 from .batch import Batch, Reason, Retention, Row, batch_of_rows, paginate, select, summarize, time_of
 from .topic import Topic
 
 
-class Start(NamedTuple):
+class Start(Value):
     """Where a subscription begins, in timestamps of the publisher.
 
     Attributes:
@@ -27,7 +28,7 @@ class Start(NamedTuple):
     is_keeper: bool = False
 
 
-class Past(NamedTuple):
+class Past(Value):
     """What a publisher still has of some topics.
 
     Attributes:

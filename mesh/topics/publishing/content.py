@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from covey.errors import ProtocolError
+from covey.values import Value
 
 from ..host import AccessPolicy
 from ..log.log import Log
@@ -25,7 +25,7 @@ _MAX_DRIFT_DIVISOR = 1000
 """Two clocks drift apart by at most one part in this many, because NTP slews each by 500 ppm at most."""
 
 
-class Content(NamedTuple):
+class Content(Value):
     """The sources from which subscriptions are served."""
 
     log: Log[CountedTopic]

@@ -14,11 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 from uuid import UUID
+
+from msgspec.structs import replace
 
 from covey.bounded import BoundedTable
 from covey.errors import OptionError, ProtocolError
+from covey.values import Value
 
 from ..host import TopicHost
 from ..interest import Answer, Interest, RetryTimers, Use, digest_of
@@ -40,7 +43,7 @@ _MIN_PRUNED = 1000
 """Up to this many prospects, those of unknown nodes are not searched for and removed."""
 
 
-class _Prospect(NamedTuple):
+class _Prospect(Value):
     """A subscriber without a connection: its lasting patterns, and the topics that it may receive; None for all."""
 
     patterns: list[TopicPattern]
@@ -229,7 +232,7 @@ class Prospects:
     def apply_permissions(self) -> None:
         """Invite the subscribers of topics that have become permitted."""
         for uuid, former in list(self._prospects.items()):
-            prospect = former._replace(permitted=self._permitted_to(uuid))
+            prospect = replace(former, permitted=self._permitted_to(uuid))
             self._prospects[uuid] = prospect
             if prospect.permitted != former.permitted and any(self._matching(prospect.patterns, prospect)):
                 self._invite(uuid, has_permission_changed=True)

@@ -9,6 +9,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Protocol
 from uuid import UUID
 
+from msgspec.structs import replace
+
 from covey.errors import ProtocolError
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
@@ -299,7 +301,7 @@ class Session(Recipient):
         past = None
         if follows and (held := self._held.get((pattern.text, pattern.is_exact))) is not None:
             held_cursor, origin = held
-            past = origin._replace(batches=[*held_cursor.unsent])
+            past = replace(origin, batches=[*held_cursor.unsent])
         cursor = log.add_cursor(
             self, request.id, position=request.position, latest=request.latest, max_age=request.max_age
         )
@@ -361,7 +363,7 @@ class Session(Recipient):
             self._last_held_id -= 1  # No subscription has a negative number.
             cursor = log.add_cursor(self, self._last_held_id)
             past = Past((), 0, {}) if has_permission_changed else log.past(self, pattern)
-            self._held[key] = cursor, past._replace(batches=())
+            self._held[key] = cursor, replace(past, batches=())
             for batch in past.batches:
                 cursor.append(batch)
             topics = log.follow(cursor, pattern)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from covey.bounded import BoundedTable
 from covey.errors import MessageTooLarge, OptionError
+from covey.values import Value
 
 from ..log.frames import Will
 from ..log.log import Log
@@ -18,7 +18,7 @@ _OVERHEAD = 12
 """The bytes that last words count for besides their topic and data."""
 
 
-class _Words(NamedTuple):
+class _Words(Value):
     will: Will
     is_unconditional: bool
     size: int

@@ -40,6 +40,9 @@ class ThreadWatcher:
         self._writers: _Calls = {}
         self._thread: _Thread | None = None
 
+    # `SocketWatcher` documents the following four methods.
+    # ruff: noqa: D102
+
     def add_reader(self, fd: FileDescriptorLike, callback: Callable[[*Ts], Any], *args: *Ts) -> None:
         self._readers[_fileno(fd)] = (callback, args, copy_context())
         self._changed()
