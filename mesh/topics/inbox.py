@@ -57,8 +57,6 @@ class Inbox(MessageQueue, Generic[T]):
     directly, and iterate over it in the same way.
     """
 
-    is_watch = False
-    """Whether it is a `TrafficWatch`, which gets counters instead of messages."""
     latest: bool = False
     max_age: float | None = None
     missed: int = 0
@@ -138,6 +136,8 @@ class Inbox(MessageQueue, Generic[T]):
         """Whether the node connects to all peers for it, instead of waiting for invitations."""
         self.is_barrier = False
         """Whether it is complete only when the node's other subscriptions have all earlier messages."""
+        self.is_watch = False
+        """Whether it is a `TrafficWatch`, which gets counters instead of messages."""
         self._callback: CallbackRunner | None = None
         self._lost_before_new = Losses()
         """Messages that were lost in transit, and are still to be reported."""
