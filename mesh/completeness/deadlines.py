@@ -28,6 +28,7 @@ _UNHEARD_ON_WIFI = 2.1
 _MAX_ARRIVAL_STEPS = 2
 """Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
 _STALL_CHECK_INTERVAL = 0.1
+"""Seconds between checks for a blocked event loop. A node hears no answers then, so its deadlines are postponed."""
 
 
 class DiscoveryDeadlines:

@@ -36,7 +36,7 @@ _SHORT_PROGRAM = 60.0
 """Seconds of running up to which a leaving node reports members that never answered. A stopped one exits by then."""
 _INTERVAL = 0.25
 _FANOUT = 3
-"""How often, and how many members are asked about the missing ones."""
+"""How often, and how many members are asked about the missing ones. One alone may be slow, or not know them."""
 
 
 class MissingMembers:

@@ -35,15 +35,19 @@ if TYPE_CHECKING:
 MAX_QUERIED = 8
 """Maximum number of members in one query."""
 _MAX_DIGESTS = 16
+"""Digests in one header, which must fit into a datagram. Beyond that, the header matches further topics."""
 _MAX_TEXT_BYTES = 255
+"""Bytes of a prefix or suffix that count. A digest states that length in one byte."""
 _ENTRY = re.compile(r"([0-9a-f]{6})(?:\*([0-9a-f]{6}))?")
 """The digests of a prefix and an optional suffix. Older nodes reject the star, and then rule out nothing."""
 _FINGERPRINT = Struct("!H")
 _REFERENCE_SIZE = 20
+"""Bytes of a UUID and a number, as `encode_reference` writes them."""
 _SALT_SIZE = 6
 _STATE_BITS = 16
 """The number in an answer has the flags in these low bits, and the milliseconds of a slow round trip above them."""
 _MAX_MILLISECONDS = 8000
+"""The longest round trip that an answer can report, so that a wrong one cannot delay a new node without limit."""
 
 
 def _digest(text: bytes) -> str:

@@ -17,6 +17,7 @@ from ..peer import Timings
 from ..peers.record import PeerRecord
 
 _MAX_ADDRESSES = 8
+"""Wi-Fi addresses in one header. An adapter has only a few, and a peer must not be able to list any number."""
 ROAMING_TIME = 10.0
 """Seconds of silence that a member on Wi-Fi announces by default. Moving to another access point takes a few."""
 LINK_HEADERS = (HEADER_WIFI, HEADER_SILENCE)

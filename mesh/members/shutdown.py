@@ -42,6 +42,7 @@ _QUIET_PERIOD = 0.1
 _FLUSH_RESERVE = 0.2
 """Seconds of `Timings.leaving` that are reserved for sending queued messages."""
 _POLL_INTERVAL = 0.01
+"""Seconds between checks of what a leaving node waits for. A program's exit waits for them, so this is short."""
 
 
 class Shutdown:

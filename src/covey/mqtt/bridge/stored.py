@@ -26,9 +26,11 @@ if TYPE_CHECKING:
 _KEEPER_DELAY = 0.5
 """Seconds within which a keeper usually has what the bridge has just heard. A later refresh corrects the rest."""
 _REFRESH_INTERVAL = 30.0
+"""Seconds between lookups of all outward topics. Each transfers all of their values, so they are rare."""
 _MIN_IDLE_RATIO = 20
 """The pause between refreshes is at least this multiple of their duration, which is long if there are many values."""
 _LOOKUP_TIMEOUT = 5.0
+"""Seconds that a lookup waits for keepers, as long as `get` does by default."""
 _MAX_SINGLE_LOOKUPS = 50
 """For more topics than this, the outward patterns are looked up instead."""
 

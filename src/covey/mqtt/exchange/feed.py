@@ -84,6 +84,7 @@ _LOOKUP_PAUSE = 0.02
 _RECHECK_DELAY = 1.0
 """Seconds within which the publishers and keepers that return after an outage have reconnected."""
 _MAX_RECHECKED = 10_000
+"""Topics that wait to be looked up again. Peers choose the topics, so their number needs a limit."""
 _DELETION_ATTEMPTS = 10
 """How often a deletion is looked for, `_SYNC_TIMEOUT` apart. Its publisher may not be known as one yet."""
 _SYNC_TIMEOUT = 0.8
