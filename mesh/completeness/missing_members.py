@@ -17,7 +17,6 @@ from covey.timers import EarliestTimer
 from ..headers import HEADER_DETAILS, HEADER_HUB, HEADER_PREFIXES
 from ..peers.record import is_idle
 from .prefixes import MAX_QUERIED, MemberState, PrefixQueries, may_match
-from .provider_queries import ProviderQueries, Standing
 
 if TYPE_CHECKING:
     from covey.discovery.announce.precautions import Challenge, Claim
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
     from ..connections.manager import Connections
     from ..media.manager import Sources
     from .deadlines import DiscoveryDeadlines
+    from .provider_queries import ProviderQueries
 
 _FIRST_QUERY = 0.05
 """Seconds after the start by which running members have answered on a LAN."""
@@ -65,7 +65,7 @@ class MissingMembers:
         self._queries = PrefixQueries(
             connections.table, connections.announcer, connections.config.trust, self._handle_answer
         )
-        self._providers = ProviderQueries(connections)
+        self._provider_queries: ProviderQueries | None = None
         self._unmet: set[int] = set()
         """The fingerprints of those that were still missing when the census was closed."""
         self._refreshed_at = -inf
@@ -76,6 +76,15 @@ class MissingMembers:
         self._silent: set[int] = set()
         """The fingerprints of those that others have found to be evasive, and of those among them that have never
         published."""
+
+    @property
+    def _providers(self) -> ProviderQueries:
+        """Created on first use, because only calls to all providers need it."""
+        if self._provider_queries is None:
+            from .provider_queries import ProviderQueries
+
+            self._provider_queries = ProviderQueries(self._connections)
+        return self._provider_queries
 
     def handle_notice(self, notice: Notice, now: float) -> None:
         """Handle a query or an answer about prefixes or providers. Raises ProtocolError if it is malformed."""
@@ -128,6 +137,8 @@ class MissingMembers:
         Returns:
             Their names by UUID, and the number of those in the census about which nobody has answered.
         """
+        from .provider_queries import Standing
+
         peers = self._connections.table.peers
         arrivals = self._connections.arrivals
         listed = self._census.missing(peers)

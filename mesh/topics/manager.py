@@ -407,7 +407,7 @@ class Topics:
             pattern,
             start,
             stop,
-            lambda: (self._host.as_peer(), self.publication.reporter),
+            lambda: (self._host.as_peer(), self.publisher.content.reporter),
             flags,
             exact=exact,
         )

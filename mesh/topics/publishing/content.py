@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
 from covey.errors import ProtocolError
-from covey.values import Value
 
 from ..host import AccessPolicy
 from ..log.log import Log
@@ -16,8 +16,10 @@ from ..wire import MAX_SUBSCRIPTIONS, MAX_TOTAL_PATTERN_BYTES, MAX_WATCHES
 from .batching import CountedTopic
 from .history import HistoryServer
 from .recipient import Recipient
-from .reporter import CounterReporter
 from .wills import Wills
+
+if TYPE_CHECKING:
+    from .reporter import CounterReporter
 
 _MAX_REQUEST_DELAY = 60 * 10**9
 """Nanoseconds that a request can take to arrive. An even older time means that one of the clocks was set."""
@@ -25,21 +27,46 @@ _MAX_DRIFT_DIVISOR = 1000
 """Two clocks drift apart by at most one part in this many, because NTP slews each by 500 ppm at most."""
 
 
-class Content(Value):
+class Content:
     """The sources from which subscriptions are served."""
 
-    log: Log[CountedTopic]
-    wills: Wills
-    tombstones: TombstoneLog
-    stored: HistoryServer
-    reporter: CounterReporter
-    access: AccessPolicy
+    def __init__(
+        self,
+        log: Log[CountedTopic],
+        tombstones: TombstoneLog,
+        stored: HistoryServer,
+        access: AccessPolicy,
+        new_reporter: Callable[[], CounterReporter],
+    ) -> None:
+        self.log = log
+        self.wills = Wills(log)
+        self.tombstones = tombstones
+        self.stored = stored
+        self.access = access
+        self._new_reporter = new_reporter
+        self._reporter: CounterReporter | None = None
+
+    @property
+    def reporter(self) -> CounterReporter:
+        """Reports this node's traffic. It is created for the first watch, because most nodes are never watched."""
+        if self._reporter is None:
+            self._reporter = self._new_reporter()
+        return self._reporter
 
     def watch(self, recipient: Recipient, number: int, pattern: TopicPattern, flags: int) -> None:
         """Start reporting counters to a subscriber. Raises ProtocolError if it has too many such watches."""
         if self.reporter.watches(recipient) >= MAX_WATCHES:
             raise ProtocolError(f"one node watches counters more than {MAX_WATCHES} times")
         self.reporter.watch(recipient, number, pattern, flags)
+
+    def unwatch(self, recipient: Recipient, number: int) -> bool:
+        """Stop reporting to a subscriber, and return whether it had such a watch."""
+        return self._reporter is not None and self._reporter.unwatch(recipient, number)
+
+    def unwatch_all(self, recipient: Recipient) -> None:
+        """Stop reporting to a subscriber whose connection has ended."""
+        if self._reporter is not None:
+            self._reporter.unwatch_all(recipient)
 
     def admit(self, recipient: Recipient, number: int, pattern: TopicPattern) -> None:
         """Add a subscription, or replace one. Raises ProtocolError if the subscriber exceeds a limit."""

@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any
 from uuid import UUID
 
 import msgspec
@@ -20,6 +20,7 @@ from ..host import Count
 from ..message import TopicMessage
 from ..pattern import TopicPattern
 from ..properties import KEEP, read_properties, split
+from .summaries import NewestKept
 
 if TYPE_CHECKING:
     from ..message import StoredMessage
@@ -31,16 +32,6 @@ _MAX_STORED = 100_000
 """The number of stored values that are reported to one watch."""
 _PAUSE_FACTOR = 10
 """After reading its keepers' files for a watch, a node pauses this many times as long, because they may be large."""
-
-
-class NewestKept(NamedTuple):
-    """The newest kept value of a topic, and whether that is also its last message."""
-
-    topic: str
-    published: int
-    encoding: int
-    content: bytes
-    is_last: bool
 
 
 class HeldValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -127,10 +118,12 @@ class HeldValues:
         return found + [HeldValue(*key) for key in previous]
 
     def _kept_value(self, newest: NewestKept) -> HeldValue:
-        topic, published, encoding, content, is_last = newest
-        encoding, data, _, properties = split(encoding, content)
-        preview = (None, len(data)) if is_last else self._preview(encoding, data)
-        return HeldValue(topic, 0, published, published, encoding, properties, *preview, is_last)
+        encoding, data, _, properties = split(newest.encoding, newest.content)
+        preview = (None, len(data)) if newest.is_last else self._preview(encoding, data)
+        published = newest.published
+        return HeldValue(
+            newest.topic, 0, published, published, encoding, properties, *preview, newest.is_last
+        )
 
     async def _read(self, keepers: Sequence[ServedKeeper], shift: int) -> None:
         began = time.monotonic()

@@ -154,7 +154,7 @@ class OldSubscriber(Adapter):
                 yield WITH_NUMBER.pack(kind, number) + b"".join(self._message(row))
 
     def _unsubscribe(self, number: int) -> None:
-        if self._content.reporter.unwatch(self, number):
+        if self._content.unwatch(self, number):
             return
         self.patterns.pop(number, None)
         if (pattern := self._followed.pop(number, None)) is not None:

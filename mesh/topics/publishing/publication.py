@@ -67,7 +67,6 @@ class Publication:
         self.socket = PublisherSocket(host, access, tombstones, node_counters, **socket_options)
         self.batcher = self.socket.batcher
         self.stored = self.socket.content.stored
-        self.reporter = self.socket.content.reporter
         self.will_waiter = WillConfirmation(self.socket, host)
         self.lost_receivers = 0
         self._tasks = tasks

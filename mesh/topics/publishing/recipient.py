@@ -20,10 +20,11 @@ from ..log.frames import Will
 from ..pattern import TopicPattern
 from ..wire import REPORT, Kind
 from .progress import delivered_by
-from .reporter import TrafficReport
 
 if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns
+
+    from .reporter import TrafficReport
 
 ANONYMOUS: Final = UUID(int=0)
 """Stands for a subscriber that does not say which node it is."""

@@ -14,10 +14,9 @@ from ..log.batch import ENCODING
 from ..log.cursor import Cursor
 from ..log.log import Log
 from .batching import CountedTopic
-from .held import NewestKept
 from .recipient import ANONYMOUS, Recipient
-from .reporter import Receivers
 from .session import Session
+from .summaries import NewestKept, Receivers
 
 _owner_of = attrgetter("owner")
 

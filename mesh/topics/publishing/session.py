@@ -166,7 +166,7 @@ class Session(Recipient):
             self._memory.close_descriptor()
             if not keeps_memory:
                 self._memory.close()
-        self._content.reporter.unwatch_all(self)
+        self._content.unwatch_all(self)
         self._memory = None
         self.link = None
         self.unopened = set()
@@ -338,7 +338,7 @@ class Session(Recipient):
         return has_several and not self.is_local
 
     def _close(self, number: int) -> None:
-        if self._content.reporter.unwatch(self, number):
+        if self._content.unwatch(self, number):
             return
         self.patterns.pop(number, None)
         self.paused.discard(number)

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 from uuid import UUID
 
 from covey import timeouts, timers
@@ -39,9 +39,10 @@ from .history import HistoryServer
 from .prospects import Prospects
 from .recipient import ANONYMOUS, Recipient
 from .recipients import Recipients
-from .reporter import CounterReporter
 from .session import Session
-from .wills import Wills
+
+if TYPE_CHECKING:
+    from .reporter import CounterReporter
 
 _log = logging.getLogger(__name__)
 
@@ -125,9 +126,9 @@ class PublisherSocket(Socket):
         self.log = self.batcher.log
         self.recipients = Recipients(self.log, host)
         stored = HistoryServer(self.recipients)
-        reporter = CounterReporter(self.recipients, node_counters)
-        reporter.keepers = stored.keepers
-        self.content = Content(self.log, Wills(self.log), tombstones, stored, reporter, access)
+        self.content = Content(
+            self.log, tombstones, stored, access, partial(self._new_reporter, node_counters)
+        )
         self.prospects = Prospects(
             self.content, self.recipients, host, session_of=self._session_of, release=self._release
         )
@@ -149,6 +150,13 @@ class PublisherSocket(Socket):
         self._evictions_checked_at = 0
         self._check_timer: asyncio.TimerHandle | None = None
         host.list_gate.when_open(self._answer_held)
+
+    def _new_reporter(self, node_counters: Callable[[], NodeCounters]) -> CounterReporter:
+        from .reporter import CounterReporter
+
+        reporter = CounterReporter(self.recipients, node_counters)
+        reporter.keepers = self.content.stored.keepers
+        return reporter
 
     async def wait_while(self, condition: Callable[[], bool]) -> None:
         """Check a condition after each request from a subscriber, and periodically because the peers may change too."""
@@ -412,7 +420,7 @@ class PublisherSocket(Socket):
                 self.prospects.handle_entered(recipient.uuid)
         else:
             recipient.pipe = None
-            self.content.reporter.unwatch_all(recipient)
+            self.content.unwatch_all(recipient)
             self.log.remove_cursor(recipient.cursors[0])
             if not recipient.is_plain and not self.closed:
                 self.batcher.expect_subscriber()
