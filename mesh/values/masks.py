@@ -8,14 +8,14 @@ decides what is sent, and a part of the Python dump takes its place only where t
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode, urlsafe_b64encode
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import partial
 from importlib import import_module
 from itertools import count
 from math import isfinite
@@ -59,9 +59,14 @@ class Mask:
         self._may_have_aliases = False
         self._originals: dict[str, Any] = {}
         """Arrays, binary data and the like, by the text that stands for them in the JSON."""
-        self._on_result: Callable[[Any, Any], Any] | None = None
-        """Puts stand-ins into the results of serializers, once the model has turned out to need some."""
-        self._shown = self._dump_with_stand_ins(model)
+        self._converted: set[str] = set()
+        """The stand-ins that a serializer has hidden or converted, so that it must get the real bytes."""
+        self._places = count()
+        """Numbers the binary parts of one dump. The same bytes may be in several fields."""
+        try:
+            self._shown = self._dump_with_stand_ins(model, lambda part: part)
+        except ValueError:
+            self._shown = self._dump_with_stand_ins(model, self._replace_binary)
 
     def apply(self) -> Any:
         """Return the model's Python dump without what the JSON hides.
@@ -89,46 +94,32 @@ class Mask:
 
     # -- The JSON
 
-    def _dump_with_stand_ins(self, model: Any) -> Any:
-        """pydantic fails at bytes that are not UTF-8, so a model that has some is dumped with text in their place."""
-        with suppress(ValueError):
-            return self._dump(lambda: replayed(model))
+    def _dump_with_stand_ins(self, model: Any, replace: Callable[[Any], Any]) -> Any:
+        """Return the JSON of a model with its parts replaced. A serializer may fail at a stand-in in a field.
 
-        def with_stand_ins() -> Any:
-            places = count()  # The same bytes may be in several fields.
+        Binary results of serializers are always replaced. In a union, pydantic would otherwise skip the serializer
+        that it has failed at, and show the value itself.
+        """
+        self._originals.clear()
+        self._converted.clear()
+        shown = self._dump(model, replace)
+        binary = {text for text, part in self._originals.items() if isinstance(part, (bytes, bytearray))}
+        if binary:
+            self._converted = binary.difference(_leaves_of(shown, with_keys=True))
+        return self._dump(model, replace) if self._converted else shown
 
-            def replace(part: Any) -> Any:
-                if not is_binary(part):
-                    return part
-                text = f"{_STAND_IN}-{next(places)}"
-                self._originals[text] = part
-                return part if text in serialized else type(part)(text.encode())
+    def _dump(self, model: Any, replace: Callable[[Any], Any]) -> Any:
+        """Return the JSON with the names of the fields, unless the model's usual JSON shows something else."""
 
-            self._on_result = lambda _, result: replace_parts(result, replace)
+        def prepare() -> Any:
+            self._rewind()
+            self._places = count()
             return replayed(model, replace)
 
-        serialized: set[str] = set()
-        self._originals.clear()
-        shown = self._dump(with_stand_ins)
-        # A stand-in that is missing from the JSON was hidden or converted. Its serializer must get the real bytes.
-        serialized = self._originals.keys() - _leaves_of(shown, with_keys=True)
-        return self._dump(with_stand_ins) if serialized else shown
-
-    def _dump(self, prepare: Callable[[], Any]) -> Any:
-        """Return the JSON with the names of the fields, unless the model's usual JSON shows something else.
-
-        Args:
-            prepare: returns the model with unread iterators.
-        """
-
         def dump(*, by_alias: bool | None, round_trip: bool) -> Any:
-            self._rewind()
-            model = prepare()
-            write = model.__pydantic_serializer__.to_python
-            if self._on_result is not None:
-                write = partial(dump_with_hook, on_result=self._on_result)
-            return write(
-                model,
+            return dump_with_hook(
+                prepare(),
+                lambda _, result: replace_parts(result, self._replace_binary),
                 mode="json",
                 by_alias=by_alias,
                 exclude=self._exempt or None,
@@ -138,11 +129,10 @@ class Mask:
             )
 
         def dump_by_own_method(**options: bool) -> Any:
-            self._rewind()
             # The method may have no `fallback`, so it gets the stand-ins in place of arrays.
             texts = {id(part): text for text, part in self._originals.items()}
-            model = replayed(prepare(), lambda part: part if is_binary(part) else texts.get(id(part), part))
-            return json.loads(model.model_dump_json(**options))
+            plain = replayed(prepare(), lambda part: part if is_binary(part) else texts.get(id(part), part))
+            return json.loads(plain.model_dump_json(**options))
 
         by_name = dump(by_alias=False, round_trip=True)
         # A serializer may show more for a round trip than in the usual JSON.
@@ -160,6 +150,14 @@ class Mask:
             return by_name
         self._may_have_aliases = _leaves_of(usual) != _leaves_of(by_name)
         return usual if self._may_have_aliases else by_name
+
+    def _replace_binary(self, part: Any) -> Any:
+        """Return a stand-in for bytes that are not UTF-8, at which pydantic fails, and anything else unchanged."""
+        if not is_binary(part):
+            return part
+        text = f"{_STAND_IN}-{next(self._places)}"
+        self._originals[text] = part
+        return part if text in self._converted else type(part)(text.encode())
 
     def _stand_in(self, part: Any) -> str:
         text = f"{_STAND_IN}{id(part):x}"
@@ -232,7 +230,9 @@ class Mask:
             return True
         if isinstance(part, (date, time)) and shown == part.isoformat():
             return True
-        return not is_parsed and (shown in _other_forms(part) or _is_spelled_as(part, shown))
+        if is_parsed:
+            return False
+        return shown in _other_forms(part) or (isinstance(shown, str) and _is_spelled_as(part, shown))
 
     def _to_json(self, part: Any) -> Any:
         """Return the JSON form that a part has without a serializer, or an object that equals no JSON."""
@@ -256,6 +256,9 @@ def _other_forms(part: Any) -> list[Any]:
         return [b64encode(part).decode(), urlsafe_b64encode(part).decode(), part.hex()]
     if isinstance(part, (date, time)):
         forms: list[Any] = [str(part)]
+        for unit in ("seconds", "milliseconds"):
+            with suppress(TypeError):  # The option is new in pydantic 2.12.
+                forms.append(import_module("pydantic_core").to_jsonable_python(part, temporal_mode=unit))
         if isinstance(part, datetime):
             with suppress(ValueError, OverflowError, OSError):  # The platform's clock has a limited range.
                 forms += [part.timestamp(), part.timestamp() * 1000]
@@ -271,13 +274,22 @@ def _other_forms(part: Any) -> list[Any]:
     return [str(part)] if is_number else []
 
 
-def _is_spelled_as(part: Any, shown: Any) -> bool:
-    """Return whether text is a time or a decimal number, whatever its number of digits."""
-    with suppress(TypeError, ValueError, ArithmeticError):
-        if isinstance(part, (datetime, time)):
-            return type(part).fromisoformat(shown) == part
-        return isinstance(part, Decimal) and isinstance(shown, str) and Decimal(shown) == part
+def _is_spelled_as(part: Any, shown: str) -> bool:
+    """Return whether text is a date, a time or a decimal number, in any format that has all of it."""
+    with suppress(ValueError, ArithmeticError):
+        if isinstance(part, (date, time)):
+            numbers = _numbers_in(
+                part.isoformat()
+            )  # Their order differs by country, as in "31.12.2026 8:30".
+            has_all_numbers = bool(numbers) and numbers <= _numbers_in(shown)
+            return has_all_numbers or type(part).fromisoformat(shown) == part
+        return isinstance(part, Decimal) and Decimal(shown) == part
     return False
+
+
+def _numbers_in(text: str) -> Counter[str]:
+    """Count the numbers in text, except for zero."""
+    return Counter(re.findall(r"[1-9][0-9]*", text))
 
 
 def _is_within(shown: Any, usual: Any) -> bool:

@@ -175,6 +175,8 @@ def can_watch() -> bool:
 
 
 def _watch(schema: Schema) -> Schema:
+    if "computed_fields" in schema:  # They are never sent, so one that raises must not fail a dump.
+        schema = schema | {"computed_fields": []}
     serializer = schema.get("serialization")
     if serializer and runs_application_code(serializer):
         serializer = serializer | {"function": _watched(serializer["function"])}

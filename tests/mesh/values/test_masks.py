@@ -86,6 +86,65 @@ def test_a_field_that_json_only_writes_differently_keeps_its_type():
     assert round_trip(frame, type(frame)).pixels.dtype == "f4"
 
 
+@pytest.mark.parametrize(
+    ("pattern", "is_complete"),
+    [
+        ("%d.%m.%Y %H:%M", True),
+        ("%m/%d/%Y, %H.%M.%S", True),
+        ("%Y%m%dT%H%M", True),
+        ("%d.%m.%Y %H", False),
+        ("%d.%m. %H:%M", False),
+        ("**.%m.%Y %H:%M", False),
+    ],
+)
+def test_a_time_keeps_its_type_in_any_format_that_has_all_of_it(pattern, is_complete):
+    at = datetime.datetime(2026, 3, 3, 8, 30)
+    value = model(at=(in_json(datetime.datetime, lambda at: at.strftime(pattern)), at))
+    assert sent(value) == {"at": at.isoformat() if is_complete else at.strftime(pattern)}
+
+
+def test_times_keep_their_types_in_a_model_whose_json_has_them_as_numbers():
+    import pydantic
+
+    class Shift(pydantic.BaseModel):
+        model_config = {"ser_json_temporal": "milliseconds"}
+        day: datetime.date
+        start: datetime.time
+
+        @pydantic.model_serializer(mode="wrap")
+        def unchanged(self, handler):
+            return handler(self)
+
+    assert sent(Shift(day="2026-01-02", start="08:30")) == {"day": "2026-01-02", "start": "08:30:00"}
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_a_serializer_that_returns_binary_data_is_not_skipped_in_a_union():
+    import pydantic
+
+    class Login(pydantic.BaseModel):
+        password: always(str, lambda _: b"\xffencrypted") | int
+
+        @pydantic.model_serializer(mode="wrap")
+        def unchanged(self, handler):
+            return handler(self)
+
+    assert sent(Login(password="open sesame")) == {"password": b"\xffencrypted"}
+
+
+def test_a_computed_field_is_not_computed_for_a_message():
+    import pydantic
+
+    class Series(pydantic.BaseModel):
+        unit: Annotated[str, pydantic.PlainSerializer(lambda _, info: info.mode)] = ""
+
+        @pydantic.computed_field
+        def mean(self) -> float:
+            raise ZeroDivisionError
+
+    assert sent(Series()) == {"unit": "json"}
+
+
 def test_a_field_of_which_json_shows_a_part_is_sent_as_that_part():
     raw = b"\xff\xfe"
     value = model(

@@ -11,7 +11,7 @@ import numpy
 import pytest
 
 from covey.errors import InvalidValue
-from covey.mesh.values.codec import Encoding, decode_value, encode_value
+from covey.mesh.values.codec import Encoding, decode_value, encode_value, read_value
 from covey.mesh.values.json_values import exact_payload
 
 from .test_masks import NOW, in_json, model, sent
@@ -91,6 +91,14 @@ def test_a_word_in_a_bytes_field_keeps_its_meaning(text, caplog):
     assert decode_value(Encoding.JSON, value.model_dump_json().encode(), type(value)) == value
     assert through_json(value, type(value)) == value
     assert caplog.text.count("set val_json_bytes") == (text != "a b")
+
+
+def test_a_model_whose_json_is_a_string_is_read_from_the_answer_of_a_program():
+    import pydantic
+
+    for value in (pydantic.RootModel[str]("12"), pydantic.RootModel[bytes](b"ab")):
+        assert read_value(Encoding.BYTES, exact_payload(*encode_value(value)), type(value)) == value
+    assert read_value(Encoding.BYTES, b'"a" and b', pydantic.RootModel[str]).root == '"a" and b'
 
 
 def test_a_validator_gets_base64_as_text_only_if_it_reads_that():
