@@ -34,6 +34,11 @@ def mask_by_mode(value, handler, info):
     return "***" if info.mode == "json" else handler(value)
 
 
+def mask_text(value, handler):
+    shown = handler(value)
+    return "***" if isinstance(shown, str) else shown
+
+
 def reverse_in_json(value, info):
     return value[::-1] if info.mode == "json" else value
 
@@ -52,6 +57,10 @@ def from_hex(value):
 
 class Login(pydantic.BaseModel):
     password: Annotated[str, only_in_json(lambda _: "***")]
+
+
+class Envelope(pydantic.BaseModel, extra="allow"):
+    pass
 
 
 class Limits(pydantic.BaseModel, alias_generator=to_camel):
@@ -110,6 +119,10 @@ LEAVES = [
     (Annotated[int, PlainSerializer(lambda number: packed(number)), BeforeValidator(unpacked)], 255),
     (pydantic.AnyUrl, pydantic.TypeAdapter(pydantic.AnyUrl).validate_python("tcp://lab.example")),
     (Annotated[datetime, only_in_json(datetime.isoformat)], AWARE),
+    (
+        Annotated[UUID, WrapSerializer(lambda key, handler: "urn:uuid:" + handler(key), when_used="json")],
+        UUID(int=5),
+    ),
     (Annotated[Decimal, only_in_json(float)], Decimal("0.5")),
     (Annotated[bytes, only_in_json(bytes.hex), BeforeValidator(from_hex)], b"\xff\x01"),
     (Annotated[str, only_in_json(lambda text: text[::-1]), AfterValidator(reverse_in_json)], "ab"),
@@ -127,7 +140,9 @@ MASKED = [
     (Annotated[str, PlainSerializer(lambda text: Login(password=text))], PASSWORD),
     (Annotated[str, PlainSerializer(lambda text: to_token(text))], PASSWORD),
     (Annotated[str, PlainSerializer(lambda text, info: text if is_round_trip(info) else "***")], PASSWORD),
+    (Annotated[bytes, WrapSerializer(mask_text)], PASSWORD.encode()),
     (Any, Login(password=PASSWORD)),
+    (Envelope, Envelope(login=Login(password=PASSWORD))),
     (pydantic.SecretStr, pydantic.SecretStr(PASSWORD)),
 ]
 NAMES = ["max_speed", "id", "device_id", "type", "the_part"]
