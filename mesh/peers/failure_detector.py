@@ -408,7 +408,9 @@ class FailureDetector:
         if record.is_left_to_hub and not self._is_hub_or_backend(reporter):
             return  # A stalled hub would make any such report look true.
         if silence.report is None:
-            if now < record.health.reported_at + self.schedule.interval(record):
+            # A late packet of a dead peer can refute a report, so its repetition must count. That follows after three
+            # of the reporter's intervals, however slow the path from here to the peer is.
+            if now < record.health.reported_at + self.schedule.base_interval(record):
                 return  # The peer has just refuted a report.
             is_within_limit = self._take_report_token(reporter, now)
             if not is_within_limit:

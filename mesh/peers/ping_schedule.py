@@ -71,13 +71,16 @@ class PingSchedule:
 
     def interval(self, record: PeerRecord) -> float:
         """Return the interval in which the steps from silence to a verdict are measured for a peer."""
-        if record.health.is_on_ring or record.silence.report is not None:
-            interval = self._scale * max(record.health.probe_interval, self._own.probe)
-        else:
-            interval = self._announcement_interval(record)
+        interval = self.base_interval(record)
         if record.path.timing.is_slow:
             return max(interval, record.path.timing.rtt / SLOW_RTT)
         return interval
+
+    def base_interval(self, record: PeerRecord) -> float:
+        """Return a peer's interval on a fast path."""
+        if record.health.is_on_ring or record.silence.report is not None:
+            return self._scale * max(record.health.probe_interval, self._own.probe)
+        return self._announcement_interval(record)
 
     def steadiness(self, record: PeerRecord, now: float) -> int:
         """Return how regularly an unconnected off-link peer is heard, now that it has been heard again."""

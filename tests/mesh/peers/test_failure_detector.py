@@ -789,6 +789,20 @@ def test_a_relayed_peer_is_removed_after_the_report_of_its_hub_without_a_probe()
     assert (watch.probed, set(watch.indirect_probes)) == ([], {HUB})
 
 
+@pytest.mark.parametrize("round_trip", [0.001, 2.0])
+def test_a_repeated_report_counts_after_a_late_packet_has_refuted_the_first(round_trip):
+    watch = relayed_peer()
+    for _ in range(2):
+        watch.table.records[ONE].path.timing.timed(round_trip, watch.now)
+    watch.detector.reported(ONE, HUB, Suspicion.UNREACHABLE, watch.now)
+    watch.pass_time(0.8)
+    watch.table.heard(ONE, None, watch.now)
+    watch.pass_time(2.2)
+    watch.detector.reported(ONE, HUB, Suspicion.UNREACHABLE, watch.now)
+    watch.pass_time(8.0)
+    assert ONE not in watch.table
+
+
 def test_a_hub_that_hears_a_reported_peer_again_keeps_it() -> None:
     watch = relayed_peer()
     watch.detector.reported(ONE, HUB, Suspicion.UNREACHABLE, watch.now)
