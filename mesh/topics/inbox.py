@@ -39,11 +39,12 @@ MAX_DELAY = 5.0
 """Seconds by which a subscription may fall behind before that causes a warning. A passing stall is shorter."""
 _TIME_SLICE = 0.01
 """Seconds for which queued messages are returned before other tasks get to run."""
-_TIME_PER_QUEUED = 2e-6
-"""Seconds that each queued message adds to that, which is more than receiving it has taken. Otherwise a flood would
-keep the event loop busy with receiving messages that the full queue then drops."""
+_TIME_PER_ARRIVAL = 2e-6
+"""Seconds that each newly queued message adds to the next time slice, which is more than receiving it has taken.
+Otherwise a flood would keep the event loop busy with receiving messages that the full queue then drops. An old backlog
+adds nothing, or a few slow subscriptions would block the loop until peers suspect this node."""
 _MAX_EXTRA_TIME = 0.2
-"""The sum for a full queue. Messages with `wait=True` can exceed its limit, and must not delay other tasks further."""
+"""The limit for those added seconds, which a full queue of new messages reaches."""
 _WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it."""
 _numbers = count(1)
@@ -335,7 +336,8 @@ class Inbox(MessageQueue, Generic[T]):
         return time.monotonic() >= self._yield_at
 
     def _start_time_slice(self) -> None:
-        extra_time = min(self._waiting * _TIME_PER_QUEUED, _MAX_EXTRA_TIME)
+        extra_time = min(self._new_arrivals * _TIME_PER_ARRIVAL, _MAX_EXTRA_TIME)
+        self._new_arrivals = 0
         self._yield_at = time.monotonic() + _TIME_SLICE + extra_time
 
     async def _take(self) -> list[TopicMessage[T]]:

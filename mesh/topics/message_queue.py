@@ -54,6 +54,8 @@ class MessageQueue:
         """The monotonic time since which the queue has not been empty."""
         self._waiting = 0
         """Number of queued messages."""
+        self._new_arrivals = 0
+        """The messages that were queued since the application's last time slice began (`inbox.py`)."""
         self._bytes = 0
         """The size of their data."""
         self._lost_before_queued = Losses()
@@ -68,6 +70,7 @@ class MessageQueue:
         waiting = self._waiting + len(messages)
         self._batches.append((messages, size, waits))
         self._waiting = waiting
+        self._new_arrivals += len(messages)
         self._bytes += size
         if waits and size > self._largest:
             self._largest = max(self._largest, size // len(messages))

@@ -83,6 +83,23 @@ async def test_a_fast_reader_empties_a_long_queue_before_more_is_received(monkey
         assert others == []
 
 
+async def test_an_old_backlog_does_not_prolong_the_time_slices_of_a_slow_callback(monkeypatch):
+    """Otherwise ten such subscriptions block the event loop for two seconds in each iteration."""
+    calls = []
+    monkeypatch.setattr(inbox, "time", SimpleNamespace(monotonic=lambda: len(calls) * 1e-3, time=time.time))
+    heard = Inbox("t", bool, bool)
+    async with Subscription(heard).on_message(calls.append):
+        for _ in range(10_000):
+            heard.put_many([TopicMessage("t", b"", Peer(UUID(int=1), "a", ""))] * 5)
+        while not calls:  # noqa: ASYNC110 - it counts iterations
+            await asyncio.sleep(0)
+        before = len(calls)
+        for _ in range(3):
+            await asyncio.sleep(0)
+        assert 0 < len(calls) - before <= 3 * 11
+        heard._clear()
+
+
 @pytest.mark.integration
 async def test_leaving_waits_for_messages_that_were_published_with_wait(enter):
     reader, publisher = await enter("reader"), await enter("publisher")
