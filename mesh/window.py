@@ -21,17 +21,22 @@ _MAX_JITTER_DELAY = 0.09
 """On a path with jitter, such as Wi-Fi, they may add this multiple of it, up to this many seconds. With less, the
 window would take jitter for a queue, and leave the link idle."""
 _JITTER_SAMPLES = 32
+"""The jitter is averaged over about this many round trips, so that a single late one hardly counts."""
 _BURST_SHARE = 0.1
 """Acknowledgements form a burst if they all arrive within this fraction of the silence before them."""
 _BURSTS_PER_WINDOW = 4
 """A loop that is blocked again and again reads an acknowledgement up to three iterations after its piece."""
 _MIN_STALL = 0.06
+"""Seconds of silence before a burst from which an event loop counts as blocked."""
 _STALL_INTERVAL = 1.5
 """The window grows only for a stall that ends within this multiple of its length after the last one.
 After a single stall, a larger window would only delay other messages."""
 _MIN_WINDOW = 32 << 10
+"""The window shrinks no further, so that other traffic on the path cannot starve the transfer."""
 _FIRST_WINDOW = 64 << 10
+"""The size before the path is measured."""
 _MAX_WINDOW = 16 << 20
+"""The size at which growth ends. It fills a gigabit link with a round trip of 130 ms."""
 _MAX_UNMEASURED_BYTES = 2 << 20
 """Until the path has proved slow, a sender may exceed the window up to this many bytes in flight."""
 _LONG_PATH = 0.005

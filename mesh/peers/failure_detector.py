@@ -1,7 +1,7 @@
 """The failure detector: decides when a peer is dead (`docs/liveness.md`).
 
 A silent peer is pinged, by datagram or over its connection (`ping_schedule.py`, `pinger.py`). If it stays silent, it
-becomes evasive (suspect). Its TCP port is then probed, and other members are asked whether they still hear it.
+becomes evasive. Its TCP port is then probed, and other members are asked whether they still hear it.
 The peer's kernel gives the strongest evidence: it refuses connections if the process is dead, and accepts them
 if the process is merely stopped. `suspicion.py` has the stages, and the rules by which a peer is declared dead.
 
@@ -12,6 +12,17 @@ members whose datagrams it forwards, on behalf of all that cannot reach them.
 
 Only unanswered pings remove a peer, never elapsed time alone, so a pause in this process causes no false
 positives. `grace.py` says which peers get longer. Plain ZRE nodes have fixed timeouts instead.
+
+A peer is *suspect* while it is evasive, or while a report about it is being verified. Its times are multiples of its
+*interval* (`PingSchedule.interval`), which is one second on a LAN. These intervals after its last packet, a neighbour::
+
+    1.15   is pinged, and then about every 0.05            PING_AFTER, RETRY
+    1.75   is evasive, and its port is probed              SUSPECT_AFTER; a killed process exits now
+    2.95   has failed two probes, and is reported          PROBE_TIMEOUT for each
+    3.55   has failed three, and exits                     _PROBES
+
+That keeps the promises of `docs/liveness.md`: a killed peer exits within 2 s, and a vanished one within 4 s, but a
+cable that is unplugged for 2 s removes nobody. `_advance` takes each step, and `evidence` handles a probe's result.
 """
 
 from __future__ import annotations
@@ -56,7 +67,7 @@ from .timer_heap import TimerHeap
 _log = logging.getLogger(__name__)
 # fmt: off
 #                          unit         meaning
-_SUSPECT_PINGS = 10      # pings        unanswered before a peer is suspect
+_SUSPECT_PINGS = 10      # pings        unanswered before a peer is evasive
 _REPORTED_PINGS = 4      # pings        the same, if another member has reported it
 _PROBES = 3              # probes       that must fail, because a lossy link drops probes too
 _PINGS_PER_PROBE = 8     # pings        that must go unanswered for each of these probes
@@ -79,6 +90,8 @@ _BATCH_SIZE = 25         # peers        that are pinged together when all have t
 _BATCH_DELAY = 0.05      # seconds      between those batches
 _PAUSED = 0.5            # seconds      of timer lateness after which this process counts as having been paused
 # fmt: on
+# `_SUSPECT_PINGS` and `_PINGS_PER_PROBE` fit into the times above, so they delay a verdict only if this process was too
+# busy to ping. `_MAX_REPORTERS` is one less than `_PROBES`, so that a full check always needs a probe of its own.
 _LOST = ConnectionState.LOST
 _PROBE_STEPS = {
     Evidence.SILENT: Step.NO_ANSWER,
@@ -127,7 +140,7 @@ class FailureDetector:
     """Watches all records of a table. All times are monotonic seconds.
 
     Args:
-        own: this node's UUID, which is its position on the ring.
+        own: this node's UUID, which gives its place on the ring.
         rtt: estimates the round-trip time; when replies are slow, all peers get longer.
         host: knows of the calls, connections and topics that can excuse a silence.
         hubs: returns None until this node uses one.
@@ -371,7 +384,7 @@ class FailureDetector:
         record.health.silent_since = max(record.health.silent_since, since)
         record.health.awaited_since = record.health.silent_since
         record.health.needs_ping = True  # It may just have been heard, and a verdict needs pings.
-        self._suspect(record, now)
+        self._make_evasive(record, now)
 
     def hung_up(self, record: PeerRecord, now: float) -> None:
         """Check a member whose connection to this node's hub has ended."""
@@ -505,7 +518,7 @@ class FailureDetector:
             self._remove_closed(record, now)
             return
         if not record.is_evasive:
-            self._suspect(record, now)
+            self._make_evasive(record, now)
         silence.deadline = min(silence.deadline, now + _MOVE_GRACE * self.schedule.interval(record))
         self._plan_by(record, silence.deadline)
 
@@ -640,7 +653,7 @@ class FailureDetector:
 
     # -- verdicts
 
-    def _suspect(self, record: PeerRecord, now: float) -> None:
+    def _make_evasive(self, record: PeerRecord, now: float) -> None:
         """Make a peer evasive, set its deadline, and probe it."""
         interval = self.schedule.interval(record)
         # In a TIPC cluster, the kernel reports when a peer is gone.
@@ -832,7 +845,7 @@ class FailureDetector:
                 self.plan(record, min(ping_at, record.silence.deadline))
                 return
         if self._becomes_evasive(record, now):
-            self._suspect(record, now)
+            self._make_evasive(record, now)
         else:
             self._retry(record, now)
 

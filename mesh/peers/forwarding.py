@@ -40,6 +40,7 @@ _STALL_CHECK = 1.0       # between checks of a stalled hub
 _RELAY_GRACE = 2.0       # for which a hub must stay evasive before the topics that it relays move to another one
 # fmt: on
 _MAX_HUBS = 1024
+"""The exited hubs that are remembered. This only bounds the memory."""
 
 
 class _Restart(NamedTuple):

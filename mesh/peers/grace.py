@@ -43,7 +43,7 @@ class GracePeriods:
         return max(self._timings.min_expired, self.own_silence, record.announced_expired)
 
     def stall_time(self, record: PeerRecord) -> float:
-        """Return the seconds for which a stopped or busy peer is kept."""
+        """Return the seconds for which a stopped or busy peer is kept: a minute by default, as its process exists."""
         return 2 * max(self._timings.expired, record.announced_expired)
 
     def applies_to(self, record: PeerRecord, now: float) -> bool:

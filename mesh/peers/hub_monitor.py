@@ -15,6 +15,7 @@ from .host import MembershipHost
 from .table import PeerTable
 
 _MAX_MEMBERS = 20_000
+"""As many as a hub forwards for (`discovery/relay/switchboard.py`)."""
 _HANG_UP_TIME = 5.0
 """Seconds after its exit within which a member's connection times out. It has been reported by then."""
 

@@ -26,6 +26,7 @@ _MEMORY = 300.0          # seconds      after which a lost node is left to the b
 _MAX_LINK_QUERIES = 3    # queries      to a node that was lost on the link; its announcements do the rest
 _MAX_LINK_DELAY = 3.0    # seconds      for which an overload may postpone them
 # fmt: on
+# `URGENT_RETRY` leaves time to connect within the 10 s after an outage that `docs/liveness.md` promises.
 _REPEATING = frozenset({"beacon", "tipc"})
 """Backends that report a node again when it returns."""
 _LOCAL = _REPEATING | {"hello", "mdns"}

@@ -12,11 +12,11 @@ from math import inf
 from covey.rate_limits import TokenBucket
 
 _FULL_CHECKS = (1.0, 2.0)
-"""Rate per second and burst of the checks that are always full."""
+"""Rate per second and burst of the checks that are always full. Single failures stay below that."""
 _DURATION = 4.0
-"""Seconds after the last excess report at which a mass failure is over."""
+"""Seconds after the last excess report at which a mass failure is over. That outlasts a full check."""
 _DISTRUST = 10.0
-"""Seconds after a refuted report in which no check is brief."""
+"""Seconds after a refuted report in which no check is brief. A brief check relies on reports being true."""
 
 
 class MassFailure:

@@ -24,6 +24,7 @@ MAILBOX = 0
 TOPICS = 1
 """The relay protocol's numbers for the two connections to a node."""
 _MAX_SIGHTINGS = 4
+"""The endpoints at which a lost node is looked for. Each attempt tries all of them."""
 _UDP_RETURNS = 2
 """Two, because a datagram that is still on its way through the hub can undo the first return."""
 

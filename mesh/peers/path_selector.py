@@ -44,6 +44,7 @@ _FORGET_AFTER = 120.0
 _FIRST_CHOICE = 3.0
 """Seconds after meeting a peer in which traffic moves at once. Chance has chosen the first path."""
 _PROBE_INTERVAL = 0.5
+"""Seconds between probes of an address that answers or is wanted. `_MAX_GAP` spans two of them."""
 _MAX_GAP = 1.25
 """Seconds without an answer after which a path has to prove itself again. This forgives one lost probe."""
 _POLL_INTERVAL = 2.0

@@ -15,6 +15,7 @@ DISTANT_RTT = 0.1
 _RTT_SAMPLES = 8
 """Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
 MAX_RTT = 4.0
+"""Seconds at which a sample is capped. Timeouts are multiples of the round trip, so an outage must not count as one."""
 
 
 class PathTiming:

@@ -7,6 +7,9 @@ announcement is overdue, and beyond it in a slow round of one ping per probe int
 Views of the ring differ where peers cannot reach each other, as in a star. A peer that keeps pinging this node is
 therefore expected to go on, which costs no traffic.
 
+The *probe interval* is the announced time between the pings of neighbours. Despite its name, it does not pace the
+probes of a port. A *round* is the time in which a node pings each of its other peers beyond the link once.
+
 Routine pings are aligned to one tick per probe interval, because waking the process costs more than a datagram.
 """
 
@@ -29,7 +32,7 @@ from .ring import Ring
 # fmt: off
 #                          unit         meaning
 PING_AFTER = 1.15        # intervals    of silence before a peer is pinged; its next packet may be late
-SUSPECT_AFTER = 1.75     # intervals    of silence before a peer is suspect
+SUSPECT_AFTER = 1.75     # intervals    of silence before a peer is evasive; the pings since PING_AFTER have failed
 RETRY = 0.05             # intervals    between pings, because datagrams get lost
 _LATEST_TICK = 1.1       # intervals    of silence by which the tick must have pinged a neighbour
 _EARLIEST_IN_ROUND = 0.7 # rounds       of silence before an off-link peer is pinged. The two nodes of a pair

@@ -26,6 +26,7 @@ _EARLY_PROBE_PINGS = 5   # pings        after which a neighbour's port is checke
 _EARLY_TIMEOUT = 0.2     # intervals    until that check ends; it only looks for a refusal
 _INDIRECT_PROBES = 3     # members      that are asked whether they heard the peer
 # fmt: on
+# A TCP handshake takes a round trip. An interval is at least 2.5 of those, so `PROBE_TIMEOUT` allows for 1.5.
 
 
 class Pinger:

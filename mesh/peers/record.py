@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from .session import PeerSession
 
 MAX_ENDPOINTS = 4
+"""The endpoints that are remembered for a node. They are tried one after another, so each delays the next."""
 
 
 class PeerState(enum.Enum):

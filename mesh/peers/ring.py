@@ -14,9 +14,11 @@ from uuid import UUID
 from .record import PeerRecord
 
 _NEIGHBOURS_PER_SIDE = 2
+"""Each peer thus has four monitors. Two reports speed up the verdict, and other monitors may fail along with it."""
 _MAX_PER_SIDE = 32
-"""Maximum neighbours on each side while some are suspect."""
-_POSITIONS = 1 << 128
+"""Maximum neighbours on each side while some are evasive. A node that is cut off would otherwise monitor all peers."""
+_RING_SIZE = 1 << 128
+"""The number of possible UUIDs."""
 
 
 class Ring:
@@ -24,9 +26,9 @@ class Ring:
 
     Attributes:
         members: the peers that datagrams reach directly, sorted by UUID.
-        relayed: the other peers. They have no position, because their hubs monitor them.
+        relayed: the other peers. They are not on the ring, because their hubs monitor them.
         neighbours: the members that this node monitors, as of the last `update`.
-        hub_clients: the peers that are neighbours regardless of their position, once they have been added.
+        hub_clients: the peers that are neighbours regardless of their UUID, once they have been added.
     """
 
     def __init__(self, own: UUID) -> None:
@@ -35,15 +37,15 @@ class Ring:
         self.neighbours: list[PeerRecord] = []
         self.hub_clients: dict[PeerRecord, None] = {}
         self._own = own
-        self._positions: list[int] = []
+        self._sorted_uuids: list[int] = []
 
     def add(self, record: PeerRecord) -> None:
         """Add a new peer."""
         if record.path.hub is not None:
             self.relayed[record] = None
             return
-        index = bisect_left(self._positions, record.uuid.int)
-        self._positions.insert(index, record.uuid.int)
+        index = bisect_left(self._sorted_uuids, record.uuid.int)
+        self._sorted_uuids.insert(index, record.uuid.int)
         self.members.insert(index, record)
 
     def remove(self, record: PeerRecord) -> None:
@@ -51,8 +53,8 @@ class Ring:
         if record in self.relayed:
             del self.relayed[record]
             return
-        index = bisect_left(self._positions, record.uuid.int)
-        del self._positions[index], self.members[index]
+        index = bisect_left(self._sorted_uuids, record.uuid.int)
+        del self._sorted_uuids[index], self.members[index]
 
     def update(self) -> list[PeerRecord]:
         """Choose this node's neighbours, and return the new ones.
@@ -69,7 +71,7 @@ class Ring:
 
     def around(self, uuid: UUID) -> list[PeerRecord]:
         """Return the neighbours of a node."""
-        start = bisect_left(self._positions, uuid.int)
+        start = bisect_left(self._sorted_uuids, uuid.int)
         size = len(self.members)
         # Negative indexes make both walks wrap around the ring.
         after = self._side(uuid, range(start - size, start))
@@ -79,8 +81,8 @@ class Ring:
     def _side(self, uuid: UUID, indexes: Iterable[int]) -> Iterator[PeerRecord]:
         """Yield the neighbours on one side.
 
-        The next one steps in for a suspect neighbour. While all nearer ones are suspect, two do, so that a long run of
-        failed nodes is covered in logarithmic time.
+        The next one steps in for an evasive neighbour. While all nearer ones are evasive, two do, so that a long run
+        of failed nodes is covered in logarithmic time.
         """
         wanted = _NEIGHBOURS_PER_SIDE
         healthy = 0
@@ -98,4 +100,4 @@ class Ring:
 
     def is_ahead(self, record: PeerRecord) -> bool:
         """Whether a peer is in the half of the ring that follows this node; that holds for one node of each pair."""
-        return (record.uuid.int - self._own.int) % _POSITIONS < _POSITIONS // 2
+        return (record.uuid.int - self._own.int) % _RING_SIZE < _RING_SIZE // 2

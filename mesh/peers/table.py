@@ -55,6 +55,7 @@ from .record import ConnectionState, PeerRecord, PeerState
 
 _log = logging.getLogger(__name__)
 _MAX_PATHS = 20_000
+"""The paths that are remembered, as many as `RetrySchedule` has room for. They outlive their peers."""
 _MAX_FORMER = 1024
 """Maximum sessions of departed peers that are remembered."""
 _MAX_EARLY = 10_000

@@ -9,6 +9,7 @@ from math import inf
 from .record import PeerRecord
 
 _MIN_COMPACTION_SIZE = 256
+"""A moved timer leaves its old entry in the heap. Up to this size, removing those would cost more than it saves."""
 
 
 class TimerHeap:

@@ -1,7 +1,7 @@
 """Shares the slots of one service among callers that know nothing of each other.
 
 Calls and reservations get a slot in the order in which they began to wait, at whichever node. A granted slot is held
-until its call arrives. If that takes more than a few round trips, the hold lapses, and the call has to try its luck.
+until its call arrives. If that takes more than a few round trips, the hold lapses, and the call may find no slot.
 A caller that is late again and again would never get a contested slot, so its call may then wait here for the next.
 
 Holding a slot leaves it idle for a round trip, which is too costly if calls are shorter than that. Such a service lets
@@ -264,9 +264,8 @@ class Admission:
                 execution.overdue_at = inf
                 execution.handle_delay()
             else:
-                execution.overdue_at = (
-                    now + timeouts.SLOT.seconds
-                )  # It only waits for an iteration of its own.
+                # It has a slot, and only waits for its own iteration of the event loop.
+                execution.overdue_at = now + timeouts.SLOT.seconds
 
     def _end_unread_streams(self) -> None:
         """Free the slots that calls wait for, if they are taken by streams whose readers have long been silent."""

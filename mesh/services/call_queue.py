@@ -71,7 +71,7 @@ class CallQueue:
         self._congested = caller.sender.congested
         self._on_close = on_close
         self._calls: deque[AwaitedCall] = deque()
-        self._are_all_silent = False
+        self._are_all_evasive = False
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -137,7 +137,7 @@ class CallQueue:
             self._on_close()
             return
         self._drop_ended(now)
-        self._are_all_silent = all(candidate.is_silent for candidate in candidates)
+        self._are_all_evasive = all(candidate.is_evasive for candidate in candidates)
         if any(candidate.is_full for candidate in candidates):
             self._refuse_excess(MAX_WAITING * len(candidates), now)
 
@@ -160,8 +160,8 @@ class CallQueue:
         return self._calls[0].made_at
 
     def has_call_for(self, candidate: Candidate, _now: float) -> bool:
-        """Implement `Backlog`. A silent provider is better than none, because it may only be computing."""
-        return bool(self._calls) and (self._are_all_silent or not candidate.is_avoided)
+        """Implement `Backlog`. An evasive provider is better than none, because it may only be computing."""
+        return bool(self._calls) and (self._are_all_evasive or not candidate.is_avoided)
 
     def send_next(self, candidate: Candidate, now: float) -> None:
         """Implement `Backlog`."""

@@ -90,7 +90,7 @@ class Worker(Candidate):
         self.name = name
         self.stuck: set[Attempt] = set()
         self.alive_at = now
-        self.was_silent = False
+        self.was_evasive = False
         self.failures = 0
         self.trials = 0
         self.failed_at = -inf
@@ -108,7 +108,7 @@ class Worker(Candidate):
     @property
     def is_good(self) -> bool:
         """Whether it can be expected to complete jobs."""
-        if self.is_silent:
+        if self.is_evasive:
             return False
         if len(self.stuck) >= self.capacity:
             return False  # Handlers that have timed out occupy all of its slots.
@@ -124,7 +124,7 @@ class Worker(Candidate):
 
     def measure_silence(self, now: float) -> float:
         """Return the seconds since the check that found it silent; 0 if it is not."""
-        if not (self.is_silent and self.was_silent):
+        if not (self.is_evasive and self.was_evasive):
             self.alive_at = now
-        self.was_silent = self.is_silent
+        self.was_evasive = self.is_evasive
         return now - self.alive_at

@@ -448,7 +448,7 @@ class Jobs(Generic[J, R]):
         """Move the unstarted jobs of silent workers, which cannot return them, if they have a timeout and retries."""
         if self._max_attempts == 1:
             return
-        for worker in [worker for worker in self._pool.workers if worker.is_silent]:
+        for worker in [worker for worker in self._pool.workers if worker.is_evasive]:
             room_at = self._pool.scheduler.room_elsewhere_at(worker, now)
             for attempt in reversed(list(worker.running)):
                 is_overdue = attempt.awaits_start and attempt.sent_at + attempt.patience <= room_at

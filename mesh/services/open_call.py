@@ -78,11 +78,11 @@ class Candidate:
     """What one scheduler knows of a provider's slots. All times are those of the event loop.
 
     Attributes:
-        is_silent: whether the failure detector has stopped hearing from it.
-        is_avoided: whether it is silent, and would get calls without first showing by a grant that it is back.
+        is_evasive: whether the failure detector has stopped hearing from it.
+        is_avoided: whether it is evasive, and would get calls without first showing by a grant that it is back.
         has_reported: whether its offers have arrived.
-        offered: the capacity in its offers; None before they arrive, and for the oldest nodes.
-        takes_reservations: False before its offers arrive, and for older nodes.
+        offered: the capacity in its offers; None before they arrive, and for the earliest releases.
+        takes_reservations: False before its offers arrive, and for earlier releases.
         capacity: the latest capacity that it reported, in its offers or in an answer.
         running: the calls that it has got and not ended.
         invited_until: until when it may get calls without a reservation; minus infinity if it has not said so.
@@ -100,7 +100,7 @@ class Candidate:
 
     def __init__(self, peer: Peer) -> None:
         self.peer = peer
-        self.is_silent = False
+        self.is_evasive = False
         self.is_avoided = False
         self.has_reported = False
         self.offered: int | None = None
@@ -129,7 +129,7 @@ class Candidate:
     ) -> None:
         """Take over what the node knows of the provider."""
         self.peer = peer
-        self.is_silent = peer.liveness is not Liveness.ALIVE
+        self.is_evasive = peer.liveness is not Liveness.ALIVE
         self.has_reported = has_reported
         self.takes_reservations = takes_reservations
         if offered != self.offered:

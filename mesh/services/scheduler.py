@@ -13,7 +13,7 @@ lost or late reservation can make it run twice. Three cases need no reservation:
 
 - A provider whose calls are very short *invites* further ones in its answers, since asking would take longer.
 - The only provider gets its calls at once, and they wait there. They are recalled if a second one appears.
-- Older providers take no reservations. They get calls in rotation, as far as their capacity goes.
+- Providers of earlier releases take no reservations. They get calls in rotation, as far as their capacity goes.
 """
 
 from __future__ import annotations
@@ -162,7 +162,7 @@ class Scheduler(Generic[C]):
         if not self._is_current:
             self._update(now)
         candidate = next(iter(self.candidates.values()), None)
-        if candidate is None or candidate.is_silent or now < candidate.paused_until:
+        if candidate is None or candidate.is_evasive or now < candidate.paused_until:
             return False
         if not (self._has_room(candidate, now) and self._caller.may_offer(candidate.peer, self.service)):
             return False
@@ -261,7 +261,7 @@ class Scheduler(Generic[C]):
             )
             # A provider that has computed for long is free well before the failure detector hears it again.
             is_asked_first = self._has_choice and candidate.takes_reservations
-            candidate.is_avoided = candidate.is_silent and not is_asked_first
+            candidate.is_avoided = candidate.is_evasive and not is_asked_first
         self._only = None if self._has_choice else next(iter(self.candidates.values()), None)
         if self._only is not None:
             self._release(self._only)
@@ -279,7 +279,7 @@ class Scheduler(Generic[C]):
             candidate = self._backlog.new_candidate(peer, now)
             candidate.paused_until = providers.known_at
             self.candidates[peer.uuid.int] = candidate
-        for key in sorted(self.candidates, key=lambda _: os.urandom(4)):
+        for key in sorted(self.candidates, key=lambda _: os.urandom(4)):  # This shuffles them.
             self.candidates.move_to_end(key)
         self._recall_at = now
 
@@ -308,6 +308,7 @@ class Scheduler(Generic[C]):
         expected = sum(candidate.asked for candidate in usable if now < candidate.expected_until)
         uncovered = len(backlog) - expected
         shares: dict[C, int] = {}
+        # A sorted list is a heap already. The index keeps the rotation among equally loaded providers.
         by_load = [(len(candidate.running), index) for index, candidate in enumerate(usable)]
         while by_load and uncovered > 0:
             load, index = by_load[0]
@@ -326,9 +327,10 @@ class Scheduler(Generic[C]):
 
     def _ask_for(self, shares: dict[C, int], usable: list[C], now: float) -> None:
         """Ask providers for their shares, and further ones for a slot if some have had none or have not answered."""
-        disappointing = sum(1 for one in usable if one.asked and now >= one.expected_until)
+        # These have no slot, or are late with their answer.
+        unserved = sum(1 for one in usable if one.asked and now >= one.expected_until)
         for candidate in usable:
-            is_wanted = len(shares) < _WIDENING * disappointing and candidate not in shares
+            is_wanted = len(shares) < _WIDENING * unserved and candidate not in shares
             if is_wanted and self._may_ask(candidate, now, 0):
                 shares[candidate] = 1
         for candidate, slots in shares.items():
@@ -456,11 +458,11 @@ class Scheduler(Generic[C]):
             for call in reversed(calls):  # A provider starts the oldest first, so the newest are the surest.
                 self._caller.recall(call)
 
-    def _worth_moving(self, calls: list[OpenCall], older: C, now: float) -> list[OpenCall]:
-        """Return the calls that have been at an older provider for long, while another had room."""
-        room_at = self.room_elsewhere_at(older, now)
-        # The oldest nodes take a recall for a cancellation, and report the start only of a tracked call.
-        knows_recalls = self._sender.accepts_bundles(older.peer.uuid)
+    def _worth_moving(self, calls: list[OpenCall], provider: C, now: float) -> list[OpenCall]:
+        """Return the calls that have long been at a provider without reservations, while another had room."""
+        room_at = self.room_elsewhere_at(provider, now)
+        # The earliest releases take a recall for a cancellation, and report the start only of a tracked call.
+        knows_recalls = self._sender.accepts_bundles(provider.peer.uuid)
         return [
             call
             for call in calls
@@ -472,7 +474,7 @@ class Scheduler(Generic[C]):
         others = [
             other
             for other in self.candidates.values()
-            if other is not candidate and not other.is_silent and now >= other.paused_until
+            if other is not candidate and not other.is_evasive and now >= other.paused_until
         ]
         if any(other.spare_capacity and not other.is_full for other in others):
             return now

@@ -144,7 +144,7 @@ class WorkerPool:
     def available(self, now: float) -> list[Worker]:
         """Return the workers that may get jobs if they have a free slot."""
         responsive = [
-            worker for worker in self.workers if now >= worker.paused_until and not worker.is_silent
+            worker for worker in self.workers if now >= worker.paused_until and not worker.is_evasive
         ]
         return [
             one

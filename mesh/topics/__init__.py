@@ -29,8 +29,8 @@ Messages can also come from a keeper, or as the last words of a dead node. Those
 
 When to connect
 ---------------
-With up to 16 publishers, a subscriber connects to all of them. With more, it first asks (`TopicReader._follow`), so
-that its connections depend on its work. Nothing else about a connection differs.
+With up to 16 publishers, a subscriber connects to all of them. With more, it first asks
+(`SubscriptionManager._follow`), so that its connections depend on its work. Nothing else about a connection differs.
 
 Interest
     The subscriber sends all its patterns (INTEREST) to each unconnected publisher, and again when they change

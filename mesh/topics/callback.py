@@ -20,13 +20,13 @@ _log.addFilter(escape_traceback)
 _LAST_CALLBACKS_TIME = 0.1
 """Seconds for which a callback still gets queued messages when its node leaves, such as the node's own last ones."""
 _in_callback_of: ContextVar[int] = ContextVar("in_callback_of", default=0)
-"""The number of the subscription whose callback is running this code."""
+"""The ID of the subscription whose callback is running this code."""
 
 
 class Source(Protocol):
     """The part of an `Inbox` that its callback uses."""
 
-    number: int
+    id: int
     pattern: str
 
     def __aiter__(self) -> AsyncIterator[TopicMessage[Any]]: ...
@@ -58,10 +58,12 @@ class CallbackRunner:
     def __init__(
         self, subscription: Source, start: Callable[[], asyncio.Future[None]], drain_time: float
     ) -> None:
-        self._number = subscription.number
+        self._subscription_id = subscription.id
         self._pattern = subscription.pattern
         self._drain_time = drain_time
-        previous = _in_callback_of.set(self._number)  # Tasks and threads start with a copy of the context.
+        previous = _in_callback_of.set(
+            self._subscription_id
+        )  # Tasks and threads start with a copy of the context.
         try:
             self.task = start()
         finally:
@@ -77,7 +79,7 @@ class CallbackRunner:
 
     async def drain(self) -> None:
         """Let a running call finish, unless that call is the one that closes the subscription."""
-        is_closed_by_callback = _in_callback_of.get() == self._number
+        is_closed_by_callback = _in_callback_of.get() == self._subscription_id
         if not self.task.done() and not is_closed_by_callback:
             await drain(f"the subscription to {self._pattern!r}", [self.task], self._drain_time)
 

@@ -25,7 +25,8 @@ _QUESTION = Struct("!BQ")
 _ANSWER = Struct("!BQ?")
 _MAX_QUESTIONS = 100
 _MAX_WAIT = 30.0
-"""The number of questions that may wait for their messages, and for how many seconds."""
+"""The number of questions that may wait for their messages, and for how many seconds. Each takes a task, and any peer
+can ask about a message that never comes."""
 _STRAGGLER_TIME = 2.0
 """Seconds for which further answers are awaited after a confirmation. Earlier releases never answer."""
 

@@ -38,7 +38,8 @@ _log = logging.getLogger(__name__)
 MAX_DELAY = 5.0
 """Seconds by which a subscription may fall behind before that causes a warning. A passing stall is shorter."""
 _TIME_SLICE = 0.01
-"""Seconds for which queued messages are returned before other tasks get to run."""
+"""Seconds for which queued messages are returned before other tasks get to run. Each pause costs an iteration of the
+event loop, which is too much for every message."""
 _TIME_PER_ARRIVAL = 2e-6
 """Seconds that each newly queued message adds to the next time slice, which is more than receiving it has taken.
 Otherwise a flood would keep the event loop busy with receiving messages that the full queue then drops. An old backlog
@@ -47,14 +48,14 @@ _MAX_EXTRA_TIME = 0.2
 """The limit for those added seconds, which a full queue of new messages reaches."""
 _WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it."""
-_numbers = count(1)
+_ids = count(1)
 
 
 @asynchronous
 class Inbox(MessageQueue, Generic[T]):
     """The queue of one subscription, and what the protocol knows of it.
 
-    Applications see it only through a `Subscription`, which documents the counters. covey's own readers use it
+    Applications see it only through a `Subscription`, which documents the counters. covey's own consumers use it
     directly, and iterate over it in the same way.
     """
 
@@ -64,6 +65,29 @@ class Inbox(MessageQueue, Generic[T]):
     rejected: int = 0
     skipped: int = 0
     expired: int = 0
+
+    # Whoever creates a subscription for a special purpose sets these before opening it.
+    lookback: float = 0.0
+    """Seconds before `began` from which it also gets messages, because the node has just entered."""
+    forgotten: Callable[[str, UUID, int], None] | None = None
+    """Called with topic, publisher and timestamp when a publisher deletes its values up to that timestamp, even if
+    that happened while this node was away."""
+    behind_changed: Callable[[UUID, bool], None] | None = None
+    """Called with a publisher's UUID and True before its messages for other subscriptions overtake those for this
+    one, and with False once they no longer do. Set it before the subscription reaches its publishers."""
+    wants_current: bool = True
+    """Whether the last kept value of a topic must be its current one. A keeper or `get` clears this, because
+    it compares the values of publishers itself."""
+    wants_stored: bool = True
+    """Whether it takes more than deletions from keepers."""
+    is_snapshot: bool = False
+    """Whether it only collects the values for a `get`, and takes no live messages."""
+    is_eager: bool = False
+    """Whether the node connects to all peers for it, instead of waiting for invitations."""
+    is_barrier: bool = False
+    """Whether it is complete only when the node's other subscriptions have all earlier messages."""
+    is_watch: bool = False
+    """Whether it is a `TrafficWatch`, which gets counters instead of messages."""
 
     def __init__(
         self,
@@ -79,73 +103,60 @@ class Inbox(MessageQueue, Generic[T]):
     ) -> None:
         super().__init__()
         check_duration("max_age", max_age, above=0)
-        self.max_age = None if max_age is None or max_age == inf else float(max_age)
+
+        # What it asks publishers for.
+        self.id = next(_ids)
+        """Identifies the subscription to publishers."""
         self.pattern = pattern
         self.matcher = TopicPattern(pattern, exact=exact)
-        self.prefix_warnings = PrefixWarnings()
-        """The subscriptions of a node share this, so that each pattern is reported once."""
+        self.max_age = None if max_age is None or max_age == inf else float(max_age)
         self.own = own
-        self.number = next(_numbers)
-        """Identifies the subscription to publishers."""
         self.since = since
         """Keepers send all messages from this time on, in nanoseconds; 0 for only the newest values."""
         self.wants = WANTS_KEPT | WANTS_HISTORY if since else WANTS_KEPT
         """The flags of its request (`wire.py`)."""
+
+        # Its lifetime.
+        self._loop = running_loop()
+        self._opened = opened
+        self._closed = closed
+        self._is_open = False
+        self._ended = False
         self.opened_at = 0.0
         """The monotonic time at which it was opened."""
         self.began = 0.0
         """The same as Unix time. Older kept values are marked as `kept`."""
-        self.lookback = 0.0
-        """Seconds before `began` from which it also gets messages, because the node has just entered."""
-        self.forgotten: Callable[[str, UUID, int], None] | None = None
-        """Called with topic, publisher and timestamp when a publisher deletes its values up to that timestamp, even if
-        that happened while this node was away. Set it before opening the subscription."""
+
+        # What it has received and lost.
+        self.ledger = Ledger(self._repeat, skips_outdated=self.latest)
+        self._lost_before_new = Losses()
+        """Messages that were lost in transit, and are still to be reported."""
+        self._lost_before_expired = Losses()
+        """Losses that expired messages were going to report."""
         self.publisher_lost: Callable[[UUID], None] = lambda _uuid: None
         """Called with the UUID of a peer that was lost without a goodbye."""
-        self.behind_changed: Callable[[UUID, bool], None] | None = None
-        """Called with a publisher's UUID and True before its messages for other subscriptions overtake those for this
-        one, and with False once they no longer do. Set it before the subscription reaches its publishers."""
+        self.answered_by: dict[UUID, str] = {}
+        """For a snapshot, the names of the peers that have begun to answer."""
+        self.spares_evasive = False
+        """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
+        self.prefix_warnings = PrefixWarnings()
+        """The subscriptions of a node share this, so that each pattern is reported once."""
+        self._has_warned_of_delay = False
+
+        # How the application takes its messages.
+        self._taken: list[TopicMessage[T]] = []
+        """The messages to return next, in reverse order."""
+        self._is_expected = False
+        """Whether a task is waiting on an empty queue, so that the next messages can bypass it."""
+        self._readers = ResumingQueue()
+        self._callback: CallbackRunner | None = None
+        self._yield_at = 0.0
+        """The time at which to yield to the event loop."""
         is_deferred = type(kind) is DeferredType
         self._kind = kind.kind if is_deferred else kind
         self._converts = kind is not Any and not is_deferred
         """Whether messages get their typed values as they leave the queue."""
         check_type(kind)
-        self._opened = opened
-        self._closed = closed
-        self._is_open = False
-        self._ended = False
-        self._has_warned_of_delay = False
-        self._taken: list[TopicMessage[T]] = []
-        """The messages to return next, in reverse order."""
-        self._is_expected = False
-        """Whether a task is waiting on an empty queue, so that the next messages can bypass it."""
-        self._yield_at = 0.0
-        """The time at which to yield to the event loop."""
-        self.ledger = Ledger(self._repeat, skips_outdated=self.latest)
-        self.wants_current = True
-        """Whether the last kept value of a topic must be its current one. A reader that compares the values of
-        publishers itself clears this before it opens the subscription."""
-        self.wants_stored = True
-        """Whether it takes more than deletions from keepers."""
-        self.spares_evasive = False
-        """Whether `get` can do without evasive peers, because a running node has sent the one topic that it names."""
-        self.is_snapshot = False
-        """Whether it only collects the values for a `get`, and takes no live messages."""
-        self.answered_by: dict[UUID, str] = {}
-        """For a snapshot, the names of the peers that have begun to answer."""
-        self.is_eager = False
-        """Whether the node connects to all peers for it, instead of waiting for invitations."""
-        self.is_barrier = False
-        """Whether it is complete only when the node's other subscriptions have all earlier messages."""
-        self.is_watch = False
-        """Whether it is a `TrafficWatch`, which gets counters instead of messages."""
-        self._callback: CallbackRunner | None = None
-        self._lost_before_new = Losses()
-        """Messages that were lost in transit, and are still to be reported."""
-        self._lost_before_expired = Losses()
-        """Losses that expired messages were going to report."""
-        self._readers = ResumingQueue()
-        self._loop = running_loop()
 
     # -- received messages
 
@@ -444,7 +455,7 @@ class Inbox(MessageQueue, Generic[T]):
         super()._clear()
 
     @property
-    def read_position(self) -> tuple[int, int]:
+    def read_marker(self) -> tuple[int, int]:
         """A value that changes whenever the application takes a queued message."""
         return self._batches_read, len(self._taken)
 

@@ -28,6 +28,7 @@ _DIGEST = Struct("!I")
 _MAX_OWED = 64
 """The number of digests that still leaves an invitation small enough for any datagram."""
 _MAX_RETRY_DELAY = 1.0
+"""The seconds at which the backoff ends. Messages may be waiting, so a path that recovers must be noticed soon."""
 _REVIEW_INTERVAL = 2.0
 """Seconds after which a long timeout is computed again, because the overload that has prolonged it may be over."""
 
@@ -141,17 +142,17 @@ class RetryTimers:
         for uuid in list(self._timers):
             self.stop(uuid)
 
-    def _schedule(self, uuid: UUID, number: int, delay: float, sent_at: float) -> None:
+    def _schedule(self, uuid: UUID, attempt: int, delay: float, sent_at: float) -> None:
         loop = asyncio.get_running_loop()
         due = sent_at + delay + self._host.reply_time(uuid)
         review_at = loop.time() + _REVIEW_INTERVAL
         if due <= review_at:
-            self._timers[uuid] = loop.call_at(due, self._expire, uuid, number, delay)
+            self._timers[uuid] = loop.call_at(due, self._expire, uuid, attempt, delay)
         else:
-            self._timers[uuid] = loop.call_at(review_at, self._schedule, uuid, number, delay, sent_at)
+            self._timers[uuid] = loop.call_at(review_at, self._schedule, uuid, attempt, delay, sent_at)
 
-    def _expire(self, uuid: UUID, number: int, delay: float) -> None:
+    def _expire(self, uuid: UUID, attempt: int, delay: float) -> None:
         now = asyncio.get_running_loop().time()
         # The next timer is set first, so that the function can cancel it with `stop`.
-        self._schedule(uuid, number + 1, min(2 * delay, _MAX_RETRY_DELAY), now)
-        self._retry(uuid, number)
+        self._schedule(uuid, attempt + 1, min(2 * delay, _MAX_RETRY_DELAY), now)
+        self._retry(uuid, attempt)

@@ -1,4 +1,4 @@
-"""A subscription that returns only the newest message of each topic, for readers that are slower than publishers."""
+"""A subscription that returns only the newest message of each topic, for programs that are slower than publishers."""
 
 from __future__ import annotations
 
@@ -111,8 +111,8 @@ class LatestSubscription(Inbox[T]):
     async def _take(self) -> list[TopicMessage[T]]:
         check_loop(self._loop)
         self._called_at = time.time()
-        is_slow_reader = time.monotonic() > self._returned_at + _SLOW_READ_GAP
-        if is_slow_reader:
+        has_paused = time.monotonic() > self._returned_at + _SLOW_READ_GAP
+        if has_paused:
             self._open()
             # The event loop may not have run since the last call.
             if not (self._waiting or self._taken or self._ended):
@@ -158,7 +158,9 @@ class LatestSubscription(Inbox[T]):
 
 def _is_recorded(message: TopicMessage[Any]) -> bool:
     """Return whether the ledger compares a message with the others of its topic."""
-    return message.keep or message.stored or (bool(message._properties) and is_state(message))
+    if message.keep or message.stored:
+        return True
+    return bool(message._properties) and is_state(message)  # Last words are marked by a property.
 
 
 def _is_stale(message: TopicMessage[Any], waiting: TopicMessage[Any]) -> bool:

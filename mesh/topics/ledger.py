@@ -48,7 +48,7 @@ from .message import TopicMessage, all_properties
 
 _log = logging.getLogger(__name__)
 _MAX_TOPICS = 100_000
-"""Maximum number of topics in a ledger. Beyond it, those that were updated longest ago are forgotten."""
+"""Maximum number of topics in a ledger, as in a publisher's log. Beyond it, the least recently updated are evicted."""
 _MAX_BYTES = 64 << 20
 """Maximum total size of the values and their topics. Beyond it, only the dates of the oldest ones are held."""
 _LEFT_AFTER_EVICTION = 0.9

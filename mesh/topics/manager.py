@@ -31,7 +31,7 @@ from .properties import WAITED
 from .publishing.history import serve_locally
 from .publishing.publication import Publication
 from .subscribing.local import LocalDelivery
-from .subscribing.reader import TopicReader
+from .subscribing.manager import SubscriptionManager
 from .subscribing.will_order import WillOrder
 from .tombstones import Signatures, TombstoneLog
 from .wire import Kind
@@ -69,7 +69,7 @@ class TopicCounters(Value):
 
 
 class Topics:
-    """Owns the publisher, the reader and the tombstones of one node, and connects them.
+    """Owns the publishing half, the subscribing half and the tombstones of one node, and connects them.
 
     Args:
         tasks: runs the connections to publishers.
@@ -122,11 +122,11 @@ class Topics:
         self.publisher = self.publication.socket
         self.will_waiter = self.publication.will_waiter
         self.confirmations = Confirmations(tasks, host, self.publication.stored.keepers)
-        self._reader = TopicReader(tasks, host, access, tombstones)
+        self._subscribing = SubscriptionManager(tasks, host, access, tombstones)
         self._will_order = WillOrder(tasks, self.ask_keepers)
         self._closing: dict[asyncio.Future[None], Inbox[Any]] = {}
         """Closed subscriptions whose callback is still running. Another task may have closed them."""
-        self._local = LocalDelivery(self.publication.batcher, self._reader.wills, host)
+        self._local = LocalDelivery(self.publication.batcher, self._subscribing.wills, host)
 
     # -- publishing
 
@@ -203,7 +203,7 @@ class Topics:
 
     async def drain_callbacks(self) -> None:
         """Close the subscriptions that have callbacks, and wait for those that are running."""
-        with_callback = [one for one in self._reader.subscriptions if one._callback_task is not None]
+        with_callback = [one for one in self._subscribing.subscriptions if one._callback_task is not None]
         with_callback += self._closing.values()
         if with_callback:
             await asyncio.gather(*(subscription._finish_callback() for subscription in with_callback))
@@ -305,29 +305,29 @@ class Topics:
         if latest:
             from .latest import LatestSubscription
 
-            is_due = self._reader.is_replacement_due
+            is_due = self._subscribing.is_replacement_due
             subscription = LatestSubscription(
                 pattern, start, self._close, is_replacement_due=is_due, **options
             )
         else:
             subscription = Inbox(pattern, start, self._close, **options)
         subscription.is_eager = eager
-        self._reader.check_limits(subscription)
+        self._subscribing.check_limits(subscription)
         return Subscription(subscription)
 
     def _open(self, subscription: Inbox[Any]) -> None:
         self._will_order.watch(subscription)
-        self._reader.open(subscription)
+        self._subscribing.open(subscription)
         if subscription.is_eager:
             self._host.watch_silent_peers(enabled=True)  # An alarm may be the first message of its node.
         if subscription.own and not subscription.has_ended:
             self._local.add(subscription)
 
     def _close(self, subscription: Inbox[Any]) -> None:
-        if subscription.is_eager and subscription.number in self._reader.by_number:
+        if subscription.is_eager and subscription.id in self._subscribing.by_id:
             self._host.watch_silent_peers(enabled=False)
         self._local.remove(subscription)
-        self._reader.remove(subscription)
+        self._subscribing.remove(subscription)
         if (task := subscription._callback_task) is not None:
             self._closing[task] = subscription
             task.add_done_callback(self._closing.pop)
@@ -342,15 +342,15 @@ class Topics:
             for keeper in self.publication.stored.keepers:
                 await keeper.deliver_to(snapshot)
             await self._host.wait_for_publishers(snapshot)
-            await self._reader.wait_complete(snapshot)
-            self._reader.warn_if_truncated(snapshot)
+            await self._subscribing.wait_complete(snapshot)
+            self._subscribing.warn_if_truncated(snapshot)
 
         return await collect(pattern, self._open, self._close, fill, since=since, timeout=timeout, **options)
 
     @property
     def has_keepers(self) -> bool:
         """Whether this node has a keeper, or is connected to one."""
-        return bool(self.publication.stored.keepers or self._reader.keepers())
+        return bool(self.publication.stored.keepers or self._subscribing.keepers())
 
     async def ask_keepers(self, pattern: str, timeout: float, *, exact: bool) -> list[TopicMessage[Any]]:
         """Return the deletions and current values, for a caller that must not take a busy keeper for an empty one.
@@ -366,8 +366,8 @@ class Topics:
             with suppress(TimeoutError):
                 async with timers.timeout(timeout):
                     await self._host.wait_for_publishers(snapshot)
-                    await self._reader.wait_complete(snapshot)
-            await self._reader.wait_for_keepers(snapshot)
+                    await self._subscribing.wait_complete(snapshot)
+            await self._subscribing.wait_for_keepers(snapshot)
 
         options: dict[str, Any] = {"exact": exact, "only_current": True, "since": None}
         return await collect(pattern, self._open, self._close, fill, timeout=_KEEPER_TIMEOUT, **options)
@@ -385,8 +385,8 @@ class Topics:
             with suppress(TimeoutError):
                 async with timers.timeout(timeout):
                     await self._host.wait_for_discovery()
-                    await self._reader.wait_complete(probe)
-            return frozenset(self._reader.incomplete(probe))
+                    await self._subscribing.wait_complete(probe)
+            return frozenset(self._subscribing.incomplete(probe))
 
     def traffic(self, pattern: str, *, nodes: bool, values: str, exact: bool = False) -> TrafficWatch:
         """Implement `Node.traffic`."""
@@ -430,24 +430,24 @@ class Topics:
         return Keeper(
             [*map(inbox_of, subscriptions)],
             self._host.uuid,
-            self._reader.is_present,
+            self._subscribing.is_present,
             self.publication.stored,
             open_store,
             commit_interval=commit_interval,
-            name_of=self._reader.name_of,
+            name_of=self._subscribing.name_of,
         )
 
     # -- interests and invitations
 
     def offer_interest(self, uuid: UUID, room: int) -> bytes | None:
         """Implement `TopicsListener.offer`."""
-        return self._reader.interests.offer(uuid, room) if self._host.is_mesh_large() else None
+        return self._subscribing.interests.offer(uuid, room) if self._host.is_mesh_large() else None
 
     def handle_meeting(self, uuid: UUID, frames: Sequence[bytes], *, is_silent: bool) -> bytes:
         """Implement `TopicsListener.met`. A silent node ignores offers, and is asked once it publishes."""
         if is_silent:
-            self._reader.interests.forget_offer(uuid)
-        self._reader.schedule_review()  # A peer that has entered by a connection can be asked only from now on.
+            self._subscribing.interests.forget_offer(uuid)
+        self._subscribing.schedule_review()  # A peer that has entered by a connection can be asked only from now on.
         answer = b""
         for frame in frames:
             if self._is_publishing or not frame.startswith(_INTEREST):
@@ -470,7 +470,7 @@ class Topics:
         answer = None
         try:
             if frame.startswith(_ANSWER):
-                self._reader.handle_answer(sender, read_answer(frame))
+                self._subscribing.handle_answer(sender, read_answer(frame))
             elif frame.startswith(_INTEREST) and not self.publisher.closed:
                 answer = self.publication.answer(sender, read_interest(frame[1:]))
         except ProtocolError as error:
@@ -482,55 +482,57 @@ class Topics:
     def mesh_grew(self, uuid: UUID) -> None:
         """Handle any peer that has entered, whether it publishes or not."""
         self.publication.handle_entered(uuid)
-        self._reader.schedule_review()
+        self._subscribing.schedule_review()
 
     def peer_entered(self, peer: Peer, endpoint: str) -> None:
         """Read the topics of a peer that entered or moved."""
-        self._reader.peer_entered(peer, endpoint)
+        self._subscribing.peer_entered(peer, endpoint)
         for keeper in self.publication.stored.keepers:
             keeper.publisher_entered(peer.uuid)
 
     def peer_exited(self, peer: Peer, *, has_died: bool) -> None:
         """Stop exchanging messages with a peer. Subscriptions get its last words if it did not say goodbye."""
         self.publication.handle_exited(peer.uuid, has_died=has_died)
-        self._reader.peer_exited(peer.uuid, has_died=has_died, last_seen=peer.last_seen or None)
+        self._subscribing.peer_exited(peer.uuid, has_died=has_died, last_seen=peer.last_seen or None)
 
     def heard_at(self, uuid: UUID) -> float:
         """Return the event loop's time at which a publisher's frames last showed that it is reachable."""
-        return self._reader.heard_at(uuid)
+        return self._subscribing.heard_at(uuid)
 
     def peer_expelled(self, uuid: UUID) -> None:
         """Stop reading from a peer that is no longer trusted, and discard its last words. It is owed no messages."""
         self.publication.handle_exited(uuid, has_died=False)
-        self._reader.peer_exited(uuid, at_once=True)
+        self._subscribing.peer_exited(uuid, at_once=True)
 
     def reconnect_peer(self, uuid: UUID) -> None:
         """Replace the connection to a publisher, because there is a better route to it."""
-        self._reader.reconnect_peer(uuid)
+        self._subscribing.reconnect_peer(uuid)
 
     def relocated(self) -> None:
         """Replace the connections that use an address which this node may have lost."""
-        self._reader.relocated()
+        self._subscribing.relocated()
 
     def permissions_changed(self) -> None:
         """Apply the access policy again to all connections."""
         self.publication.apply_permissions()
-        self._reader.invalidate_cache()
+        self._subscribing.invalidate_cache()
 
     # -- counters and shutdown
 
     def counters(self) -> TopicCounters:
         """Return the numbers of messages so far."""
         published, copies, dropped, by_multicast = self.publication.counters()
-        reader = self._reader
-        return TopicCounters(published, copies, dropped, reader.received(), reader.dropped(), by_multicast)
+        subscribing = self._subscribing
+        return TopicCounters(
+            published, copies, dropped, subscribing.received(), subscribing.dropped(), by_multicast
+        )
 
     def _node_counters(self) -> NodeCounters:
-        return replace(self._host.node_counters(), discarded=self._reader.dropped())
+        return replace(self._host.node_counters(), discarded=self._subscribing.dropped())
 
     async def close(self) -> None:
         """End all subscriptions, and disconnect from their publishers."""
         self.publication.close()
         self.confirmations.close()
         self._will_order.close()
-        await self._reader.close()
+        await self._subscribing.close()

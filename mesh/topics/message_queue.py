@@ -13,7 +13,8 @@ from .message import Messages, overhead_of, size_of
 
 MESSAGES_LIMIT = 100_000
 _MAX_QUEUED_BYTES = 256 << 20
-"""Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted."""
+"""Queue limits of one subscription. Beyond them, the oldest messages are dropped and counted. The size counts only
+their data, so the number bounds the memory of small ones."""
 _HIGH_WATER_MARK = MESSAGES_LIMIT // 4
 """Queue length above which publishers with `wait=True` are paused. The rest is room for what is on its way."""
 _MAX_UNREAD_FACTOR = 1.4

@@ -21,6 +21,7 @@ HAS_ALL_KEPT: Final = 8
 IS_EARLY: Final = 16
 """A flag of SUBSCRIBE: it was sent right after connecting, or before the first CLOCK arrived."""
 _TIME_SIZE: Final = 8
+"""The bytes of each timestamp in a block."""
 
 
 def read_block(frame: bytes, end: int) -> tuple[int, list[int], list[bytes]]:

@@ -25,6 +25,7 @@ _MAX_KEYS = 8
 _MAX_TAIL_BYTES = 256
 """The length to which `_tails` cuts its results, whose total size would otherwise be quadratic in the topic's."""
 _MAX_WARNED = 1000
+"""The patterns for which a warning is remembered. A program may make up ever new ones."""
 _Level = Callable[[bytes], bool]
 P = TypeVar("P", bound=Hashable)
 
@@ -177,10 +178,10 @@ class PatternIndex(Generic[P]):
 
     @staticmethod
     def of(patterns: Iterable[TopicPattern]) -> PatternIndex[int]:
-        """Return an index in which each pattern's owner is its position."""
+        """Return an index in which each pattern's owner is its place in the sequence."""
         index: PatternIndex[int] = PatternIndex()
-        for position, pattern in enumerate(patterns):
-            index.add(position, pattern)
+        for place, pattern in enumerate(patterns):
+            index.add(place, pattern)
         return index
 
     def __len__(self) -> int:
@@ -265,22 +266,22 @@ def without_mqtt(text: str) -> str:
 def _match(pattern: Sequence[_Level | None], topic: Sequence[bytes]) -> bool:
     """Compare level by level. On a mismatch, backtrack and let the last `**` consume one more level."""
     at = 0
-    position = 0
+    topic_at = 0
     star = -1
-    star_position = 0
-    while position < len(topic):
+    star_topic_at = 0
+    while topic_at < len(topic):
         level = pattern[at] if at < len(pattern) else _match_nothing
         if level is None:
             star = at
-            star_position = position
+            star_topic_at = topic_at
             at += 1
-        elif level(topic[position]):
+        elif level(topic[topic_at]):
             at += 1
-            position += 1
+            topic_at += 1
         elif star >= 0:
-            star_position += 1
+            star_topic_at += 1
             at = star + 1
-            position = star_position
+            topic_at = star_topic_at
         else:
             return False
     # The topic has ended, and only `**` can match no level.

@@ -19,15 +19,16 @@ if TYPE_CHECKING:
     from .message import StoredMessage
 
 _ID = Struct("!I")
-"""The number of the subscription."""
+"""The ID of the subscription."""
 _STORED = Struct("!16sB")
 """The publisher's UUID, and the length of its name."""
 _MAX_NAME_BYTES = 255
+"""Its length must fit into one byte."""
 _SENT = Struct("!Q")
 """The time of publication by the keeper's clock."""
 
 
-def stored_frame(number: int, message: StoredMessage, *, is_legacy: bool) -> bytes:
+def stored_frame(subscription_id: int, message: StoredMessage, *, is_legacy: bool) -> bytes:
     """Encode a STORED frame; a legacy subscriber gets it without flags and properties."""
     encoding = message.encoding
     data = message.data
@@ -37,7 +38,7 @@ def stored_frame(number: int, message: StoredMessage, *, is_legacy: bool) -> byt
     name = message.name.encode()[:_MAX_NAME_BYTES]
     origin = _STORED.pack(message.uuid.bytes, len(name)) + name + _SENT.pack(message.sent)
     head = HEAD.pack(Kind.MESSAGE, len(topic)) + topic + STAMP.pack(message.published, encoding)
-    return bytes((Kind.STORED,)) + _ID.pack(number) + origin + head + data
+    return bytes((Kind.STORED,)) + _ID.pack(subscription_id) + origin + head + data
 
 
 def read_stored(frame: bytes, at: int) -> tuple[Peer, int, bytes]:
@@ -64,15 +65,15 @@ class _Row(msgspec.Struct, array_like=True, gc=False):
 _decode_history = msgspec.msgpack.Decoder(tuple[dict[int, tuple[str, bytes, str]], list[_Row]]).decode
 
 
-def history_frame(number: int, messages: list[StoredMessage]) -> bytes:
+def history_frame(subscription_id: int, messages: list[StoredMessage]) -> bytes:
     """Encode a HISTORY frame."""
     series = {message.series: message for message in messages}
-    publishers = {number: (last.topic, last.uuid.bytes, last.name) for number, last in series.items()}
+    publishers = {series_id: (last.topic, last.uuid.bytes, last.name) for series_id, last in series.items()}
     rows = [
         (message.series, message.published, message.sent, message.encoding, message.data)
         for message in messages
     ]
-    return bytes((Kind.HISTORY,)) + _ID.pack(number) + msgspec.msgpack.encode((publishers, rows))
+    return bytes((Kind.HISTORY,)) + _ID.pack(subscription_id) + msgspec.msgpack.encode((publishers, rows))
 
 
 def read_history(
@@ -81,15 +82,15 @@ def read_history(
     """Decode a HISTORY frame.
 
     Args:
-        content: what follows the subscription's number.
+        content: what follows the subscription's ID.
         shift: nanoseconds to add to the keeper's time to get ours.
         may_receive: returns whether the keeper may publish on a topic and this node may receive it.
         keeper: the node to name as the sender instead of the publisher, if any.
     """
     series, rows = _decode_history(content)
     permitted = {
-        number: (topic, _peer(uuid, name))
-        for number, (topic, uuid, name) in series.items()
+        series_id: (topic, _peer(uuid, name))
+        for series_id, (topic, uuid, name) in series.items()
         if may_receive(topic.encode())
     }
     messages = []

@@ -30,7 +30,9 @@ REPLICAS = 8
 _REPLICATION_TIME = 10.0
 """Seconds within which subscribers reach a node that has just started."""
 _MAX_RECENT = 1000
+"""The tombstones that such a late subscriber gets at most; see `for_late_replica`."""
 _MAX_NAME_BYTES = 255
+"""The limit of a node's name, which ZRE sends as a short string."""
 _PURPOSE = "forgot 1"
 _NAME_PURPOSE = "forgot name 1"
 _BEFORE_NAME = b"\xff"

@@ -43,7 +43,8 @@ FEEDS_PROPERTY: Final = "X-Covey-Topic-Feeds"
 MAX_SUBSCRIPTIONS: Final = 10_000
 MAX_WATCHES: Final = 100
 MAX_TOTAL_PATTERN_BYTES: Final = 64 << 20
-"""A publisher's limits per node: subscriptions, traffic watches, and memory for their patterns."""
+"""A publisher's limits per node: subscriptions, traffic watches, and memory for their patterns. Each subscription costs
+it a cursor, and each watch a pass over its topics every second."""
 LARGE: Final = 16 * 1024
 """Data of this size or larger is sent as a frame of its own, which avoids a copy."""
 MAX_FRAME_BYTES: Final = MAX_FRAME_SIZE + (1 << 17)
@@ -51,7 +52,8 @@ MAX_FRAME_BYTES: Final = MAX_FRAME_SIZE + (1 << 17)
 MAX_WILLS: Final = 10_000
 MAX_WILL_BYTES: Final = 64 * 1024
 MAX_TOTAL_WILL_BYTES: Final = 16 << 20
-"""Limits for the last words of one node: their number, the size of one, and the total size with their topics."""
+"""Limits for the last words of one node: their number, the size of one, and the total size with their topics.
+Each subscriber holds a copy in advance."""
 MAX_TIME: Final = (1 << 63) - 1
 """The largest timestamp, as Unix time in nanoseconds."""
 PREVIEW_BYTES: Final = 64

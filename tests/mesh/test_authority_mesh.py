@@ -306,7 +306,7 @@ async def test_last_words_need_permission_too(
         await cheat.wait_subscribed("temp/kitchen", timeout=60)
         await cheat.publish("temp/kitchen", "online")
         assert [message.value for message in await take(heard)] == ["online"]
-        a._runtime.topics._reader.peer_exited(cheat.uuid, at_once=True, has_died=True)
+        a._runtime.topics._subscribing.peer_exited(cheat.uuid, at_once=True, has_died=True)
         assert [message.topic for message in inbox_of(heard).take_all()] == ["temp/kitchen"]
 
 
@@ -337,7 +337,7 @@ async def test_subscribers_receive_only_permitted_topics(
     cheat = await enter(ca.member("cheat", SENSOR))
     await meet(a, cheat)
     monkeypatch.setattr(cheat, "_authorize", lambda action, subject: cheat._runtime)
-    monkeypatch.setattr(cheat._runtime.topics._reader, "access", UNRESTRICTED)
+    monkeypatch.setattr(cheat._runtime.topics._subscribing, "access", UNRESTRICTED)
     events = a.events()
     async with cheat.subscribe("") as everything, cheat.subscribe("secret/"):
         await a.wait_subscribed("temp/x", timeout=60)

@@ -9,6 +9,9 @@ addition, the messages of each topic have *numbers*, from 1 on, which show how m
 3. Only `Cursor.compact` leaves messages out. Its result keeps the last number of each topic.
 4. Only `Reader` counts a subscription's losses, by subtracting numbers.
 
+A *forget notice* is the row that `Node.forget` leaves among the messages. It has no number, so no gap would reveal its
+loss, and rule 3 therefore spares it. It differs from a *deletion* (`current.py`), which is an ordinary kept message.
+
 | module | holds |
 | --- | --- |
 | `batch.py` | messages that are encoded once for all subscriptions |

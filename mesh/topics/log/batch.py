@@ -25,7 +25,7 @@ EARLIER: Final = 0x200
 WILL: Final = 0x400
 """It is the last words of a publisher that is leaving."""
 FORGET: Final = 0x800
-"""It is no message, and has no number: the publisher has deleted what it had published on the topic."""
+"""It is a forget notice, and has no number: the publisher has withdrawn what it had published on the topic."""
 
 MAX_BATCH_BYTES: Final = 448 << 10
 """A batch of small messages ends at about this size. Each costs both ends a wake-up, so smaller ones slow down a burst.
@@ -49,7 +49,7 @@ class Reason(enum.IntEnum):
     START = 4
     """The same, and the subscription now knows the numbers of all its topics."""
     EVICTED = 5
-    """They were missed, and the publisher has forgotten these topics. If one returns, it starts again from 1."""
+    """They were missed, and the publisher has evicted these topics. If one returns, it starts again from 1."""
     FRAMES = 6
     """It has no messages. Its data are other frames that must keep their place among them, such as a keeper's."""
 
@@ -86,7 +86,7 @@ class Columns(Struct, array_like=True, gc=False):
 
     Attributes:
         last: for each topic, the number up to which the batch has every message or stands for its loss.
-        index: the topic of each message, as a position in `last`; empty if that has only one.
+        index: the topic of each message, as an index into `last`; empty if that has only one.
         numbers: that of each message; empty if those of each topic lead up to `last` without a gap.
         flags: those of each message, or one value for all.
         data: that of each message; empty if there is only a large one, which is then sent separately.
@@ -187,10 +187,8 @@ def read_columns(head: bytes, content: bytes) -> Columns:
     total = len(columns.times)
     has_data = len(columns.data) == total or columns.reason is Reason.FRAMES
     has_topics = len(columns.index) == total or (not columns.index and len(columns.last) == 1)
-    has_flags = len(columns.flags) in (1, total)
-    has_numbers = len(columns.numbers) in (0, total)
-    is_consistent = has_data and has_topics and has_flags and has_numbers
-    if not is_consistent:
+    has_flags_and_numbers = len(columns.flags) in (1, total) and len(columns.numbers) in (0, total)
+    if not (has_data and has_topics and has_flags_and_numbers):
         raise ValueError("the columns of a batch differ in length")
     return columns
 

@@ -18,7 +18,7 @@ class Start(Value):
         began: when it was opened. It gets the values that were kept then, and all later messages.
         lookback: it also gets the messages without `keep` of this many nanoseconds before.
         position, has_numbers: what it has from an earlier cursor; see `Reader`.
-        is_keeper: it also gets the deletions from before it began.
+        is_keeper: it also gets the forget notices from before it began.
     """
 
     began: int
@@ -41,9 +41,11 @@ class Past(Value):
     numbers: Mapping[str, int]
 
 
-def catch_up(start: Start, past: Past, topics: Sequence[Topic], deletions: Sequence[Row]) -> Iterator[Batch]:
+def catch_up(
+    start: Start, past: Past, topics: Sequence[Topic], forget_notices: Sequence[Row]
+) -> Iterator[Batch]:
     """Yield what a subscription lacks of these topics, as far as it still exists. Its gaps show the rest."""
-    state = sorted([*deletions, *(row for topic in topics for row in topic.kept)], key=time_of)
+    state = sorted([*forget_notices, *(row for topic in topics for row in topic.kept)], key=time_of)
     position = start.position
     values: list[Row] = []
     if not start.has_numbers:
@@ -53,7 +55,7 @@ def catch_up(start: Start, past: Past, topics: Sequence[Topic], deletions: Seque
         position = max(wanted_after, position + 1)  # The numbers need a position of their own.
         rows = [row.as_earlier() for row in values]
         if start.is_keeper:
-            rows += deletions
+            rows += forget_notices
         rows = [row for row in rows if start.position < row.time <= wanted_after]
         if position > wanted_after:
             rows += [row for row in _rows_around(position, past) if row.time == position]

@@ -24,7 +24,8 @@ from .batch import (
 )
 
 MAX_QUEUED_BYTES = 256 << 20
-"""The limit for the loose batches of all cursors of one subscribing node. It equals that of a subscription's queue."""
+"""The limit for the *loose* batches (`Retention.LOOSE`, those that may be dropped) of all cursors of one subscribing
+node. It equals that of a subscription's queue."""
 MAX_QUEUED_BATCHES = 10_000
 """The limit for those of one cursor. It bounds the delay and the cost of a compaction when the batches are tiny."""
 _MAX_LATEST_BYTES: Final = 1 << 20
@@ -32,6 +33,8 @@ _MAX_LATEST_BYTES: Final = 1 << 20
 _MIN_WAITED_SIZE: Final = 4096
 """A batch with `wait=True` counts as at least this large, so that a queue of tiny ones stays short in time too."""
 _MAY_SURVIVE: Final = KEEP | EARLIER | WILL | FORGET
+"""The flags of the rows that can outlive a compaction without `latest`. A batch with none of them is dropped without
+being decoded, so this must cover every row that `Cursor._survivors` keeps."""
 
 
 class Outlet(Protocol):
@@ -115,7 +118,7 @@ class Cursor:
     def __init__(
         self,
         owner: Owner,
-        number: int,
+        subscription_id: int,
         is_kept: Callable[[Row], bool],
         *,
         position: int = 0,
@@ -123,7 +126,7 @@ class Cursor:
         max_age: int = 0,
     ) -> None:
         self.owner = owner
-        self.id = number
+        self.id = subscription_id
         self.latest = latest
         self.max_age = max_age
         self.wants_behind = False
@@ -226,7 +229,7 @@ class Cursor:
     def compact(self, reason: Reason, until: int, *, is_final: bool = False) -> None:
         """Replace the unsent batches up to a position with their numbers, and with the messages that must survive.
 
-        | reason | what survives, besides last words and deletions |
+        | reason | what survives, besides last words and the newest forget notice of each topic |
         | --- | --- |
         | MISSED | batches with `wait=True`, and values that are still kept |
         | SKIPPED | the newest message of each topic, and the rest of a round that has begun |
@@ -246,6 +249,7 @@ class Cursor:
             is_waited = batch.retention is Retention.WAITED
             return batch.retention is Retention.FIXED or (is_waited and spares_waited)
 
+        # The subscriber has pieces of a batch that is partly sent, so that one must be completed.
         result = taken[:1] if self.offset else []
         for is_staying, run in groupby(taken[len(result) :], stays):
             if not is_staying:
@@ -257,6 +261,7 @@ class Cursor:
         self.unsent.extendleft(reversed(result))
 
     def _merge(self, batches: list[Batch], reason: Reason, *, is_final: bool) -> Iterator[Batch]:
+        """Return the summary that stands for consecutive batches, and report the messages that it drops."""
         last: dict[str, int] = {}
         for batch in batches:
             last |= {name: number for name, number in batch.last.items() if number}
@@ -270,6 +275,7 @@ class Cursor:
         return summarize(batches[-1].until, last, survivors, reason)
 
     def _survivors(self, batches: list[Batch], reason: Reason, *, is_final: bool) -> list[Row]:
+        """Return the rows that a summary keeps; `compact` lists them."""
         if reason is not Reason.SKIPPED:
             batches = [batch for batch in batches if batch.flags & _MAY_SURVIVE]
         rows = [row for batch in batches for row in batch.rows()]
@@ -364,6 +370,6 @@ class Cursor:
 
 
 def _without_values(batch: Batch) -> Batch:
-    """Return what a closing publisher still sends of a fixed batch: its numbers, and any last words."""
+    """Return what a closing publisher still sends of a fixed batch: its numbers, last words and forget notices."""
     rows = [row for row in batch.rows() if row.flags & (WILL | FORGET)]
     return batch_of_rows(batch.until, batch.last, rows, batch.reason, Retention.FIXED)

@@ -52,7 +52,7 @@ class Open(Frame, tag=2):
         stored_since: the time from which it wants the history of keepers; 0 for only their newest values.
         is_snapshot: it wants only the present values.
         is_barrier: it is complete when the node's other subscriptions have all earlier messages.
-        is_keeper: it wants to know all that the publisher has forgotten.
+        is_keeper: it also wants the forget notices from before it was opened.
         repeats_kept: it wants the kept values again, because last words may have replaced them.
         wants_behind: it wants to know when the frames of other subscriptions overtake its own.
         connected_for: how long the subscriber had had this connection at `sent_at`.

@@ -33,10 +33,11 @@ that could not be overtaken or dropped."""
 _FRAME_OVERHEAD: Final = 60
 """The bytes that a frame takes on the path besides its piece."""
 _MIN_SHARED_MESSAGE_BYTES: Final = 256
-"""One read can bring all 8 MiB of the shared memory. Of smaller messages, that would overfill a subscription."""
-_MAX_MISSES: Final = 64
+"""Batches of smaller messages stay out of shared memory. One read can bring all its 8 MiB, which must be far fewer
+messages than the 100,000 that a subscription's queue holds."""
+_MAX_MISMATCHES: Final = 64
 """The search for cursors at the same piece ends after this many others, so that it takes no quadratic time. Cursors
-that are in step stay next to each other, and any that it misses get another copy."""
+that are in step stay next to each other, and any that it overlooks get another copy."""
 _WHOLE: Final = 1 << 62
 """A size of pieces that divides no batch."""
 
@@ -77,7 +78,7 @@ class Link:
         round_trip: the expected seconds of a round trip.
 
     Attributes:
-        takes_turns: whether the window applies. A single plain subscription leaves the queueing to the kernel.
+        has_window: whether the window applies. A single plain subscription leaves the queueing to the kernel.
         is_paced: whether the window is a strict limit until all is acknowledged, because the batches are not live.
         is_closing: whether to send without polls or a window, because a subscriber answers none after a goodbye.
         is_sending: whether `send` is running.
@@ -86,7 +87,7 @@ class Link:
 
     def __init__(self, carrier: Carrier, now: Callable[[], int], round_trip: float = 0.0) -> None:
         self.window = Window(covers_bursts=True, round_trip=round_trip)
-        self.takes_turns = False
+        self.has_window = False
         self.is_paced = False
         self.is_closing = False
         self.answered = 0
@@ -105,10 +106,10 @@ class Link:
         self._is_emptying = False
         """Whether it waits for what was sent without a window. Round trips behind that would mislead the window."""
 
-    def start_turns(self) -> None:
+    def start_window(self) -> None:
         """Apply the window from now on."""
-        if not self.takes_turns:
-            self.takes_turns = True
+        if not self.has_window:
+            self.has_window = True
             self._is_emptying = self.is_behind
             self.poll()  # This measures the round trip before any data is queued on the path.
 
@@ -172,7 +173,7 @@ class Link:
     def _has_room(self) -> bool:
         if self.is_closing:
             return True
-        if not self.takes_turns:
+        if not self.has_window:
             return self.window.in_flight < _MAX_IN_FLIGHT_BYTES
         if self._is_emptying:
             return False
@@ -195,7 +196,7 @@ class Link:
             self.window.note_queue()
 
     def _piece_size(self) -> int:
-        if not self.takes_turns or self._carrier.is_local:
+        if not self.has_window or self._carrier.is_local:
             return _WHOLE
         return min(self.window.size // _PIECES_PER_WINDOW, _MAX_PIECE_BYTES)
 
@@ -261,7 +262,7 @@ class Link:
         batch = first.unsent[0]
         offset = first.offset
         found = [first]
-        misses = 0
+        mismatches = 0
         for cursor in islice(self._ready, 1, None):
             would_begin = cursor.unsent[0] is batch and not (offset or cursor.offset)
             if would_begin and (cursor.max_age or cursor.latest):
@@ -270,8 +271,8 @@ class Link:
             if cursor.unsent[0] is batch and cursor.offset == offset:
                 found.append(cursor)
                 continue
-            misses += 1
-            if misses == _MAX_MISSES:
+            mismatches += 1
+            if mismatches == _MAX_MISMATCHES:
                 break
         return found
 
@@ -299,7 +300,7 @@ class Link:
     def _is_poll_due(self) -> bool:
         if self.is_closing:
             return False
-        if not self.takes_turns:
+        if not self.has_window:
             return self._unpolled_bytes >= _POLL_BYTES
         polls = _PIECES_PER_WINDOW if self._ready else _IDLE_POLLS_PER_WINDOW
         return self._unpolled_bytes >= self.window.size // polls
@@ -328,8 +329,8 @@ class Link:
 
     def handle_ack(self, ack: Ack, cursors: dict[int, Cursor]) -> None:
         """Release what the subscriptions have received, and send more."""
-        for number, position in ack.positions.items():
-            cursor = cursors.get(number)
+        for subscription_id, position in ack.positions.items():
+            cursor = cursors.get(subscription_id)
             if cursor is not None and cursor.outlet is not None:
                 cursor.acknowledge(min(position, cursor.position))
         self.answered = max(self.answered, ack.poll)

@@ -44,9 +44,9 @@ _MAX_UNKEPT_NAME_BYTES = 8 << 20
 A program that puts an identifier into each topic then takes some tens of megabytes, instead of ever more."""
 _EVICTED_SHARE: Final = 100
 """One in this many topics is evicted at once, so that subscriptions need few batches to learn of it."""
-_MAX_DELETIONS = 10_000
-_MAX_DELETED_NAME_BYTES = 8 << 20
-"""The number of deletions that are remembered for absent subscribers, and the total length of their topics. They
+_MAX_FORGET_NOTICES = 10_000
+_MAX_FORGET_NOTICE_BYTES = 8 << 20
+"""The number of forget notices that are remembered for absent subscribers, and the total length of their topics. They
 match the limits of the tombstones, which keepers get."""
 _FIELDS: Final = 4
 """The items that each message takes in the list of pending ones."""
@@ -91,8 +91,8 @@ class Log(Generic[T]):
         self._followers: PatternIndex[tuple[Cursor, TopicPattern]] = PatternIndex()
         self._unkept: OrderedDict[str, T] = OrderedDict()
         self._unkept_bytes = 0
-        self._deletions: OrderedDict[str, Row] = OrderedDict()
-        self._deleted_bytes = 0
+        self._forget_notices: OrderedDict[str, Row] = OrderedDict()
+        self._forget_notice_bytes = 0
 
     def now(self) -> int:
         """Return a timestamp that is later than all earlier ones."""
@@ -142,7 +142,7 @@ class Log(Generic[T]):
             self._unkept_bytes += len(topic.encoded)
 
     def _evict(self, topics: list[T]) -> None:
-        """Forget topics, and let their subscriptions forget their numbers too."""
+        """Remove topics from the table, and let their subscriptions discard their numbers too."""
         self.flush()
         self.evicted_at = self.now()
         numbers = {topic.name: topic.number for topic in topics}
@@ -252,12 +252,13 @@ class Log(Generic[T]):
         self.flush()
         row = Row(topic.name, self.now(), 0, FORGET, b"")
         self.release_kept(topic)
-        if self._deletions.pop(topic.name, None) is None:
-            self._deleted_bytes += len(topic.name)
-        self._deletions[topic.name] = row
-        while len(self._deletions) > _MAX_DELETIONS or self._deleted_bytes > _MAX_DELETED_NAME_BYTES:
-            oldest, _ = self._deletions.popitem(last=False)
-            self._deleted_bytes -= len(oldest)
+        if self._forget_notices.pop(topic.name, None) is None:
+            self._forget_notice_bytes += len(topic.name)
+        self._forget_notices[topic.name] = row
+        notices = self._forget_notices
+        while len(notices) > _MAX_FORGET_NOTICES or self._forget_notice_bytes > _MAX_FORGET_NOTICE_BYTES:
+            oldest, _ = notices.popitem(last=False)
+            self._forget_notice_bytes -= len(oldest)
         batch = batch_of_rows(row.time, {}, [row], Reason.MISSED)
         self.recent.add([batch])
         self._append([(batch, topic.cursors)])
@@ -291,6 +292,7 @@ class Log(Generic[T]):
             self.recent.add((batch,))
             self._append(((batch, topic.cursors),))
             return
+        # `pending[1 - _FIELDS]` is the time of the last message, which becomes the position of the batch.
         ends = _ends_by_topic(pending)
         for topic, end in ends.items():
             _, time, flags, data = pending[end - _FIELDS : end]
@@ -320,21 +322,21 @@ class Log(Generic[T]):
         self.recent.add(batches)
 
         wanted: dict[Cursor, tuple[int, ...]] = {}
-        for position, cursors in enumerate(audiences):
+        for index, cursors in enumerate(audiences):
             for cursor in cursors:
-                wanted[cursor] = (*wanted.get(cursor, ()), position)
-        readers: dict[tuple[int, ...], list[Cursor]] = {}
-        for cursor, positions in wanted.items():
-            readers.setdefault(positions, []).append(cursor)
+                wanted[cursor] = (*wanted.get(cursor, ()), index)
+        cursors_by_parts: dict[tuple[int, ...], list[Cursor]] = {}
+        for cursor, indexes in wanted.items():
+            cursors_by_parts.setdefault(indexes, []).append(cursor)
 
-        def batch_for(positions: tuple[int, ...]) -> Batch:
-            if len(positions) == 1:
-                return batches[positions[0]]
-            selected = dict.fromkeys(topic for position in positions for topic in groups[position])
+        def batch_for(indexes: tuple[int, ...]) -> Batch:
+            if len(indexes) == 1:
+                return batches[indexes[0]]
+            selected = dict.fromkeys(topic for index in indexes for topic in groups[index])
             merged = chain.from_iterable(compress(rows, map(selected.__contains__, topics)))
             return _encode_pending(until, [*merged], selected)
 
-        self._append([(batch_for(positions), cursors) for positions, cursors in readers.items()])
+        self._append([(batch_for(indexes), cursors) for indexes, cursors in cursors_by_parts.items()])
 
     def _append(self, batches: Iterable[tuple[Batch, Iterable[Cursor]]]) -> None:
         for batch, cursors in batches:
@@ -376,11 +378,13 @@ class Log(Generic[T]):
             since = 0  # The values that it replaced may be older.
         if past is None:
             past = self.past(owner, pattern, since)
-        deletions = []
+        forget_notices = []
         if start.is_keeper or max(since, start.position) < past.floor:
-            deletions = [row for row in self._deletions.values() if _wants(owner, pattern, row.name)]
+            forget_notices = [
+                row for row in self._forget_notices.values() if _wants(owner, pattern, row.name)
+            ]
         self.now()  # The catch-up may take the position that follows `start.position`.
-        batches = [*catch_up(start, past, topics, deletions)]
+        batches = [*catch_up(start, past, topics, forget_notices)]
         if not start.has_numbers:
             kept = (row for topic in topics for row in topic.kept)
             batches += self.unnumbered(
@@ -417,16 +421,16 @@ class Log(Generic[T]):
     def append_frames(self, cursor: Cursor, frames: Sequence[bytes]) -> int:
         """Append other frames to a cursor, behind all that was published, and return their position."""
         self.flush()
-        pages = paginate(Row("", number, 0, 0, frame) for number, frame in enumerate(frames))
+        pages = paginate(Row("", index, 0, 0, frame) for index, frame in enumerate(frames))
         batches = [batch_of_frames(self.now(), [row.data for row in page]) for page in pages]
         self._append((batch, [cursor]) for batch in batches)
         self.flush()
         return batches[-1].until
 
-    def add_cursor(self, owner: Owner, number: int, **options: Any) -> Cursor:
+    def add_cursor(self, owner: Owner, subscription_id: int, **options: Any) -> Cursor:
         """Return a new cursor without patterns; the options are those of `Cursor`."""
-        cursor = Cursor(owner, number, self.is_kept, **options)
-        owner.cursors[number] = cursor
+        cursor = Cursor(owner, subscription_id, self.is_kept, **options)
+        owner.cursors[subscription_id] = cursor
         return cursor
 
     def remove_cursor(self, cursor: Cursor) -> None:

@@ -89,6 +89,7 @@ class Reader:
         if times and not columns.numbers and times[0] > position:
             numbers = self.numbers
             announced = sum(columns.last.values()) - sum(map(numbers.get, columns.last, repeat(0)))
+            # The numbers have advanced by as many as the batch has messages, so it has no gap.
             if announced == len(times) and len(numbers) < _MAX_TOPICS:
                 numbers.update(columns.last)
                 self.position = until

@@ -73,7 +73,7 @@ class Member:
         self.holding = 0
         self.failure: Failure | None = None
         self._repaired_until = 0
-        self._round_start = 0
+        self._sample_start = 0
         """The datagram number at which the window was last adjusted."""
         self._lost = 0
         """The datagrams that were repaired since then."""
@@ -115,7 +115,7 @@ class Member:
         self.received = number
         self.heard = number
         self._repaired_until = number
-        self._round_start = number
+        self._sample_start = number
 
     def fail(self, failure: Failure) -> None:
         """Record why it must leave, unless there is a reason already."""
@@ -171,8 +171,8 @@ class Member:
         self._unheard_ticks = 0
         self._stalled_ticks = 0
         self._is_polled = False
-        if sent - self._round_start >= max(tuning.MIN_ROUND, self.window // 2):
-            self._round_start = sent
+        if sent - self._sample_start >= max(tuning.MIN_LOSS_SAMPLE, self.window // 2):
+            self._sample_start = sent
         return True
 
     def _handle_progress(self, report: Report) -> None:
@@ -185,8 +185,8 @@ class Member:
         self._is_polled = False
 
     def _adjust_window(self, max_window: int, *, may_grow: bool) -> None:
-        count = self.heard - self._round_start
-        if count < max(tuning.MIN_ROUND, self.window // 2):
+        count = self.heard - self._sample_start
+        if count < max(tuning.MIN_LOSS_SAMPLE, self.window // 2):
             return
         if self._lost > tuning.CONGESTION_LOSS * count:
             self.window = max(MIN_WINDOW, self.window // 2)
@@ -195,7 +195,7 @@ class Member:
             # As in TCP's slow start, the window doubles only until losses have shown the limit of the path.
             growth = self.window // 8 if self._has_lost else self.window
             self.window = min(max_window, self.window + growth)
-        self._round_start = self.heard
+        self._sample_start = self.heard
         self._lost = 0
 
     def tick(self, ack_mark: int, *, lag: int, held_others: int, is_link_busy: bool) -> bool:

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 _HEADER: Final = DATAGRAM.size
 _FLAGS_AT: Final = _HEADER - 1
+"""The flags are the last byte of the header."""
 _LOW_BYTES: Final = bytes(range(256)) * 2
 """The lowest bytes of consecutive datagram numbers. They are repeated, so that a slice can wrap around."""
 _REPORT_STEP: Final = MAX_AHEAD // 4

@@ -36,6 +36,7 @@ _AVERAGED_RECORDS: Final = 128
 _TAG_SIZE = 16
 _MAC_SIZE = 8
 _KEY_SIZE = 32
+"""The sizes in the formats at the top of this file."""
 _KEYS = Struct("!BBB32s32s")
 _NONCE = Struct("!4xQ")
 """The number of a record's first datagram, which no other record of the feed has."""
@@ -89,7 +90,7 @@ class Sealer:
 
         code = self._cipher.code
         if self._signer is None:
-            # A member's slot is the position of its MAC in each proof.
+            # A member's slot is the index of its MAC in each proof.
             return [
                 _KEYS.pack(code, mac_count, slot, shared_key, key) for slot, key in enumerate(member_keys)
             ]

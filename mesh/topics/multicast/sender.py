@@ -30,6 +30,7 @@ _MIN_CUT_RECORD = MAX_PIECES * 3 // 4
 _SPARE_DATAGRAMS = 3
 """Added to the estimated length of a record, for rounding, headers and the proof."""
 _MAX_EPOCH = 0xFFFF
+"""An epoch is named by two bytes, which wrap around."""
 _MAX_FRAMING = 18
 """Bytes that ZMTP adds to a frame of two parts."""
 _HEADER_ENDS = [bytes((low, 0)) for low in range(256)] * 2

@@ -6,8 +6,9 @@ Feeds make three promises, which `tests/simulation/fan_out.py` checks:
 2. A member that is slow, stopped or cut off returns to its connection within 2 s, and delays the others no longer.
 3. The figures of `benchmarks.fan_out` hold.
 
-A rule belongs here only if a promise fails without it. Its comment names that case. The limits of the wire format are
-in `wire.py`, and those of the encryption in `sealing.py`.
+A rule belongs here only if a promise fails without it. Its comment names that case; a name in parentheses is
+a scenario of `benchmarks.fan_out` or a test. The limits of the wire format are in `wire.py`, and those of the
+encryption in `sealing.py`.
 """
 
 from __future__ import annotations
@@ -108,10 +109,10 @@ LONG_FRAME_WINDOWS = 3
 """A frame of more windows ends with a request for reports, so that the next one starts with a whole window."""
 TAIL_TICKS = 4
 """After this many idle ticks, a heartbeat reveals that the last datagrams were lost (`loss`)."""
-MIN_ROUND = 128
+MIN_LOSS_SAMPLE = 128
 CONGESTION_LOSS = 0.1
-"""The window is adjusted after each round of datagrams, and halves if this part was lost. A switch with a slower port
-drops the end of each burst, which would all have to be repaired."""
+"""The window is adjusted after at least this many datagrams, and halves if this part of them was lost. A switch with a
+slower port drops the end of each burst, which would all have to be repaired."""
 LATE_REPORT_TICKS = 2
 """The window of a member with other subscriptions does not grow after a report that took this long. Its port is
 busy already, and a larger window would only fill the queue in which those wait too (`test_turns.py`)."""

@@ -31,9 +31,11 @@ _SUBSCRIBE = b"\x01"
 _CANCEL = b"\x00"
 """The first byte of ZeroMQ's requests. The prefix follows."""
 _LOOKBACK = 2.0
-"""A plain subscription within this many seconds of connecting reaches back this long before the connection."""
+"""A plain subscription within this many seconds of connecting reaches back this long before the connection, as
+that of a node does (`manager.py`). Programs that start together thus get each other's first messages."""
 _FLUSH_BYTES = 128 << 10
-"""After this many bytes, an adapter finds out whether the kernel takes more."""
+"""After this many bytes, an adapter finds out whether the kernel takes more. What it has written beyond that could
+not be dropped any more."""
 
 
 def is_old_deletion(row: Row) -> bool:
@@ -118,9 +120,9 @@ class ZmqSubscriber(Adapter):
     def __init__(self, pipe: Pipe, content: Content, tell_missed: Callable[[Pipe], None]) -> None:
         super().__init__(ANONYMOUS, pipe, content)
         self._tell_missed = tell_missed
-        self._numbers: dict[bytes, int] = {}
+        self._ids: dict[bytes, int] = {}
         """The key of each prefix in `patterns`."""
-        self._next_number = count(1)
+        self._next_id = count(1)
 
     def receive(self, requests: list[Message]) -> None:
         """Apply subscriptions and cancellations, and ignore other messages."""
@@ -138,11 +140,11 @@ class ZmqSubscriber(Adapter):
         assert self.pipe is not None
         log = self._log
         self._content.report_if_denied(self, prefix)
-        if prefix in self._numbers:
+        if prefix in self._ids:
             return
         pattern = TopicPattern.of_prefix(prefix)
-        self._numbers[prefix] = next(self._next_number)
-        self._content.admit(self, self._numbers[prefix], pattern)
+        self._ids[prefix] = next(self._next_id)
+        self._content.admit(self, self._ids[prefix], pattern)
         topics = log.follow(self._cursor, pattern)
         if not topics:
             return
@@ -160,8 +162,8 @@ class ZmqSubscriber(Adapter):
             self._cursor.append(batch)
 
     def _cancel(self, prefix: bytes) -> None:
-        if (number := self._numbers.pop(prefix, None)) is not None:
-            self._log.unfollow(self._cursor, self.patterns.pop(number))
+        if (subscription_id := self._ids.pop(prefix, None)) is not None:
+            self._log.unfollow(self._cursor, self.patterns.pop(subscription_id))
 
     def _translate(self, columns: Columns, steps: Sequence[slice | Gap]) -> None:
         pipe = self.pipe

@@ -33,11 +33,11 @@ _MIN_BURST: Final = 32
 """A period that runs out with this many messages is continued by the next one. With fewer, the program is slow
 between its messages, and sending each at once costs it little."""
 _BURST_PERIODS: Final = 2
-"""That one is this many times as long, because a burst needs throughput, and each write costs both ends a wake-up."""
+"""The continuation is this many times as long, because in a burst each write costs both ends a wake-up."""
 _FULL_VALUE_TOPICS = 2000
 _SMALL_VALUE: Final = 1024
-"""With more topics than that, new ones retain their newest value for reports only if it has at most this size.
-That bounds these values at about 32 MiB for the first topics, and 100 MiB for all others."""
+"""Beyond `_FULL_VALUE_TOPICS` topics, a new one retains its newest value for reports only if that has at most this
+size. That bounds these values at about 32 MiB for the first topics, and 100 MiB for all others."""
 MAX_EXPANDED_BYTES = 32 << 20
 """The size of the recent batches while a subscriber without a cursor is expected. It covers the few hundred
 milliseconds of connecting at the rate of a gigabit link."""

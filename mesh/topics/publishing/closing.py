@@ -22,10 +22,13 @@ _log = logging.getLogger(__name__)
 _STABLE_AFTER = 1.0
 """Seconds for which a new connection must last before its traffic counts as progress."""
 _POLL_INTERVAL = 0.005
+"""Seconds between checks of a wait that no single event ends. Each wait may be prolonged by this much."""
 _ACK_POLL_INTERVAL = 0.001
-_REPORT_STALL_TIMEOUT = 0.2
-_REPORT_TIMEOUT = 5.0
-"""The stall timeout and total timeout, in seconds, for passing the final numbers to the kernel."""
+"""The same for acknowledgements. On a LAN they take less, and a short program should not wait longer for them."""
+_FINAL_STALL_TIMEOUT = 0.2
+_FINAL_TIMEOUT = 5.0
+"""The stall timeout and total timeout, in seconds, for passing the final numbers to the kernel. A subscriber that does
+not read must not keep this node from leaving, but a slow link gets time to finish the message that precedes them."""
 
 
 class Barrier:
@@ -129,13 +132,13 @@ async def close_in_order(
     clock = asyncio.get_running_loop().time
     connected = recipients.subscribers.values()
     while True:
-        is_last_round = clock() >= deadline
-        if is_last_round:
+        is_last_pass = clock() >= deadline
+        if is_last_pass:
             refuse_requests()
         await _finish(connected, sending_until)
         await _wait_acknowledged(recipients.subscribers, deadline)
-        # A subscription that has arrived meanwhile needs another round.
-        if is_last_round or all(one.has_ended for one in connected if isinstance(one, Session)):
+        # A subscription that has arrived meanwhile needs another pass.
+        if is_last_pass or all(one.has_ended for one in connected if isinstance(one, Session)):
             refuse_requests()
             return
 
@@ -156,7 +159,7 @@ async def _finish(connected: Collection[Recipient], deadline: float) -> None:
         _drop_unsent(recipient)
     for recipient in [*connected]:
         recipient.finish()
-    await _wait_for_reports(slow, clock() + _REPORT_TIMEOUT)
+    await _wait_for_final_numbers(slow, clock() + _FINAL_TIMEOUT)
 
 
 def _drop_unsent(recipient: Recipient) -> None:
@@ -173,7 +176,7 @@ def _drop_unsent(recipient: Recipient) -> None:
         pipe.link.release_send_buffer()  # The reserved part makes room for the final numbers.
 
 
-async def _wait_for_reports(slow: Collection[Recipient], deadline: float = inf) -> None:
+async def _wait_for_final_numbers(slow: Collection[Recipient], deadline: float = inf) -> None:
     """Wait until the kernel has the final numbers, except for subscribers that do not read or are cut off."""
     clock = asyncio.get_running_loop().time
 
@@ -181,7 +184,7 @@ async def _wait_for_reports(slow: Collection[Recipient], deadline: float = inf) 
         return [one for one in slow if one.pipe is not None and one.pipe.unsent and clock() < deadline]
 
     while True:
-        await wait_while_progressing(pending, _REPORT_STALL_TIMEOUT)
+        await wait_while_progressing(pending, _FINAL_STALL_TIMEOUT)
         if not any(map(_waits_for_network, pending())):
             return
 

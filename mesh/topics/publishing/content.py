@@ -53,25 +53,25 @@ class Content:
             self._reporter = self._new_reporter()
         return self._reporter
 
-    def watch(self, recipient: Recipient, number: int, pattern: TopicPattern, flags: int) -> None:
+    def watch(self, recipient: Recipient, subscription_id: int, pattern: TopicPattern, flags: int) -> None:
         """Start reporting counters to a subscriber. Raises ProtocolError if it has too many such watches."""
         if self.reporter.watches(recipient) >= MAX_WATCHES:
             raise ProtocolError(f"one node watches counters more than {MAX_WATCHES} times")
-        self.reporter.watch(recipient, number, pattern, flags)
+        self.reporter.watch(recipient, subscription_id, pattern, flags)
 
-    def unwatch(self, recipient: Recipient, number: int) -> bool:
+    def unwatch(self, recipient: Recipient, subscription_id: int) -> bool:
         """Stop reporting to a subscriber, and return whether it had such a watch."""
-        return self._reporter is not None and self._reporter.unwatch(recipient, number)
+        return self._reporter is not None and self._reporter.unwatch(recipient, subscription_id)
 
     def unwatch_all(self, recipient: Recipient) -> None:
         """Stop reporting to a subscriber whose connection has ended."""
         if self._reporter is not None:
             self._reporter.unwatch_all(recipient)
 
-    def admit(self, recipient: Recipient, number: int, pattern: TopicPattern) -> None:
+    def admit(self, recipient: Recipient, subscription_id: int, pattern: TopicPattern) -> None:
         """Add a subscription, or replace one. Raises ProtocolError if the subscriber exceeds a limit."""
         patterns = recipient.patterns
-        patterns[number] = pattern
+        patterns[subscription_id] = pattern
         if len(patterns) > MAX_SUBSCRIPTIONS:
             raise ProtocolError(f"more than {MAX_SUBSCRIPTIONS} subscriptions of one node")
         # Adding up the sizes for every new pattern would take quadratic time.

@@ -96,27 +96,31 @@ class OldSubscriber(Adapter):
         log = self._log
         options = self._options
         self._options = {}
-        number, flags, since, age = SUBSCRIBE.unpack_from(frame, 1)
+        subscription_id, flags, since, age = SUBSCRIBE.unpack_from(frame, 1)
         pattern = TopicPattern(frame[1 + SUBSCRIBE.size :].decode(), exact=Kind.EXACT in options)
         if flags & WANTS_COUNTERS:
-            content.watch(self, number, pattern, flags)
+            content.watch(self, subscription_id, pattern, flags)
             return
         self._check_backlog()
-        content.admit(self, number, pattern)
+        content.admit(self, subscription_id, pattern)
         content.report_if_denied(self, pattern.prefix)
 
         start = self._start_of(flags, since, age, options)
         # A subscription that is repeated is live already, and only wants the stored values.
-        frames = [] if number in self._followed else [*self._catch_up(number, pattern, start)]
+        frames = (
+            [] if subscription_id in self._followed else [*self._catch_up(subscription_id, pattern, start)]
+        )
         has_keeper = bool(content.stored.keepers)
-        frames.append(WITH_NUMBER.pack(Kind.CURRENT, number) + bytes((has_keeper,)))
-        if number not in self._followed:
-            self._followed[number] = pattern
+        frames.append(WITH_NUMBER.pack(Kind.CURRENT, subscription_id) + bytes((has_keeper,)))
+        if subscription_id not in self._followed:
+            self._followed[subscription_id] = pattern
             log.start_counting(self._cursor, log.follow(self._cursor, pattern))
         log.append_frames(self._cursor, frames)
         if has_keeper:
             stored_since = since if flags & WANTS_HISTORY else 0
-            content.stored.serve(self, number, pattern, stored_since, batched=bool(flags & WANTS_BATCHES))
+            content.stored.serve(
+                self, subscription_id, pattern, stored_since, batched=bool(flags & WANTS_BATCHES)
+            )
 
     def _start_of(self, flags: int, since: int, age: int, options: dict[int, int]) -> Start:
         """Return where a subscription starts: at `since` if that is plausible, or else as early as `age` allows."""
@@ -134,7 +138,7 @@ class OldSubscriber(Adapter):
         lookback = 1000 * options.get(Kind.ENTERING, 0)
         return Start(since if is_plausible else earliest, lookback, is_keeper=is_keeper)
 
-    def _catch_up(self, number: int, pattern: TopicPattern, start: Start) -> Iterator[bytes]:
+    def _catch_up(self, subscription_id: int, pattern: TopicPattern, start: Start) -> Iterator[bytes]:
         content = self._content
         for will in content.wills.changes_for(pattern, start.position):
             if self.may_receive(will.topic.encode()) and (frame := self._will_frame(will)) is not None:
@@ -151,13 +155,13 @@ class OldSubscriber(Adapter):
                 if is_old_deletion(row):
                     continue
                 kind = Kind.KEPT if row.flags & EARLIER or self._log.is_kept(row) else Kind.RECENT
-                yield WITH_NUMBER.pack(kind, number) + b"".join(self._message(row))
+                yield WITH_NUMBER.pack(kind, subscription_id) + b"".join(self._message(row))
 
-    def _unsubscribe(self, number: int) -> None:
-        if self._content.unwatch(self, number):
+    def _unsubscribe(self, subscription_id: int) -> None:
+        if self._content.unwatch(self, subscription_id):
             return
-        self.patterns.pop(number, None)
-        if (pattern := self._followed.pop(number, None)) is not None:
+        self.patterns.pop(subscription_id, None)
+        if (pattern := self._followed.pop(subscription_id, None)) is not None:
             self._log.unfollow(self._cursor, pattern)
 
     # -- frames
@@ -196,11 +200,11 @@ class OldSubscriber(Adapter):
             return bytes((Kind.FORGET,)) + name.encode()
         return WITH_LONG_NUMBER.pack(Kind.FORGOTTEN, until) + name.encode()
 
-    def send_report(self, number: int, time: int, report: TrafficReport) -> None:
+    def send_report(self, subscription_id: int, time: int, report: TrafficReport) -> None:
         """Implement `Recipient.send_report`. Such a node knows no reports of kept values."""
-        self.send_control(REPORT.pack(Kind.COUNTERS, number, time) + msgpack.encode(report.counters))
+        self.send_control(REPORT.pack(Kind.COUNTERS, subscription_id, time) + msgpack.encode(report.counters))
         if report.node is not None:
-            self.send_control(REPORT.pack(Kind.NODE, number, time) + msgpack.encode(report.node))
+            self.send_control(REPORT.pack(Kind.NODE, subscription_id, time) + msgpack.encode(report.node))
 
     def send_will(self, will: Will) -> None:
         """Send last words behind the messages, because the deletion of a topic also deletes its last words."""
@@ -219,12 +223,12 @@ class OldSubscriber(Adapter):
             return None
         return bytes((Kind.WILL,)) + b"".join(self._message(row))
 
-    def send_stored(self, number: int, frames: Sequence[bytes]) -> None:
+    def send_stored(self, subscription_id: int, frames: Sequence[bytes]) -> None:
         """Implement `Recipient.send_stored`."""
         if self.pipe is not None:
             self._stored_until = self._log.append_frames(self._cursor, frames)
 
-    def is_sending_to(self, number: int) -> bool:
+    def is_sending_to(self, subscription_id: int) -> bool:
         """Implement `Recipient.is_sending_to`."""
         return self._cursor.position < self._stored_until
 

@@ -7,7 +7,7 @@ A node that has ever stated an interest is in one of these states until it says 
 | waiting | its patterns | nothing |
 | invited | its patterns, and a cursor for each | the invitation, until the node has connected |
 | connected | a cursor for each subscription | its messages |
-| forgotten, after an exit or a closed connection | only the version | a request for its patterns, while it is a peer |
+| discarded, after an exit or a closed connection | only the version | a request for its patterns, while it is a peer |
 """
 
 from __future__ import annotations
@@ -35,10 +35,11 @@ if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns
 
 _FIRST_RETRY = 0.1
-"""Seconds until an invitation is first repeated."""
+"""Seconds until an invitation is first repeated. It is a datagram, and messages wait until it has arrived."""
 _RETRIES_WITHOUT_MAILBOX = 4
 """After this many retries, datagrams probably do not arrive, and an invitation is worth a connection to the mailbox."""
 _MAX_VERSIONS = 20_000
+"""The nodes whose version is remembered. One that dies keeps its entry, so this bounds the memory."""
 _MIN_PRUNED = 1000
 """Up to this many prospects, those of unknown nodes are not searched for and removed."""
 
@@ -114,9 +115,8 @@ class Prospects:
         self._wait(uuid, prospect)
         if is_needed and prospect.patterns:
             if not self._is_invited(uuid):
-                self._retries.stop(
-                    uuid
-                )  # This node may have been asking for the patterns that have now arrived.
+                # This node may have been asking for the patterns that have now arrived.
+                self._retries.stop(uuid)
             self._hold(uuid)
             return self._invitation_for(uuid)
         # Snapshots need no later messages, so nothing is held for them.
@@ -189,18 +189,18 @@ class Prospects:
         """Replace a node's patterns, so that it is invited when something comes to match them."""
         self._remove_patterns(uuid)
         self._prospects[uuid] = prospect
-        for position, pattern in enumerate(prospect.patterns):
-            self._index.add((uuid, position), pattern)
+        for index, pattern in enumerate(prospect.patterns):
+            self._index.add((uuid, index), pattern)
         if len(self._prospects) > self._prune_at:
             # A node that was never reached has no exit, so nothing else would remove its patterns.
             for other in [other for other in self._prospects if not self._host.knows(other)]:
-                self._forget(other)
+                self._discard(other)
             self._prune_at = max(_MIN_PRUNED, 2 * len(self._prospects))
 
     def _remove_patterns(self, uuid: UUID) -> None:
         if (prospect := self._prospects.pop(uuid, None)) is not None:
-            for position in range(len(prospect.patterns)):
-                self._index.remove((uuid, position))
+            for index in range(len(prospect.patterns)):
+                self._index.remove((uuid, index))
 
     # -- reasons to invite
 
@@ -256,22 +256,21 @@ class Prospects:
 
     def _invitation_for(self, uuid: UUID) -> Answer:
         if uuid not in self._prospects:
-            return Answer(
-                0, self._log.now(), is_invitation=True
-            )  # This asks for the patterns, which were forgotten.
+            # Version 0 asks for the patterns, which this node has discarded.
+            return Answer(0, self._log.now(), is_invitation=True)
         owed = self._sessions[uuid].patterns_with_messages() if uuid in self._sessions else []
         digests = tuple(digest_of(text, is_exact=is_exact) for text, is_exact in owed)
         return Answer(self._versions.get(uuid, 0), self._log.now(), is_invitation=True, owed=digests)
 
-    def _retry(self, uuid: UUID, number: int) -> None:
-        """Repeat an invitation, or the request for the patterns of a node that was forgotten."""
+    def _retry(self, uuid: UUID, attempt: int) -> None:
+        """Repeat an invitation, or the request for the patterns of a node that was discarded."""
         has_sent_patterns = not self._is_invited(uuid) and self._is_connected(uuid)
         if has_sent_patterns or not self._host.knows(uuid):
-            self._forget(uuid)
+            self._discard(uuid)
             return
         frame = self._invitation_for(uuid).encode()
         self._host.send_datagram(uuid, frame)
-        may_connect = self._host.is_responsive(uuid) and number > _RETRIES_WITHOUT_MAILBOX
+        may_connect = self._host.is_responsive(uuid) and attempt > _RETRIES_WITHOUT_MAILBOX
         self._host.whisper(uuid, frame, may_connect=may_connect)
 
     def _withdraw(self, uuid: UUID) -> None:
@@ -280,7 +279,7 @@ class Prospects:
             session.end_invitation()
             self._release(session)
 
-    def _forget(self, uuid: UUID) -> None:
+    def _discard(self, uuid: UUID) -> None:
         self._withdraw(uuid)
         self._remove_patterns(uuid)
 
@@ -291,14 +290,14 @@ class Prospects:
         recent = self._content.tombstones.for_late_replica(session.uuid, session.may_receive)
         for tombstone in session.tombstones + recent:
             session.write(tombstone)
-        self._forget(session.uuid)
+        self._discard(session.uuid)
 
     def discard_early_interest(self, uuid: UUID) -> None:
         """Forget the unanswered interest of a connection that has ended or has opened another subscription."""
         self._early_interests.pop(uuid, None)
 
     def handle_entered(self, uuid: UUID) -> None:
-        """Answer an interest that has preceded its node, or ask for patterns that were forgotten.
+        """Answer an interest that has preceded its node, or ask for patterns that were discarded.
 
         Raises:
             ProtocolError: a pattern of that interest is invalid.
@@ -310,7 +309,7 @@ class Prospects:
 
     def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
         """Release what is held for a node. One that returns gets what the log still has."""
-        self._forget(uuid)
+        self._discard(uuid)
         # A node that was wrongly declared dead still waits for an invitation. Its version lets `handle_entered` ask it.
         if not has_died:
             self._versions.pop(uuid, None)
@@ -318,7 +317,7 @@ class Prospects:
     def close(self) -> None:
         """Release everything, and stop inviting."""
         for uuid in list(self._prospects):
-            self._forget(uuid)
+            self._discard(uuid)
         self._versions.clear()
         self._retries.close()
 

@@ -38,7 +38,8 @@ from .will_confirmation import WillConfirmation
 from .xpub import PublisherSocket
 
 STALL_TIMEOUT = 10.0
-"""Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages."""
+"""Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages.
+Only progress counts, because a slow subscriber may need any time, whereas a stopped one must not hold up the exit."""
 _NEWCOMER_TIMEOUT = 3.0
 """Seconds for which a leaving node waits for current subscribers that have not connected yet."""
 _BYTES_PER_MESSAGE = 250
@@ -165,7 +166,7 @@ class Publication:
         tombstone = self.socket.content.tombstones.create(topic.encoded, until)
         replicas = [one for one in self._recipients.subscribers.values() if _may_hold(one, topic.encoded)]
         for recipient in replicas[:REPLICAS]:
-            # A node of an earlier release is a subscriber before its requests have passed the gate.
+            # A node of an earlier release is a subscriber even while the revocation list is unknown.
             self._host.list_gate.when_open(partial(_send_tombstone, recipient, tombstone, topic.encoded))
         self.socket.prospects.replicate(tombstone, topic.encoded, max(0, REPLICAS - len(replicas)))
 

@@ -45,7 +45,7 @@ class Recipient(Owner, ABC):
 
     Attributes:
         pipe: its connection; None while it has none.
-        patterns: those of its subscriptions, by number.
+        patterns: those of its subscriptions, by ID.
         paused: the subscriptions whose queues are so long that messages with `wait=True` must wait.
         dropped: by topic, the messages that its cursors have dropped.
         delays: by subscription, the nanoseconds that its messages take, and the monotonic time of that report.
@@ -143,9 +143,9 @@ class Recipient(Owner, ABC):
         self.write(frame)
         self.flush()
 
-    def send_report(self, number: int, time: int, report: TrafficReport) -> None:
+    def send_report(self, subscription_id: int, time: int, report: TrafficReport) -> None:
         """Send a report for one of its traffic watches, ahead of all unsent batches."""
-        self.send_control(REPORT.pack(Kind.TRAFFIC, number, time) + msgpack.encode(report))
+        self.send_control(REPORT.pack(Kind.TRAFFIC, subscription_id, time) + msgpack.encode(report))
 
     @abstractmethod
     def receive(self, requests: list[Message]) -> None:
@@ -174,10 +174,10 @@ class Recipient(Owner, ABC):
     def send_will(self, will: Will) -> None:
         """Send last words or their withdrawal, ahead of all unsent batches."""
 
-    def send_stored(self, number: int, frames: Sequence[bytes]) -> None:
+    def send_stored(self, subscription_id: int, frames: Sequence[bytes]) -> None:
         """Send a keeper's frames for a subscription, behind its unsent batches."""
 
-    def is_sending_to(self, number: int) -> bool:
+    def is_sending_to(self, subscription_id: int) -> bool:
         """Return whether such frames are still waiting."""
         return False
 

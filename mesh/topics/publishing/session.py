@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 _MAX_TOMBSTONES = 1000
-"""The number of tombstones that an invited node is asked to hold."""
+"""The number of tombstones that an invited node is asked to hold. They wait in memory until it has connected."""
 
 
 class Seat(Protocol):
@@ -80,7 +80,7 @@ class Session(Recipient):
         tombstones: the frames that it is invited to hold.
         may_resume: whether it keeps its cursors when its connection ends.
         has_ended: whether it has been sent `End`, and has opened nothing since.
-        is_dismissed: whether it was notified that it needs no connection, so that its further requests are ignored.
+        is_dismissed: whether it was notified that it needs no connection, so that further `Open`s are ignored.
     """
 
     reads_deletions = True
@@ -148,19 +148,21 @@ class Session(Recipient):
         self.is_dismissed = False
         self.has_ended = False
         self.may_resume = True
-        for number in self.patterns.keys() - self.unopened:
-            self._close(number)
+        for subscription_id in self.patterns.keys() - self.unopened:
+            self._close(subscription_id)
         if not self.unopened:
             self._on_subscribed(self)
 
     def disconnect(self, *, keeps_memory: bool) -> None:
         """Rewind all cursors, because the connection has ended. With `keeps_memory`, unread frames stay valid."""
         self.pipe = None
-        self.last_sent = {number: cursor.position for number, cursor in self.cursors.items()}
+        self.last_sent = {
+            subscription_id: cursor.position for subscription_id, cursor in self.cursors.items()
+        }
         self.leave_feed()
         for cursor in self.cursors.values():
             cursor.attach(None)
-            cursor.discard_frames()  # Keepers answer the next connection anew, by the permissions of that time.
+            cursor.discard_frames()  # Keepers answer the next connection again, by the permissions of that time.
         self._stored_until.clear()
         if self._memory is not None:
             self._memory.close_descriptor()
@@ -177,8 +179,8 @@ class Session(Recipient):
 
     def close_all(self) -> None:
         """End all its subscriptions."""
-        for number in [*self.patterns]:
-            self._close(number)
+        for subscription_id in [*self.patterns]:
+            self._close(subscription_id)
 
     def close_overfull(self) -> None:
         """End the cursors that have too many notices of evicted topics. The others may have `wait=True` messages."""
@@ -228,8 +230,8 @@ class Session(Recipient):
 
     def _handle_ack(self, link: Link, ack: Ack) -> None:
         self.paused = self.patterns.keys() & ack.paused
-        for number in self.patterns.keys() & ack.delays.keys():
-            self.delays[number] = ack.delays[number], monotonic()
+        for subscription_id in self.patterns.keys() & ack.delays.keys():
+            self.delays[subscription_id] = ack.delays[subscription_id], monotonic()
         was_often_stalled = link.window.is_often_stalled
         link.handle_ack(ack, self.cursors)
         has_begun_to_stall = link.window.is_often_stalled and not was_often_stalled
@@ -242,7 +244,7 @@ class Session(Recipient):
             self._content.watch(self, request.id, pattern, request.wants)
             self._has_watched = True
             if self._shares_path():
-                link.start_turns()
+                link.start_window()
         else:
             self._subscribe(link, request, pattern)
         if request.id in self.unopened:
@@ -327,7 +329,7 @@ class Session(Recipient):
                 cursor.append(batch)
         cursor.acknowledge(request.position)
         if request.latest or request.max_age > 0 or self._shares_path():
-            link.start_turns()
+            link.start_window()
         cursor.attach(link)
         if sum(batch.size for batch in cursor.unsent) > link.window.size:
             link.is_paced = True
@@ -337,14 +339,14 @@ class Session(Recipient):
         has_several = len(self.patterns) + self._has_watched > 1 or len(self.unopened) > 1
         return has_several and not self.is_local
 
-    def _close(self, number: int) -> None:
-        if self._content.unwatch(self, number):
+    def _close(self, subscription_id: int) -> None:
+        if self._content.unwatch(self, subscription_id):
             return
-        self.patterns.pop(number, None)
-        self.paused.discard(number)
-        self.delays.pop(number, None)
-        self._stored_until.pop(number, None)
-        if (cursor := self.cursors.get(number)) is not None:
+        self.patterns.pop(subscription_id, None)
+        self.paused.discard(subscription_id)
+        self.delays.pop(subscription_id, None)
+        self._stored_until.pop(subscription_id, None)
+        if (cursor := self.cursors.get(subscription_id)) is not None:
             self.leave_feed(cursor)
             self._log.remove_cursor(cursor)
 
@@ -360,7 +362,7 @@ class Session(Recipient):
         for key, pattern in wanted.items():
             if key in self._held:
                 continue
-            self._last_held_id -= 1  # No subscription has a negative number.
+            self._last_held_id -= 1  # No subscription has a negative ID.
             cursor = log.add_cursor(self, self._last_held_id)
             past = Past((), 0, {}) if has_permission_changed else log.past(self, pattern)
             self._held[key] = cursor, replace(past, batches=())
@@ -441,19 +443,19 @@ class Session(Recipient):
             self._sent_wills[will.topic] = will
         self.write(encode(will))
 
-    def send_stored(self, number: int, frames: Sequence[bytes]) -> None:
+    def send_stored(self, subscription_id: int, frames: Sequence[bytes]) -> None:
         """Implement `Recipient.send_stored`."""
-        cursor = self.cursors.get(number)
+        cursor = self.cursors.get(subscription_id)
         if cursor is None or self.link is None:
             return
         self.link.is_paced = True
         self.leave_feed(cursor)
-        self._stored_until[number] = self._log.append_frames(cursor, frames)
+        self._stored_until[subscription_id] = self._log.append_frames(cursor, frames)
 
-    def is_sending_to(self, number: int) -> bool:
+    def is_sending_to(self, subscription_id: int) -> bool:
         """Implement `Recipient.is_sending_to`."""
-        cursor = self.cursors.get(number)
-        return cursor is not None and cursor.position < self._stored_until.get(number, 0)
+        cursor = self.cursors.get(subscription_id)
+        return cursor is not None and cursor.position < self._stored_until.get(subscription_id, 0)
 
     def confirm(self, cursors: Iterable[Cursor]) -> None:
         """Poll, unless the previous such poll is unanswered."""

@@ -53,7 +53,8 @@ would retry for a quarter of an hour. A node that no longer subscribes loses its
 _POLL_INTERVAL = 0.01
 """The polling interval in seconds for conditions that no event signals."""
 _MAX_HELD_BYTES = 16 << 20
-"""The limit for one subscriber's held requests. One that exceeds it is disconnected, and asks again."""
+"""The limit for one subscriber's requests that wait for `TopicHost.list_gate`. One that exceeds it is disconnected, and
+asks again."""
 _SENDING_SHARE = 0.9
 """The fraction of the time for closing that is spent sending messages. The rest is for the final numbers."""
 _MIN_LINGER = 20
@@ -507,16 +508,13 @@ class PublisherSocket(Socket):
             if session.pipe is None:
                 is_cut_off = session.invited_at > 0 or session.was_cut_off or self._host.may_subscribe(uuid)
             else:
-                is_silent = (
-                    isinstance(link, StreamLink)
-                    and link.reports_silence
-                    and (link.is_retransmitting or link.is_unacknowledged)
-                )
+                is_silent = isinstance(link, StreamLink) and _is_silent(link)
                 is_cut_off = is_silent or session.pipe.unsent > 0  # The final numbers have not left then.
             if not is_cut_off:
                 continue
             dropped_before = self._connections.dropped
             for cursor in session.cursors.values():
+                # The cursors of an invitation begin with recent batches, which the node may never have wanted.
                 cursor.acknowledge(session.invited_at if cursor.id < 0 else 0)
                 if session.pipe is None and not session.was_cut_off:
                     # It has closed the connection itself, usually because it is leaving too, and has what was sent.
@@ -541,6 +539,11 @@ class PublisherSocket(Socket):
         self._memory_pool.close()
         if self._check_timer is not None:
             self._check_timer.cancel()
+
+
+def _is_silent(link: StreamLink) -> bool:
+    """Return whether the other machine has stopped acknowledging, as far as the kernel tells."""
+    return link.reports_silence and (link.is_retransmitting or link.is_unacknowledged)
 
 
 def _clock_request(pipe: Pipe, request: Message) -> Clock | None:

@@ -21,6 +21,7 @@ _log = logging.getLogger(__name__)
 _APPLICATION = 0x636F7679
 """Marks the files as covey's (SQLite's application_id)."""
 _VERSION = 3
+"""The format that this release writes (SQLite's user_version). Earlier ones are migrated."""
 _VERSION_2_TABLES = (
     "CREATE TABLE publishers (id INTEGER PRIMARY KEY, uuid BLOB NOT NULL, name TEXT NOT NULL, certificate BLOB)",
     "CREATE INDEX by_uuid ON publishers (uuid)",

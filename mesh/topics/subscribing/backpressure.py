@@ -15,7 +15,8 @@ from ..inbox import Inbox
 
 _log = logging.getLogger(__name__)
 _IDLE_TIMEOUT = 0.5
-"""Seconds without a read after which a subscription above its high-water mark counts as idle."""
+"""Seconds without a read after which a subscription above its high-water mark counts as idle. Its program may be
+waiting for the publisher, so both would otherwise wait for ever."""
 
 
 class Requests(Protocol):
@@ -40,11 +41,11 @@ class Requests(Protocol):
 class Backpressure:
     """Asks the publisher to pause one subscription's topics, so that the connection stays open for all others.
 
-    A slow reader pauses the publisher at the high-water mark. An idle one may be waiting for the publisher to finish,
-    so it lets the publisher continue for as long as the subscription has spare room.
+    A slow application pauses the publisher at the high-water mark. An idle one may be waiting for the publisher to
+    finish, so it lets the publisher continue for as long as the subscription has spare room.
 
-    The whole connection is only paused as a last resort: if the publisher does not support PAUSE, or if the data
-    in flight exceeds the subscription's hard limit.
+    The whole connection is only paused as a last resort: if the publisher cannot pause single subscriptions, or if
+    the data in flight exceeds the subscription's hard limit.
     """
 
     def __init__(self, requests: Requests) -> None:
@@ -70,7 +71,7 @@ class Backpressure:
             # An idle check may have let the publisher continue.
             self._set_paused(subscription, paused=True)
 
-        # Only the connection can slow down a publisher that does not know PAUSE. One that has left would not wait.
+        # Only the connection can slow down a publisher of an earlier release. One that has left would not wait.
         needs_blocking = not self._requests.has_acks and not self._is_draining
         if subscription.is_full or needs_blocking:
             self._blocking.add(subscription)
@@ -90,11 +91,11 @@ class Backpressure:
 
     def _schedule_idle_check(self, subscription: Inbox[Any]) -> None:
         self._crowded[subscription] = asyncio.get_running_loop().call_later(
-            _IDLE_TIMEOUT, self._check_idle, subscription, subscription.read_position
+            _IDLE_TIMEOUT, self._check_idle, subscription, subscription.read_marker
         )
 
-    def _check_idle(self, subscription: Inbox[Any], earlier_position: tuple[int, int]) -> None:
-        is_idle = subscription.read_position == earlier_position
+    def _check_idle(self, subscription: Inbox[Any], earlier_marker: tuple[int, int]) -> None:
+        is_idle = subscription.read_marker == earlier_marker
         if is_idle and subscription.has_spare_room:
             self._set_paused(subscription, paused=False)
         self._schedule_idle_check(subscription)

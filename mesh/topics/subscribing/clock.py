@@ -28,7 +28,7 @@ class PublisherClock:
     def their_time(self, monotonic: float) -> int:
         """Return the publisher's time, even if our clock was set back since the sample.
 
-        A step forward cannot be told from a suspension of this machine, during which the publisher's time goes on.
+        A step forward looks like a suspension of this machine, during which the publisher's time goes on.
 
         Args:
             monotonic: a reading of `time.monotonic` that precedes this call.

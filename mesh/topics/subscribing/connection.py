@@ -66,25 +66,26 @@ blackholed."""
 _QUEUE_LIMIT = 10_000
 """Maximum number of frames decoded in one step."""
 CLOCK_INTERVAL = 30.0
-"""Seconds between comparisons of the clocks."""
+"""Seconds between comparisons of the clocks, which drift apart."""
 _GOODBYE_WAIT = 0.1
 _MAX_GOODBYE_WAITS = 3
-"""Seconds without a stall that precede a request for the clock, and how often a busy process tries to get them."""
+"""A request for the clock waits until the event loop has run for this many seconds without a stall, and tries that this
+often. An unread goodbye can then mute it; see `Protocol.is_muted`."""
 
 
 class _Stage(Enum):
-    """A connection's part in its session, which others may use before and after it. It only moves down this list."""
+    """Whether a connection may advance its publisher's `Progress`, as one at a time may. It moves down this list."""
 
     STANDBY = auto()
-    """It may be connecting, but does not have the session yet."""
+    """It may be connecting, but does not have the progress yet."""
     ACTIVE = auto()
-    """It has the session, and reconnects when necessary."""
+    """It has the progress, and reconnects when necessary."""
     ENDING = auto()
     """The peer has exited, and the rest of the current connection is being read."""
     RELEASED = auto()
-    """It has given up the session, or will never get it."""
+    """It has given up the progress, or will never get it."""
     REPLACED = auto()
-    """A standby has taken over the session while the peer was present."""
+    """A standby has taken over the progress while the peer was present."""
 
 
 _ATTACHED = (_Stage.ACTIVE, _Stage.ENDING)
@@ -103,30 +104,30 @@ class Connection(Socket):
     warns_of_unsent = False  # It only sends requests, and repeats them on the next connection.
     __setattr__ = object.__setattr__  # The base class checks option names, which is slow.
 
-    def __init__(self, peer: Peer, endpoint: str, reader: Subscriptions, session: Progress) -> None:
+    def __init__(self, peer: Peer, endpoint: str, manager: Subscriptions, progress: Progress) -> None:
         metadata = {
             PROPERTY: PROTOCOL,
             CURSORS_PROPERTY: b"1",
             FLAGS_PROPERTY: b"1",
-            NODE_PROPERTY: reader.host.uuid.bytes,
+            NODE_PROPERTY: manager.host.uuid.bytes,
             LISTENER: peer.uuid.bytes,
         }
-        if reader.host.multicast is not False:
+        if manager.host.multicast is not False:
             metadata[FEEDS_PROPERTY] = b"1"
         super().__init__(
-            security=reader.host.client_security(peer.public_key),
+            security=manager.host.client_security(peer.public_key),
             linger=0,
             rcvhwm=_QUEUE_LIMIT,
             reconnect_ivl_max=1000,
             **_KEEPALIVE,
             metadata=metadata,
         )
-        self.report_to(reader.host.on_connection_event)
+        self.report_to(manager.host.on_connection_event)
         self.peer = peer
         self.endpoint = endpoint
-        self.session = session
+        self.progress = progress
         self.said_goodbye = False
-        self._reader = reader
+        self._manager = manager
         self._protocol: Protocol | None = None
         """That of the current connection, or of the one that has just ended."""
         self._last_link: StreamLink | None = None
@@ -135,13 +136,13 @@ class Connection(Socket):
         self._stage = _Stage.STANDBY
         self._disconnected = asyncio.Event()
         self._retired = asyncio.Event()
-        self._count_at_start = session.count
+        self._count_at_start = progress.count
 
     def transport_to(self, endpoint: str) -> StreamTransport:
         """Prefer a Unix socket if the peer is on this machine."""
         is_tcp = HAS_ABSTRACT_NAMES and endpoint.startswith("tcp:")
         direct = NearbyTransport(nearby_name(self.peer.uuid)) if is_tcp else super().transport_to(endpoint)
-        return self._reader.host.transport_to(self.peer.uuid, direct)
+        return self._manager.host.transport_to(self.peer.uuid, direct)
 
     def connection_config(self, usual: ConnectionConfig) -> ConnectionConfig:
         """Limit the frame size without announcing the limit, which the peer would check for every message.
@@ -162,7 +163,7 @@ class Connection(Socket):
 
     @property
     def _is_detached(self) -> bool:
-        """Whether it must leave the session alone."""
+        """Whether it must leave the progress alone."""
         return self._stage not in _ATTACHED
 
     @property
@@ -223,14 +224,14 @@ class Connection(Socket):
     @property
     def received(self) -> int:
         """Number of messages that this socket has received."""
-        return self.session.count - self._count_at_start
+        return self.progress.count - self._count_at_start
 
     # -- lifetime
 
     def attach(self, predecessor: object = None) -> None:
-        """Take over the session, and a retired predecessor's duty to warn if the peer sends no final numbers."""
+        """Take over the progress, and a retired predecessor's duty to warn if the peer sends no final numbers."""
         self._stage = _Stage.ACTIVE
-        self._count_at_start = self.session.count
+        self._count_at_start = self.progress.count
         if isinstance(predecessor, Connection):
             predecessor._stage = _Stage.REPLACED
             self._expects_end = predecessor._expects_end
@@ -287,9 +288,9 @@ class Connection(Socket):
 
     def _report_unknown_loss(self) -> None:
         """Handle a peer that is gone without its final numbers. A batch that was cut short counts as one message."""
-        session = self.session
+        progress = self.progress
         if not self.said_goodbye:  # It may come back, and then replays or counts everything.
-            if session.has_received:
+            if progress.has_received:
                 _log.warning(
                     "lost publisher %r; unless it returns, an unknown number of its last messages may be lost",
                     self.peer.name,
@@ -297,17 +298,17 @@ class Connection(Socket):
             return
         if not self._expects_end:
             return
-        streams = [stream for stream in session.streams.values() if stream.state is not State.STARTING]
+        streams = [stream for stream in progress.streams.values() if stream.state is not State.STARTING]
         truncated = [stream for stream in streams if stream.reader.is_receiving]
-        if self.has_partial_frame and len(session.streams) == 1:
+        if self.has_partial_frame and len(progress.streams) == 1:
             truncated = streams
         for stream in truncated:
             stream.subscription.lose(1, publisher=self.peer.uuid)
-        if truncated or self.has_partial_frame or session.has_received:
+        if truncated or self.has_partial_frame or progress.has_received:
             _log.warning("%r left, and an unknown number of its last messages may be lost", self.peer.name)
 
     def retire(self, *, at_once: bool = False, said_goodbye: bool = False) -> None:
-        """End when the peer has closed the connection, or at once so that another socket can take over the session."""
+        """End when the peer has closed the connection, or at once so that another socket can take over."""
         self.said_goodbye = said_goodbye
         self._retired.set()
         if self._stage is _Stage.STANDBY:
@@ -317,10 +318,8 @@ class Connection(Socket):
         self._stage = _Stage.ENDING
         protocol = self._protocol
         if protocol is not None:
-            if (
-                not self._reader.by_number
-            ):  # Otherwise the peer would hold messages for the last subscription.
-                for stream in [*self.session.streams.values()]:
+            if not self._manager.by_id:  # Otherwise the peer would hold messages for the last subscription.
+                for stream in [*self.progress.streams.values()]:
                     protocol.unsubscribe(stream.subscription)
                 protocol.flush()
             protocol.is_muted = True
@@ -330,7 +329,7 @@ class Connection(Socket):
             self._interrupt()
             self._stage = _Stage.RELEASED
         elif protocol is not None:
-            protocol.report_behind(self.session.streams.values())
+            protocol.report_behind(self.progress.streams.values())
 
     def give_up(self) -> None:
         """End at once instead of draining the connection, unless the peer has said goodbye."""
@@ -343,16 +342,16 @@ class Connection(Socket):
             return
         if self._protocol is not None:
             self._protocol.close()
-        self.session.interrupt()
+        self.progress.interrupt()
         if self._protocol is not None:
-            self._protocol.report_behind(self.session.streams.values())
+            self._protocol.report_behind(self.progress.streams.values())
 
     # -- connections
 
     def pipe_opened(self, pipe: Pipe) -> None:
         """Choose the protocol, and resume all subscriptions."""
         if self._stage is _Stage.STANDBY:
-            self._reader.switch_over(self.peer.uuid)
+            self._manager.switch_over(self.peer.uuid)
         if self._stage is _Stage.ENDING:  # Only the previous connection had the peer's last messages.
             self._stage = _Stage.RELEASED
         if self._stage in _RETIRED:
@@ -362,17 +361,17 @@ class Connection(Socket):
         if self._protocol is not None:
             self._protocol.backpressure.reset()
         self._disconnected.clear()
-        self.session.leaving_at = 0
-        for stream in self.session.streams.values():
+        self.progress.leaving_at = 0
+        for stream in self.progress.streams.values():
             stream.reader.discard_pieces()
 
-        protocol = self._protocol_for(pipe)(pipe, self.peer, self.session, self._reader)
+        protocol = self._protocol_for(pipe)(pipe, self.peer, self.progress, self._manager)
         self._protocol = protocol
         self._last_link = protocol.link
         self._expects_end = protocol.has_acks
-        protocol.report_behind(self.session.streams.values())
-        protocol.begin(self._reader.subscriptions)
-        self._reader.handle_connected(self.peer.uuid)
+        protocol.report_behind(self.progress.streams.values())
+        protocol.begin(self._manager.subscriptions)
+        self._manager.handle_connected(self.peer.uuid)
 
     def _protocol_for(self, pipe: Pipe) -> type[Protocol]:
         metadata = {} if pipe.properties is None else pipe.properties.metadata
@@ -382,7 +381,7 @@ class Connection(Socket):
 
         if metadata.get(PROPERTY) != PROTOCOL:
             return PlainProtocol
-        self._reader.host.warn_of_old_release(self.peer.uuid)
+        self._manager.host.warn_of_old_release(self.peer.uuid)
         return OldProtocol
 
     def pipe_interrupted(self, pipe: Pipe) -> None:
@@ -392,7 +391,7 @@ class Connection(Socket):
         self._interrupt()
         self._disconnected.set()
         if not self._is_detached:
-            self._reader.switch_over(self.peer.uuid)
+            self._manager.switch_over(self.peer.uuid)
 
     def socket_closed(self, error: SocketClosed) -> None:
         """Release what belongs to the connection."""
@@ -426,11 +425,11 @@ class Connection(Socket):
         """Cancel a subscription at the peer."""
         if self._protocol is not None and self._protocol.pipe is not None:
             self._protocol.unsubscribe(subscription)
-        self.session.remove(subscription)
+        self.progress.remove(subscription)
 
     def refetch_stored(self, subscription: Inbox[Any]) -> None:
         """Ask for stored values again, because another publisher was lost before it sent its kept values."""
-        stream = self.session.stream(subscription)
+        stream = self.progress.stream(subscription)
         stream.needs_refetch = True
         if self._protocol is not None:
             self._protocol.refetch_if_due(stream)

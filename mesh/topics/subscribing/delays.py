@@ -64,9 +64,9 @@ class DelayMonitor:
     def note(self, subscriptions: Iterable[Inbox[Any]], topic: str, published: int, *, waits: bool) -> None:
         """Handle a late message. With `waits`, its publisher has chosen completeness over freshness."""
         for subscription in subscriptions:
-            if subscription.number in self._reported:
+            if subscription.id in self._reported:
                 continue
-            self._reported.add(subscription.number)
+            self._reported.add(subscription.id)
             delay = max(0, self._publisher_time() - published)
             self._requests.report_delay(subscription, delay)
             if delay > MAX_DELAY * 1e9 and not waits:

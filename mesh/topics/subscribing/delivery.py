@@ -32,7 +32,7 @@ _log = logging.getLogger(__name__)
 
 _MAX_PLAIN_TOPICS = 100_000
 _MAX_PLAIN_LENGTH = 200
-"""The number and the length of the topics whose checks a stream remembers."""
+"""The number and the length of the topics whose checks a stream remembers. Any other topic is only checked again."""
 _JOIN_TIME = 5.0
 """Seconds in which a new node normally finds and connects to its publishers. Nobody expects it to have what a running
 stream has sent before that."""
@@ -46,13 +46,13 @@ class Delivery:
         self,
         peer: Peer,
         progress: Progress,
-        reader: Subscriptions,
+        manager: Subscriptions,
         backpressure: Backpressure,
         delays: DelayMonitor,
     ) -> None:
         self._peer = peer
         self._progress = progress
-        self._reader = reader
+        self._manager = manager
         self._backpressure = backpressure
         self._delays = delays
 
@@ -101,7 +101,7 @@ class Delivery:
 
     def _admit(self, stream: Stream, messages: Messages, topics: Collection[str]) -> Messages:
         """Return the messages that match and are permitted, and track those that may supersede last words."""
-        wills = self._reader.wills
+        wills = self._manager.wills
         refused = set()
         for name in topics:
             if name in stream.plain_topics:
@@ -117,11 +117,11 @@ class Delivery:
                 stream.plain_topics.add(name)
         if refused:
             messages = [message for message in messages if message.topic not in refused]
-        wills.put_many(messages)
+        wills.note_published(messages)
         return messages
 
     def _may_receive(self, subscription: Inbox[Any], topic: bytes) -> bool:
-        return subscription.matcher.matches(topic) and self._reader.access.may_receive(self._peer, topic)
+        return subscription.matcher.matches(topic) and self._manager.access.may_receive(self._peer, topic)
 
     def _replay(self, stream: Stream, messages: Messages, *, waits: bool) -> None:
         """Deliver messages of a catch-up. A keeper or last words may have overtaken them, which the ledger knows."""
@@ -170,22 +170,22 @@ class Delivery:
         )
 
     def forget(self, name: str, until: int) -> None:
-        """Handle the deletion of what the peer has published on a topic up to a timestamp."""
+        """Handle the notice that the peer has forgotten what it published on a topic up to a timestamp."""
         topic = name.encode()
-        if self._reader.access.may_receive(self._peer, topic):
-            self._reader.notify_forgotten(self._peer.uuid, topic, until)
+        if self._manager.access.may_receive(self._peer, topic):
+            self._manager.notify_forgotten(self._peer.uuid, topic, until)
 
     def forget_for(self, stream: Stream, name: str, until: int) -> None:
-        """Handle such a deletion for one subscription, at its place among the messages."""
+        """Handle such a notice for one subscription, at its place among the messages."""
         subscription = stream.subscription
         if self._may_receive(subscription, name.encode()):
-            self._reader.forget_for(subscription, self._peer.uuid, name, until)
+            self._manager.forget_for(subscription, self._peer.uuid, name, until)
 
     def note_leaving(self, time: int) -> None:
         """Record that the peer's messages after a timestamp are its last words."""
         if not self._progress.leaving_at or time < self._progress.leaving_at:
             self._progress.leaving_at = time
-            self._reader.note_successors(self._peer.uuid)
+            self._manager.note_successors(self._peer.uuid)
 
     def read_message(self, frame: bytes, body: bytes | None = None) -> TopicMessage[Any]:
         """Decode a MESSAGE frame, as keepers and earlier releases send it."""
@@ -209,7 +209,7 @@ class Delivery:
 
         shift = self._progress.clock.shift
         # A keeper cannot prove who has published a message, so where nodes have keys it is named as the sender.
-        keeper = self._peer if self._reader.tombstones.is_signed else None
+        keeper = self._peer if self._manager.tombstones.is_signed else None
         if frame[0] == Kind.HISTORY:
             subscription.put_many(
                 read_history(frame[WITH_NUMBER.size :], shift, is_wanted, keeper), waits=True
@@ -225,7 +225,7 @@ class Delivery:
                 message, sender=keeper or publisher, shift=shift, kept=True, stored=True, _publisher=publisher
             )
             subscription.put_stored(
-                stored, self._reader.prepare_for_stored(subscription, publisher.uuid, message.published)
+                stored, self._manager.prepare_for_stored(subscription, publisher.uuid, message.published)
             )
         self._backpressure.apply(subscription)
 
@@ -233,5 +233,5 @@ class Delivery:
         """Handle a TRAFFIC frame."""
         if subscription.is_watch:
             cast("TrafficWatch", subscription).handle_report(
-                self._peer, frame, self._progress.clock.shift, self._reader.access.may_receive
+                self._peer, frame, self._progress.clock.shift, self._manager.access.may_receive
             )

@@ -37,7 +37,7 @@ def _number_in(datagram: bytes, feed: int) -> int:
     return number if found == feed else 0
 
 
-class FeedReader:
+class FeedListener:
     """Listens to one feed of a publisher at a time, and sends the reports for it.
 
     Args:

@@ -18,8 +18,9 @@ if TYPE_CHECKING:
     from ..inbox import Inbox
 
 _FIRST_RETRY = 0.25
+"""Seconds until an interest is first repeated, because datagrams get lost."""
 _MAX_RETRIES = 2
-"""A publisher that answers none of these gets a connection instead."""
+"""A publisher that answers none of these gets a connection instead, after 1.75 s. Its path may drop all datagrams."""
 _FRAME_OVERHEAD = 14
 _PATTERN_OVERHEAD = 5
 """The most bytes that an INTEREST frame needs besides its patterns, and for each besides its text."""
@@ -172,8 +173,8 @@ class Interests:
             if self._is_expressible() and not is_on_its_way:
                 self._host.send_datagram(uuid, self.frame())
 
-    def _retry(self, uuid: UUID, number: int) -> None:
-        if number > _MAX_RETRIES or not self._is_expressible():
+    def _retry(self, uuid: UUID, attempt: int) -> None:
+        if attempt > _MAX_RETRIES or not self._is_expressible():
             self.stop_asking(uuid)
             self._on_silence(uuid)
             return

@@ -81,7 +81,7 @@ class LocalDelivery:
         if not subscriptions:
             return False
         message = self._message(topic, data, encoding, published)
-        self._wills.put_many([message])
+        self._wills.note_published([message])
         for subscription in subscriptions:
             _put(subscription, message)
         return True

@@ -51,13 +51,15 @@ from .protocol import Protocol
 from .sinks import Subscriptions, lose_skipped
 
 if TYPE_CHECKING:
-    from .feed import FeedReader
+    from .feed import FeedListener
 
 _STALL = 500_000_000
-"""A frame that is this many nanoseconds old may have waited for this process, along with a goodbye."""
+"""A frame that is this many nanoseconds old may have waited for this process, along with its publisher's goodbye. An
+answer would then make the publisher's kernel reset the connection, and discard the last frames."""
 _GOODBYE_WAIT = 0.2
 """Seconds for which the answer to such a frame waits, so that the goodbye can mute it."""
-_MARKS = EARLIER | WILL | FORGET
+_SPECIAL_FLAGS = EARLIER | WILL | FORGET
+"""The rows with these flags are delivered one by one."""
 
 _attempts = count(1)
 
@@ -67,8 +69,8 @@ class NativeProtocol(Protocol):
 
     has_acks = True
 
-    def __init__(self, pipe: Pipe, peer: Peer, progress: Progress, reader: Subscriptions) -> None:
-        super().__init__(pipe, peer, progress, reader)
+    def __init__(self, pipe: Pipe, peer: Peer, progress: Progress, manager: Subscriptions) -> None:
+        super().__init__(pipe, peer, progress, manager)
         self._connected_at = time.monotonic()
         self._memory: MemoryReader | None = None
         self._paused: set[int] = set()
@@ -76,7 +78,7 @@ class NativeProtocol(Protocol):
         """The subscriptions that have yet to reach the positions in their answer."""
         self._barriers: set[int] = set()
         """Those of them that wait for the positions of others."""
-        self._feed: FeedReader | None = None
+        self._feed: FeedListener | None = None
 
     @property
     def received_bytes(self) -> int:
@@ -107,7 +109,7 @@ class NativeProtocol(Protocol):
     def begin(self, subscriptions: Iterable[Inbox[Any]]) -> None:
         """Implement `Protocol.begin`."""
         subscriptions = [*subscriptions]
-        self._send(Hello(next(_attempts), [subscription.number for subscription in subscriptions]))
+        self._send(Hello(next(_attempts), [subscription.id for subscription in subscriptions]))
         self.request_clock()
         for subscription in subscriptions:
             self.subscribe(subscription)
@@ -120,7 +122,7 @@ class NativeProtocol(Protocol):
         now = time.monotonic()
         connected_for = int(1e9 * (now - self._connected_at))
         request = Open(
-            subscription.number,
+            subscription.id,
             subscription.pattern,
             exact=subscription.matcher.is_exact,
             position=stream.reader.position,
@@ -145,9 +147,9 @@ class NativeProtocol(Protocol):
 
     def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.unsubscribe`."""
-        self._catching_up.pop(subscription.number, None)
-        self._paused.discard(subscription.number)
-        self._send(Close(subscription.number))
+        self._catching_up.pop(subscription.id, None)
+        self._paused.discard(subscription.id)
+        self._send(Close(subscription.id))
         self._progress.remove(subscription)
         self._check_catch_ups(())  # A barrier may have been waiting for it.
 
@@ -158,14 +160,14 @@ class NativeProtocol(Protocol):
     def pause(self, subscription: Inbox[Any], *, paused: bool) -> None:
         """Implement `Protocol.pause`."""
         if paused:
-            self._paused.add(subscription.number)
+            self._paused.add(subscription.id)
         else:
-            self._paused.discard(subscription.number)
+            self._paused.discard(subscription.id)
         self._acknowledge(0, {}, {})
 
     def report_delay(self, subscription: Inbox[Any], delay: int) -> None:
         """Implement `Protocol.report_delay`."""
-        self._after_goodbye(lambda: self._acknowledge(0, {}, {subscription.number: min(delay, MAX_TIME)}))
+        self._after_goodbye(lambda: self._acknowledge(0, {}, {subscription.id: min(delay, MAX_TIME)}))
 
     def _acknowledge(self, poll: int, positions: dict[int, int], delays: dict[int, int]) -> None:
         self._send(Ack(poll, positions, [*self._paused], delays))
@@ -175,7 +177,9 @@ class NativeProtocol(Protocol):
             self._feed.handle_poll(poll)
         streams = self._streams
         positions = {
-            number: streams[number].reader.position for number in poll.subscriptions if number in streams
+            subscription_id: streams[subscription_id].reader.position
+            for subscription_id in poll.subscriptions
+            if subscription_id in streams
         }
         may_precede_goodbye = time.time_ns() - self._progress.clock.shift > poll.time + _STALL
         if may_precede_goodbye:
@@ -190,7 +194,7 @@ class NativeProtocol(Protocol):
         def write_if_present() -> None:
             if self.pipe is None or self.is_muted:
                 return
-            if self._reader.host.may_be_leaving(self._peer.uuid):
+            if self._manager.host.may_be_leaving(self._peer.uuid):
                 self._after_goodbye(write)
             else:
                 write()
@@ -206,7 +210,7 @@ class NativeProtocol(Protocol):
         for message in restored:
             left -= 1
             if self.pipe is None:
-                return  # A frame has ended the connection, or has given the session to another.
+                return  # A frame has ended the connection, or has given the progress to another.
             if isinstance(message, bytes):
                 head = message
                 piece = None
@@ -225,18 +229,18 @@ class NativeProtocol(Protocol):
         if frame[0] == Kind.ANSWER:
             answer = read_answer(frame)
             if not (answer.is_invitation or self.is_retired):
-                self._reader.handle_dismissal(self._peer.uuid, answer)
+                self._manager.handle_dismissal(self._peer.uuid, answer)
         else:
             self._handle_shared(frame)
 
-    def _feed_reader(self) -> FeedReader:
-        if self.pipe is None or self._reader.host.multicast is False:
+    def _feed_listener(self) -> FeedListener:
+        if self.pipe is None or self._manager.host.multicast is False:
             raise ValueError("an unexpected frame for multicast")
         if self._feed is None:
-            from .feed import FeedReader
+            from .feed import FeedListener
 
-            self._feed = FeedReader(
-                self.pipe, self._reader.host, self._handle_fed, lambda: self.backpressure.is_blocking
+            self._feed = FeedListener(
+                self.pipe, self._manager.host, self._handle_fed, lambda: self.backpressure.is_blocking
             )
         return self._feed
 
@@ -265,19 +269,19 @@ class NativeProtocol(Protocol):
             case Memory():
                 self._accept_memory(frame)
             case Join() | Key() | Repair() | Leave():
-                self._feed_reader().handle_frame(frame)
+                self._feed_listener().handle_frame(frame)
             case End():
-                self._reader.host.mark_leaving(self._peer.uuid)
+                self._manager.host.mark_leaving(self._peer.uuid)
                 # It says nothing about a subscription whose request it has crossed.
                 resuming = {one for one, stream in self._streams.items() if stream.reader.position}
                 self.has_seen_end = resuming.issubset(frame.subscriptions)
 
     def _handle_will(self, will: Will) -> None:
         if will.content is None:
-            self._reader.wills.forget(self._peer.uuid, will.topic)
+            self._manager.wills.forget(self._peer.uuid, will.topic)
         elif self.accepts_wills:
             shift = self._progress.clock.shift
-            self._reader.handle_will(
+            self._manager.handle_will(
                 message_of(will.topic, will.content, self._peer, will.time, shift, will.encoding & ENCODING)
             )
 
@@ -288,22 +292,22 @@ class NativeProtocol(Protocol):
                 self._memory = MemoryReader(process, offer.descriptor)
                 self._send(offer)
 
-    def _check_catch_ups(self, numbers: Iterable[int]) -> None:
+    def _check_catch_ups(self, subscription_ids: Iterable[int]) -> None:
         """End the catch-ups that are complete, among these subscriptions and those that wait for others."""
         streams = self._streams
         self._barriers.intersection_update(self._catching_up)
-        for number in [*numbers, *self._barriers]:
-            opened = self._catching_up.get(number)
-            if opened is None or number not in streams:
+        for subscription_id in [*subscription_ids, *self._barriers]:
+            opened = self._catching_up.get(subscription_id)
+            if opened is None or subscription_id not in streams:
                 continue
             if all(
                 one not in streams or streams[one].reader.position >= at
                 for one, at in opened.positions.items()
             ):
-                del self._catching_up[number]
-                if not streams[number].subscription.is_barrier:
+                del self._catching_up[subscription_id]
+                if not streams[subscription_id].subscription.is_barrier:
                     self.has_keeper = opened.has_keeper
-                self._go_live(streams[number], is_complete=not opened.has_keeper)
+                self._go_live(streams[subscription_id], is_complete=not opened.has_keeper)
 
     # -- batches
 
@@ -316,8 +320,8 @@ class NativeProtocol(Protocol):
             at_once = False  # The application must not run before this frame is done with.
         columns = None
         messages: Messages = []
-        for number, after in frame.after.items():
-            stream = self._streams.get(number)
+        for subscription_id, after in frame.after.items():
+            stream = self._streams.get(subscription_id)
             if stream is None:
                 continue
             content: bytes | None = piece
@@ -395,8 +399,8 @@ class NativeProtocol(Protocol):
             for step in steps:
                 if isinstance(step, Gap):
                     self._delivery.count(stream, step)
-                elif flags & _MARKS:
-                    self._take_marked(stream, messages[step], columns.all_flags()[step], waits=waits)
+                elif flags & _SPECIAL_FLAGS:
+                    self._take_special(stream, messages[step], columns.all_flags()[step], waits=waits)
                 elif step is ALL:
                     self._delivery.deliver(
                         stream, messages, columns.last, has_kept=has_kept, waits=waits, at_once=at_once
@@ -414,8 +418,8 @@ class NativeProtocol(Protocol):
             stream.subscription.lose(self._progress.clamp_loss_count(sum(sizes)))
             raise
 
-    def _take_marked(self, stream: Stream, messages: Messages, flags: list[int], *, waits: bool) -> None:
-        """Deliver messages among which are earlier values, last words or deletions."""
+    def _take_special(self, stream: Stream, messages: Messages, flags: list[int], *, waits: bool) -> None:
+        """Deliver messages among which are earlier values, last words or forget notices."""
         for message, flag in zip(messages, flags, strict=True):
             if flag & FORGET:
                 self._delivery.forget_for(stream, message.topic, message.published)
@@ -427,8 +431,8 @@ class NativeProtocol(Protocol):
                 stream, [marked], [message.topic], has_kept=True, waits=waits, at_once=False
             )
 
-    def _set_overtaken(self, numbers: Iterable[int], *, overtaken: bool) -> None:
-        for number in numbers:
-            if (stream := self._streams.get(number)) is not None:
+    def _set_overtaken(self, subscription_ids: Iterable[int], *, overtaken: bool) -> None:
+        for subscription_id in subscription_ids:
+            if (stream := self._streams.get(subscription_id)) is not None:
                 stream.is_overtaken = overtaken
                 self.report_behind([stream])

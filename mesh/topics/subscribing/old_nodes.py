@@ -35,13 +35,14 @@ from .state import State
 _MARGIN = 10 + int(2000 * MONOTONIC_STEP)
 """Milliseconds that are added to an age, for rounding, coarse clocks and the time that the request takes."""
 _UNLIMITED_AGE = (1 << 32) - 1
+"""The largest age that fits into the four bytes of its field."""
 
 
 class _Unaddressed(Protocol):
     """A publisher whose live messages are for all subscriptions that match."""
 
-    def __init__(self, pipe: Pipe, peer: Peer, progress: Progress, reader: Subscriptions) -> None:
-        super().__init__(pipe, peer, progress, reader)
+    def __init__(self, pipe: Pipe, peer: Peer, progress: Progress, manager: Subscriptions) -> None:
+        super().__init__(pipe, peer, progress, manager)
         self._live: PatternIndex[Stream] = PatternIndex()
         self._waits = False
         """Whether the publisher has asked this node to stop reading instead of dropping messages."""
@@ -52,9 +53,7 @@ class _Unaddressed(Protocol):
 
     def _streams_of(self, topic: str) -> list[Stream]:
         return [
-            stream
-            for stream in self._live.find(topic.encode())
-            if stream.subscription.number in self._streams
+            stream for stream in self._live.find(topic.encode()) if stream.subscription.id in self._streams
         ]
 
     def _deliver_live(self, messages: Messages, position: int) -> None:
@@ -91,7 +90,7 @@ class PlainProtocol(_Unaddressed):
         prefix = subscription.matcher.prefix
         self._live.remove(self._progress.stream(subscription))
         if self.link is not None and all(
-            other.matcher.prefix != prefix for other in self._reader.subscriptions
+            other.matcher.prefix != prefix for other in self._manager.subscriptions
         ):
             self.link.send_subscription(prefix, subscribe=False)
 
@@ -155,13 +154,13 @@ class OldProtocol(_Unaddressed):
                 self.write(WITH_LONG_NUMBER.pack(Kind.FORGOTTEN, 0))
         if subscription.matcher.is_exact:
             self.write(bytes((Kind.EXACT,)))
-        fields = SUBSCRIBE.pack(subscription.number, flags, since, age)
+        fields = SUBSCRIBE.pack(subscription.id, flags, since, age)
         self.write(bytes((Kind.SUBSCRIBE,)) + fields + subscription.pattern.encode())
 
     def unsubscribe(self, subscription: Inbox[Any]) -> None:
         """Implement `Protocol.unsubscribe`."""
         self._live.remove(self._progress.stream(subscription))
-        self.write(WITH_NUMBER.pack(Kind.UNSUBSCRIBE, subscription.number))
+        self.write(WITH_NUMBER.pack(Kind.UNSUBSCRIBE, subscription.id))
 
     def request_clock(self) -> None:
         """Implement `Protocol.request_clock`."""
@@ -187,7 +186,7 @@ class OldProtocol(_Unaddressed):
             elif kind == Kind.LEAVING:
                 self._delivery.note_leaving(int.from_bytes(head[1:9]))
             elif kind == Kind.WILL and self.accepts_wills:
-                self._reader.handle_will(self._delivery.read_message(head[1:], body))
+                self._manager.handle_will(self._delivery.read_message(head[1:], body))
             elif kind in (Kind.FORGET, Kind.FORGOTTEN):
                 self._handle_deletion(head)
             elif kind in (Kind.COUNTERS, Kind.NODE):
@@ -213,9 +212,9 @@ class OldProtocol(_Unaddressed):
         self._deliver_live(messages, messages[-1].published)
 
     def _handle_catch_up(self, head: bytes, body: bytes | None) -> None:
-        kind, number = WITH_NUMBER.unpack_from(head)
+        kind, subscription_id = WITH_NUMBER.unpack_from(head)
         frame = head[WITH_NUMBER.size :]
-        stream = self._streams.get(number)
+        stream = self._streams.get(subscription_id)
         if stream is None:
             return
         subscription = stream.subscription
@@ -257,7 +256,7 @@ class OldProtocol(_Unaddressed):
         else:
             until = time.time_ns() - self._progress.clock.shift
             name = frame[1:].decode()
-        self._reader.wills.forget(self._peer.uuid, name)
+        self._manager.wills.forget(self._peer.uuid, name)
         if until:
             self._delivery.forget(name, until)
 
@@ -268,7 +267,7 @@ def _topic_in(frame: bytes) -> str:
 
 def _as_traffic(frame: bytes) -> bytes:
     """Translate a COUNTERS or NODE frame, each of which has one field of a `TrafficReport`."""
-    kind, number, now = REPORT.unpack_from(frame)
+    kind, subscription_id, now = REPORT.unpack_from(frame)
     content = Raw(frame[REPORT.size :])
     fields = [content] if kind == Kind.COUNTERS else [[], [], content]
-    return REPORT.pack(Kind.TRAFFIC, number, now) + msgpack.encode(fields)
+    return REPORT.pack(Kind.TRAFFIC, subscription_id, now) + msgpack.encode(fields)

@@ -69,7 +69,7 @@ class Progress:
     """The streams of all subscriptions from one publisher. One `Connection` at a time uses it.
 
     Attributes:
-        streams: by the number of each subscription that the publisher has been told of.
+        streams: by the ID of each subscription that the publisher knows of.
         count: the number of messages received.
         has_received: whether any was for a subscription that awaits further ones.
         leaving_at: the publisher's messages after this timestamp are its last words; 0 until it leaves.
@@ -88,24 +88,24 @@ class Progress:
 
     def stream(self, subscription: Inbox[Any]) -> Stream:
         """Return the stream of a subscription, creating it if necessary."""
-        stream = self.streams.get(subscription.number)
+        stream = self.streams.get(subscription.id)
         if stream is None:
             stream = Stream(subscription)
-            self.streams[subscription.number] = stream
+            self.streams[subscription.id] = stream
         return stream
 
     def remove(self, subscription: Inbox[Any]) -> None:
         """Forget a subscription that was closed."""
-        self.streams.pop(subscription.number, None)
+        self.streams.pop(subscription.id, None)
 
     def state(self, subscription: Inbox[Any]) -> State:
         """Return the state of a subscription."""
-        stream = self.streams.get(subscription.number)
+        stream = self.streams.get(subscription.id)
         return State.STARTING if stream is None else stream.state
 
     def position(self, subscription: Inbox[Any]) -> int:
         """Return the timestamp up to which a subscription has the publisher's messages; 0 for none."""
-        stream = self.streams.get(subscription.number)
+        stream = self.streams.get(subscription.id)
         return 0 if stream is None else stream.reader.position
 
     def delivered_until(self, subscription: Inbox[Any]) -> int:

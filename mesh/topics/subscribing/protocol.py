@@ -6,7 +6,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
@@ -22,9 +22,6 @@ from .progress import Progress, Stream
 from .sinks import Subscriptions
 from .state import State
 
-if TYPE_CHECKING:
-    pass
-
 
 class Protocol(ABC):
     """One connection to a publisher.
@@ -32,8 +29,8 @@ class Protocol(ABC):
     Attributes:
         pipe: the connection; None once it has ended.
         has_acks: whether the publisher pauses single subscriptions, and says when it has sent everything.
-        received_at: the monotonic time of the last frame.
         has_seen_end: whether it has said that.
+        received_at: the monotonic time of the last frame.
         has_keeper: whether it has a keeper.
         is_muted: whether to send nothing more. A peer that has closed its socket would answer with a reset, and discard
             what it has not sent yet.
@@ -43,7 +40,7 @@ class Protocol(ABC):
 
     has_acks = False
 
-    def __init__(self, pipe: Pipe, peer: Peer, progress: Progress, reader: Subscriptions) -> None:
+    def __init__(self, pipe: Pipe, peer: Peer, progress: Progress, manager: Subscriptions) -> None:
         self.pipe: Pipe | None = pipe
         self.received_at = -inf
         self.has_seen_end = False
@@ -56,8 +53,8 @@ class Protocol(ABC):
         self._peer = peer
         self._progress = progress
         self._streams = progress.streams
-        self._reader = reader
-        self._delivery = Delivery(peer, progress, reader, self.backpressure, self.delays)
+        self._manager = manager
+        self._delivery = Delivery(peer, progress, manager, self.backpressure, self.delays)
 
     @property
     def link(self) -> StreamLink | None:
@@ -141,7 +138,7 @@ class Protocol(ABC):
         self.refetch_if_due(stream)
         self.report_behind([stream])
         stream.subscription.wake_readers()
-        self._reader.changed.wake_all()
+        self._manager.changed.wake_all()
 
     def refetch_if_due(self, stream: Stream) -> None:
         """Ask for stored values again if that is needed, and would not cut short the first ones."""
@@ -166,9 +163,9 @@ class Protocol(ABC):
         """Handle a frame of a keeper, a tombstone or a traffic report. Ignore any other."""
         kind = frame[0]
         if kind == Kind.TOMBSTONE:
-            self._reader.handle_tombstone(frame, self._peer)
+            self._manager.handle_tombstone(frame, self._peer)
             return
-        subscription = self._reader.by_number.get(int.from_bytes(frame[1 : WITH_NUMBER.size]))
+        subscription = self._manager.by_id.get(int.from_bytes(frame[1 : WITH_NUMBER.size]))
         if subscription is None:
             return
         if kind == Kind.TRAFFIC:

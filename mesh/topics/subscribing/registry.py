@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
 
 class Registry:
-    """Indexes, limits and announces the subscriptions. `TopicReader` adds the connections to publishers."""
+    """Indexes, limits and announces the subscriptions. `SubscriptionManager` adds the connections to publishers."""
 
     def __init__(self, host: TopicHost, access: AccessPolicy, tombstones: TombstoneLog) -> None:
         self.host = host
         self.access = access
         self.tombstones = tombstones
         self.wills = WillRegistry()
-        self.by_number: dict[int, Inbox[Any]] = {}
+        self.by_id: dict[int, Inbox[Any]] = {}
         self._index: PatternIndex[Inbox[Any]] = PatternIndex()
         self._prefix_warnings = PrefixWarnings()
         self._pattern_bytes = 0
@@ -37,20 +37,20 @@ class Registry:
     @property
     def subscriptions(self) -> Iterable[Inbox[Any]]:
         """All open subscriptions."""
-        return self.by_number.values()
+        return self.by_id.values()
 
     def _register(self, subscription: Inbox[Any]) -> None:
         self.check_limits(subscription)
         if not subscription.is_watch:
             self._announce(subscription)
         self._pattern_bytes += subscription.matcher.size
-        self.by_number[subscription.number] = subscription
+        self.by_id[subscription.id] = subscription
         self._index.add(subscription, subscription.matcher)
         subscription.prefix_warnings = self._prefix_warnings
         self._replay_tombstones(subscription)
 
     def _unregister(self, subscription: Inbox[Any]) -> None:
-        del self.by_number[subscription.number]
+        del self.by_id[subscription.id]
         self._index.remove(subscription)
         self._pattern_bytes -= subscription.matcher.size
         if not subscription.is_watch and not self._has_message_subscription():
@@ -72,7 +72,7 @@ class Registry:
             OptionError: the node has too many subscriptions, or their patterns are too long.
         """
         advice = "close some, or combine them into fewer patterns"
-        if len(self.by_number) >= MAX_SUBSCRIPTIONS:
+        if len(self.by_id) >= MAX_SUBSCRIPTIONS:
             raise OptionError(
                 "pattern", f"a node can have at most {MAX_SUBSCRIPTIONS} subscriptions; {advice}"
             )

@@ -1,7 +1,7 @@
 """Gives running subscriptions the same order of last words as `get`.
 
 Each node dates last words when it notices the death, so two nodes can notice the same deaths in opposite orders. `get`
-has only the dates of keepers and brokers, which are the same for all readers. A subscription whose own order is in
+has only the dates of keepers and brokers, which are the same for all nodes. A subscription whose own order is in
 doubt therefore looks up the topic, and ends with the result.
 """
 
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 _DELAY = 5.0
 """Seconds within which keepers and brokers notice a death that this node has noticed."""
 _TIMEOUT = 10.0
+"""Seconds for which a lookup waits for peers without a keeper. The subscription gets their values in any case."""
 _MAX_TOPICS = 8
 """For more topics than this, one lookup of the subscription's pattern is cheaper than one for each."""
 

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 from covey.mesh.topics.host import AccessPolicy, TopicHost
 from covey.mesh.topics.publishing.publication import Publication
-from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.subscribing.manager import SubscriptionManager
 from covey.mesh.topics.tombstones import TombstoneLog
 
 
@@ -78,12 +78,12 @@ class Publisher(Publication):
 
 def new_reader(tasks, **options):
     """Return a reader with an identity of its own."""
-    return TopicReader(tasks, TopicHost(uuid4()), **options)
+    return SubscriptionManager(tasks, TopicHost(uuid4()), **options)
 
 
 def protocol_of(reader, publisher):
     """Return a reader's end of its connection to the node with this UUID, or None before the first."""
-    source = reader._sources.get(publisher)
+    source = reader._connections.get(publisher)
     return None if source is None else source._protocol
 
 

@@ -280,7 +280,7 @@ async def test_a_subscriber_that_fails_to_reconnect_and_then_dies_is_lost_once(
 async def test_messages_that_a_closing_publisher_cannot_send_are_counted_on_both_sides(
     subscribe, reader, publisher, monkeypatch, size
 ):
-    monkeypatch.setattr(closing, "_REPORT_STALL_TIMEOUT", 60)
+    monkeypatch.setattr(closing, "_FINAL_STALL_TIMEOUT", 60)
     heard, count, link = await subscribe("t"), 30_000_000 // size, link_of(reader)
     link.pause_reading()
     publish_numbers(publisher, "t", count, size)
@@ -371,7 +371,7 @@ async def test_a_subscriber_without_the_final_report_logs_that_its_loss_is_unkno
     if is_cut_off:
         publisher.lose(reader)
     await publisher.socket.close(0 if is_cut_off else 1000)
-    await until(lambda: reader._sources[PEER.uuid].is_broken)
+    await until(lambda: reader._connections[PEER.uuid].is_broken)
     reader.peer_exited(PEER.uuid, has_died=has_died)
     await until(lambda: not reader._running)
     assert ("an unknown number of its last messages" in caplog.text) == is_cut_off

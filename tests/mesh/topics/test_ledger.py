@@ -216,7 +216,7 @@ async def test_the_death_of_a_third_node_repeats_nothing_but_fetches_its_stored_
         third.publish("last", b"stored")
         await connect(reader, ROBOT, publisher)
         await connect(reader, THIRD, third)
-        await until(lambda: reader._sources[ROBOT.uuid].session.stream(heard).is_complete)
+        await until(lambda: reader._connections[ROBOT.uuid].progress.stream(heard).is_complete)
         store.messages.append(stored(third, THIRD, "last"))
         reader.peer_exited(THIRD.uuid, has_died=True)
         for data in (b"0", b"1", b"2"):

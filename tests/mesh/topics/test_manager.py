@@ -106,7 +106,7 @@ async def test_leaving_waits_for_messages_that_were_published_with_wait(enter):
     async with reader.subscribe("t") as heard:
         await publisher.wait_subscribed("t", timeout=60)
         await publisher.flush()
-        link = protocol_of(reader._runtime.topics._reader, publisher.uuid).link
+        link = protocol_of(reader._runtime.topics._subscribing, publisher.uuid).link
         link.pause_reading()
         await publisher.publish_many("t", [bytes(1000)] * 30_000, wait=True)
         with pytest.raises(TimeoutError, match="too slow"):

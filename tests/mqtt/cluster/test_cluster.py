@@ -254,7 +254,7 @@ async def test_a_broker_warns_if_a_session_arrives_while_a_publisher_does_not_an
     await (await connect(first, "mover", clean=False)).subscribe("orders", qos=1)
     async with covey.Node("program", interface=loopback) as program:
         await program.wait_subscribed("orders")
-        protocol = await until(lambda: protocol_of(nodes[1]._running.topics._reader, program.uuid))
+        protocol = await until(lambda: protocol_of(nodes[1]._running.topics._subscribing, program.uuid))
         protocol.is_muted = True
         await connect(second, "mover", clean=False)
         assert "an unknown number of MQTT messages may be lost" in caplog.text

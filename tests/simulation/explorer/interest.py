@@ -98,7 +98,11 @@ def check_connections(scenario, runs):
         streams = [stream for stream in reader.all_streams if stream.closed_at > since]
         is_interested = any(stream.matches(topic) for stream in streams for topic in topics)
         # The connection may have been opened by either side, or run through a seed, so no socket identifies it.
-        if streams and not is_interested and publisher.uuid in reader.node._running.topics._reader._sources:
+        if (
+            streams
+            and not is_interested
+            and publisher.uuid in reader.node._running.topics._subscribing._connections
+        ):
             scenario.timeline.violation("interest", f"{reader.name} stays connected to {publisher.name}")
 
 

@@ -132,7 +132,7 @@ def replay_starts_too_early():
     """Either the cursor or the reader would prevent duplicates, so both fail."""
 
     def forget_position(subscribe, protocol, subscription):
-        if reader := getattr(protocol._streams.get(subscription.number), "reader", None):
+        if reader := getattr(protocol._streams.get(subscription.id), "reader", None):
             reader.position = min(reader.position, 1)
         subscribe(protocol, subscription)
 
@@ -219,7 +219,7 @@ def last_value_to_arrive_is_current():
 
 @_bug("strangers", "--drills strangers")
 def unneeded_connections_stay_open():
-    _disable("covey.mesh.topics.subscribing.reader:TopicReader._review")
+    _disable("covey.mesh.topics.subscribing.manager:SubscriptionManager._review")
 
 
 # Services

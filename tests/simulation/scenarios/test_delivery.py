@@ -177,7 +177,7 @@ async def test_the_late_hello_of_a_replaced_connection_does_not_take_the_session
     pair.publisher.host.reset_connections()
     await until(lambda: held, interval=0.001)
     pair.subscriber.call(
-        pair.subscriber.node._running.topics._reader.reconnect_peer, pair.publisher.node.uuid
+        pair.subscriber.node._running.topics._subscribing.reconnect_peer, pair.publisher.node.uuid
     )
     await asyncio.sleep(2.9)
     await pair.outage(80)
@@ -408,8 +408,8 @@ async def test_a_goodbye_that_overtakes_a_replay_causes_no_false_losses(world):
     await asyncio.sleep(3)
     await pair.publisher.run(pair.publish(20))
     await asyncio.sleep(0.1)
-    reader = pair.subscriber.node._running.topics._reader
-    (source,) = reader._sources.values()
+    reader = pair.subscriber.node._running.topics._subscribing
+    (source,) = reader._connections.values()
     world.delay(0.1, lambda packet, _: packet.protocol is TCP and packet.sender is pair.publisher.host)
     pair.subscriber.host.reset_connections()
     await until(lambda: source.is_broken, interval=0.001)

@@ -92,7 +92,7 @@ async def test_the_first_message_counts_its_subscriber_and_connects_only_that_on
 async def test_nodes_that_begin_to_publish_together_soon_close_the_connections_to_the_first(
     world, monkeypatch
 ):
-    monkeypatch.setattr("covey.mesh.topics.subscribing.reader._MANY_PUBLISHERS", 6)
+    monkeypatch.setattr("covey.mesh.topics.subscribing.manager._MANY_PUBLISHERS", 6)
     lan = world.link()
     members = [await start(world.host(f"n{number}", lan), small_mesh=3) for number in range(8)]
     await asyncio.sleep(10)

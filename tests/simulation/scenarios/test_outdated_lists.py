@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import covey
-from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.subscribing.manager import SubscriptionManager
 from covey.mesh.trust import list_check
 from tests.mesh.topics.ends import use_old_protocol
 from tests.simulation import simulated
@@ -142,7 +142,9 @@ async def test_a_subscriber_of_an_earlier_release_gets_no_tombstone_while_a_list
         list_check, "check_list", lambda gate, discovery, _: check_list(gate, discovery, lambda: True)
     )
     tombstones = []
-    monkeypatch.setattr(TopicReader, "handle_tombstone", lambda _, frame, _peer: tombstones.append(frame))
+    monkeypatch.setattr(
+        SubscriptionManager, "handle_tombstone", lambda _, frame, _peer: tombstones.append(frame)
+    )
     cron = await lab.start_node("cron")
     await cron.run(publish(cron.node))
     await asyncio.sleep(1)

@@ -63,7 +63,7 @@ async def test_the_old_connection_serves_while_the_new_route_is_blocked(world, b
             await publisher.exit()
     await asyncio.sleep(10)
     assert values == [1, 2]
-    assert len(subscriber.node._running.topics._reader._running) == breaks
+    assert len(subscriber.node._running.topics._subscribing._running) == breaks
 
 
 @pytest.mark.parametrize("is_killed", [False, True])

@@ -65,7 +65,7 @@ class Wire:
         self.down = deque()
         self.up = deque()
         self.link = Link(self, run.log.now)
-        self.link.takes_turns = run.random.random() < 0.7
+        self.link.has_window = run.random.random() < 0.7
         for program in node.programs.values():
             program.reader.discard_pieces()
             self.open(program)

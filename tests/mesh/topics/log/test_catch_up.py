@@ -11,7 +11,7 @@ import pytest
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.log import cursor
-from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.subscribing.manager import SubscriptionManager
 from tests.mesh.topics.ends import Publisher, protocol_of
 
 KEPT = 500
@@ -26,11 +26,13 @@ async def publisher() -> AsyncIterator[Publisher]:
         yield publisher
 
 
-def subscription(reader: TopicReader, pattern: str) -> Inbox[Any]:
+def subscription(reader: SubscriptionManager, pattern: str) -> Inbox[Any]:
     return Inbox(pattern, reader.open, reader.remove)
 
 
-async def test_live_messages_wait_behind_kept_values(publisher: Publisher, reader: TopicReader) -> None:
+async def test_live_messages_wait_behind_kept_values(
+    publisher: Publisher, reader: SubscriptionManager
+) -> None:
     reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
     async with subscription(reader, "") as everything:
         await publisher.wait_subscribed("live", 1)
@@ -48,7 +50,7 @@ async def test_live_messages_wait_behind_kept_values(publisher: Publisher, reade
 
 
 async def test_a_full_queue_drops_live_messages_but_none_of_the_kept_values_before_them(
-    publisher: Publisher, reader: TopicReader, monkeypatch: pytest.MonkeyPatch
+    publisher: Publisher, reader: SubscriptionManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cursor, "MAX_QUEUED_BATCHES", 100)
     reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
@@ -64,7 +66,7 @@ async def test_a_full_queue_drops_live_messages_but_none_of_the_kept_values_befo
 
 
 async def test_a_subscription_that_ends_gets_no_further_kept_values(
-    publisher: Publisher, reader: TopicReader
+    publisher: Publisher, reader: SubscriptionManager
 ) -> None:
     reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
     async with subscription(reader, "live") as live:

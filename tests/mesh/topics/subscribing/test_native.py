@@ -44,10 +44,10 @@ async def test_an_invalid_batch_ends_the_connection_and_delivers_nothing(reader,
     async with Inbox("", reader.open, reader.remove) as heard:
         await reader.wait_complete(heard)
         ((pipe, subscriber),) = publisher.subscribers.items()
-        position = subscriber.cursors[heard.number].position
+        position = subscriber.cursors[heard.id].position
         content = msgpack.encode([*(VALID | change).values()])
         subscriber.send_control(
-            encode(Data({heard.number: position}, position + 1, 0, len(content), b"", content))
+            encode(Data({heard.id: position}, position + 1, 0, len(content), b"", content))
         )
         await until(lambda: pipe not in publisher.subscribers)
         publisher.publish("t", b"next")

@@ -16,7 +16,7 @@ from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.pattern import TopicPattern
-from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.subscribing.manager import SubscriptionManager
 from covey.mesh.topics.subscribing.wills import WillRegistry
 from covey.mesh.topics.wire import MAX_TOTAL_WILL_BYTES
 from tests.mesh.topics.ends import Publisher
@@ -33,7 +33,7 @@ def test_a_value_that_another_node_published_after_the_last_sign_of_life_stays()
     for ago, expected in ((20, [b"offline"]), (40, [])):
         words = WillRegistry()
         words.add(message(FORMER, b"offline", 100))
-        words.put_many([message(FORMER, b"online", 50), message(PRESENT, b"online", 30)])
+        words.note_published([message(FORMER, b"online", 50), message(PRESENT, b"online", 30)])
         found = words.remove(FORMER.uuid, last_seen=time.time() - ago)
         assert [message.data for message in found] == expected
         assert all(abs(message.sent - time.time()) < 10 for message in found)
@@ -43,7 +43,7 @@ def test_the_last_sign_of_life_may_be_unknown() -> None:
     words = WillRegistry()
     for ago, expected in ((30, [b"offline"]), (2, [])):
         words.add(message(FORMER, b"offline", 100))
-        words.put_many([message(PRESENT, b"online", ago)])
+        words.note_published([message(PRESENT, b"online", ago)])
         assert [message.data for message in words.remove(FORMER.uuid)] == expected
 
 
@@ -76,7 +76,7 @@ async def test_keepers_restore_the_value_of_a_node_wrongly_declared_dead(
             await robot.last_words("state", "offline")
         await robot.publish("end", "")
         assert (await anext(states)).value == "online"
-        topics = home._runtime.topics._reader
+        topics = home._runtime.topics._subscribing
         await until(lambda: topics.wills.covers("state"))
         peer, endpoint = topics._peers[robot.uuid]
         topics.peer_exited(robot.uuid, has_died=True)
@@ -93,7 +93,7 @@ async def test_keepers_restore_the_value_of_a_node_wrongly_declared_dead(
 
 @pytest.mark.usefixtures("any_protocol")
 async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     publisher.forget("state")
     publisher.publish("state", b"online", keep=1)
@@ -116,7 +116,7 @@ async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(
 
 
 async def test_a_returning_subscriber_learns_that_last_words_were_withdrawn(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     publisher.set_will("state", 0, b"offline")
     endpoint = await publisher.bind("tcp://127.0.0.1:*")

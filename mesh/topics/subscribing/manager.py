@@ -1,9 +1,9 @@
-"""Keeps a session with every publishing peer, and connects to those that may have messages for this node.
+"""Tracks every publishing peer, and connects to those that may have messages for this node.
 
-A *session* (`Progress`) is what this node has received from one peer. A *source* (`Connection`) is the socket that
-continues it. Each known session is in one of three tables:
+A `Progress` is what this node has received from one peer, and a `Connection` is the socket that advances it. The
+progress of each known peer is in one of three tables:
 
-- `_sources`: the peer is present, and has a socket;
+- `_connections`: the peer is present, and has a socket;
 - `_waiting`: the peer is present, and sends an invitation when it has something for this node;
 - `_departed`: the peer is gone, or this node has no subscription.
 """
@@ -40,9 +40,9 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _ESTABLISHED = State.LIVE, State.INTERRUPTED
 _MAX_DEPARTED = 1000
-"""Maximum number of sessions kept for departed peers. It covers a partition of a mesh of a thousand nodes."""
+"""Maximum number of departed peers whose progress is kept. It covers a partition of a mesh of a thousand nodes."""
 _MAX_COUNTS = 100_000
-"""Maximum total of the numbers that those sessions hold. One departed publisher can have this many topics."""
+"""Maximum total of the numbers that their readers hold. One departed publisher can have this many topics."""
 _REVIEW_DELAY = 4.0
 """Seconds after a change until connections are reviewed. A passing command or a repeated `get` thus closes none."""
 _MANY_PUBLISHERS = 32
@@ -53,7 +53,7 @@ _REVIEW_SLACK = 0.1
 """A review that comes this many seconds too early for the latest change still covers it."""
 
 
-class TopicReader(Registry):
+class SubscriptionManager(Registry):
     """Connects the subscriptions of one node with the peers that publish.
 
     Args:
@@ -61,7 +61,7 @@ class TopicReader(Registry):
         host: the node's network and identity.
         access: decides which messages are accepted. Call `invalidate_cache` when its answers change.
         tombstones: the deletions of all nodes, for keepers that connect later.
-        restart_after: seconds after which a source that ended with an unexpected error is replaced.
+        restart_after: seconds after which a connection that ended with an unexpected error is replaced.
 
     Attributes:
         changed: wakes tasks that wait until subscriptions are complete.
@@ -81,11 +81,11 @@ class TopicReader(Registry):
         self._tasks = tasks
         self.changed = WaitQueue()
         self._peers: dict[UUID, tuple[Peer, str]] = {}
-        self._sources: dict[UUID, Connection] = {}
+        self._connections: dict[UUID, Connection] = {}
         self._standbys: dict[UUID, Connection] = {}
-        """The sources that are connecting by a new route, while the current ones go on reading."""
+        """The sockets that are connecting by a new route, while the current ones go on reading."""
         self._waiting: dict[UUID, Progress] = {}
-        """The sessions of the peers that get a connection only when they invite this node."""
+        """The progress at the peers that get a connection only when they invite this node."""
         self.interests = Interests(self.host, self._connect_if_subscribed)
         self._early_answers: BoundedTable[UUID, Answer] = BoundedTable(_MAX_DEPARTED)
         """The answers of nodes that have been met, but have not entered yet."""
@@ -96,13 +96,13 @@ class TopicReader(Registry):
         self._review_timer = EarliestTimer(self._review)
         self._changed_at = -inf
         self._departed: BoundedTable[UUID, Progress] = BoundedTable(_MAX_DEPARTED)
-        """The sessions of peers that are gone, in case they come back."""
+        """The progress at peers that are gone, in case they come back."""
         self._origins: dict[UUID, str] = {}
         """The local address from which this node connected to each peer."""
         self._running: dict[asyncio.Task[None], Connection] = {}
-        """The tasks of all sources, including those that are draining."""
+        """The tasks of all connections, including those that are draining."""
         self._dead: dict[UUID, tuple[Connection, float | None]] = {}
-        """The peers whose last words are due when their source has drained, and when each was last seen."""
+        """The peers whose last words are due when their connection has drained, and when each was last seen."""
         self._closed = False
         self._received = 0
 
@@ -115,41 +115,41 @@ class TopicReader(Registry):
             return
         self._register(subscription)
         self.interests.add(subscription)
-        for source in self._sources.values():
-            source.subscribe(subscription)
+        for connection in self._connections.values():
+            connection.subscribe(subscription)
         for uuid in self._peers:
             self._follow(uuid)
         self.interests.send_now()
 
     def is_replacement_due(self, message: TopicMessage[Any]) -> bool:
         """Return whether a newer message of the same topic and publisher may be in flight."""
-        source = self._sources.get(message.sender.uuid)
-        return source is not None and source.is_replacement_due(message)
+        connection = self._connections.get(message.sender.uuid)
+        return connection is not None and connection.is_replacement_due(message)
 
     def remove(self, subscription: Inbox[Any]) -> None:
         """Stop delivering to a subscription."""
         if self._closed:
             return
-        if subscription.number not in self.by_number:  # It failed to open.
+        if subscription.id not in self.by_id:  # It failed to open.
             return
         self._unregister(subscription)
         self.interests.remove(subscription, self._waiting)
-        if self.by_number:
-            for source in self._sources.values():
-                source.unsubscribe(subscription)
-            self._unreviewed.update(self._sources)
+        if self.by_id:
+            for connection in self._connections.values():
+                connection.unsubscribe(subscription)
+            self._unreviewed.update(self._connections)
             self.schedule_review()
         else:
-            for uuid, source in self._sources.items():
-                self._retire(source, at_once=True)
-                self._departed[uuid] = source.session
-            self._sources.clear()
+            for uuid, connection in self._connections.items():
+                self._retire(connection, at_once=True)
+                self._departed[uuid] = connection.progress
+            self._connections.clear()
             self._unreviewed.clear()
-        for session in (*self._departed.values(), *self._waiting.values()):
-            session.remove(subscription)
+        for progress in (*self._departed.values(), *self._waiting.values()):
+            progress.remove(subscription)
 
     async def wait_complete(self, subscription: Inbox[Any]) -> None:
-        """Wait until a subscription has the kept and stored messages of all peers, or the reader is closed."""
+        """Wait until a subscription has the kept and stored messages of all peers, or this is closed."""
         while not self._closed and any(self.incomplete(subscription)):
             responsive = map(self.host.is_responsive, self.incomplete(subscription))
             if subscription.spares_evasive and not any(responsive):
@@ -164,10 +164,10 @@ class TopicReader(Registry):
 
     def keepers(self) -> set[UUID]:
         """Return the connected peers that have a keeper."""
-        return {uuid for uuid, source in self._sources.items() if source.has_keeper}
+        return {uuid for uuid, connection in self._connections.items() if connection.has_keeper}
 
     async def wait_for_keepers(self, subscription: Inbox[Any]) -> None:
-        """Wait until a subscription has the stored messages of those peers, or the reader is closed."""
+        """Wait until a subscription has the stored messages of those peers, or this is closed."""
         while not self._closed and self.keepers().intersection(self.incomplete(subscription)):
             await self.changed.wait()
 
@@ -175,8 +175,8 @@ class TopicReader(Registry):
         """Warn about the peers that began to answer a `get`, but exited before they had sent all their values."""
         names = []
         for uuid, name in snapshot.answered_by.items():
-            session = self._departed.get(uuid)
-            if session is not None and not session.stream(snapshot).is_complete:
+            progress = self._departed.get(uuid)
+            if progress is not None and not progress.stream(snapshot).is_complete:
                 names.append(repr(name))
         if names:
             _log.warning(
@@ -187,9 +187,9 @@ class TopicReader(Registry):
 
     def incomplete(self, subscription: Inbox[Any]) -> Iterator[UUID]:
         """Yield the peers whose kept and stored messages a subscription still lacks."""
-        connected = ((uuid, source.session) for uuid, source in self._sources.items())
-        sessions = chain(connected, self._waiting.items())
-        return (uuid for uuid, session in sessions if not session.stream(subscription).is_complete)
+        connected = ((uuid, connection.progress) for uuid, connection in self._connections.items())
+        present = chain(connected, self._waiting.items())
+        return (uuid for uuid, progress in present if not progress.stream(subscription).is_complete)
 
     def name_of(self, uuid: UUID) -> str | None:
         """Return the name of a publisher that is connected or present, or has left a tombstone."""
@@ -198,7 +198,9 @@ class TopicReader(Registry):
         if uuid in self._peers:
             peer, _ = self._peers[uuid]
             return peer.name
-        names = (source.peer.name for source in self._running.values() if source.peer.uuid == uuid)
+        names = (
+            connection.peer.name for connection in self._running.values() if connection.peer.uuid == uuid
+        )
         return next(names, self.tombstones.name_of(uuid))
 
     def is_present(self, uuid: UUID) -> bool:
@@ -207,28 +209,28 @@ class TopicReader(Registry):
             return True
         if uuid not in self._peers:
             return False
-        source = self._sources.get(uuid)
-        return source is None or not source.is_broken
+        connection = self._connections.get(uuid)
+        return connection is None or not connection.is_broken
 
     def heard_at(self, uuid: UUID) -> float:
         """Return `Connection.heard_at` for a publisher."""
-        source = self._sources.get(uuid)
-        return -inf if source is None else source.heard_at
+        connection = self._connections.get(uuid)
+        return -inf if connection is None else connection.heard_at
 
     def position_of(self, publisher: UUID, subscription: Inbox[Any]) -> float:
         """Return the timestamp up to which a subscription gets a publisher's messages from the publisher itself."""
         if self.is_present(publisher):
             return inf
-        source = self._sources.get(publisher)
-        if source is not None and source.session.state(subscription) in _ESTABLISHED:
+        connection = self._connections.get(publisher)
+        if connection is not None and connection.progress.state(subscription) in _ESTABLISHED:
             return inf  # Only its connection has broken, and the next one replays the gap.
-        session = self._departed.get(publisher) if source is None else source.session
-        if session is None:
+        progress = self._departed.get(publisher) if connection is None else connection.progress
+        if progress is None:
             return -1
-        is_live = session.state(subscription) is State.LIVE
-        if is_live and any(running.is_draining for running in self._running_with(session)):
+        is_live = progress.state(subscription) is State.LIVE
+        if is_live and any(running.is_draining for running in self._running_with(progress)):
             return inf  # It has said goodbye, and its last messages are still arriving.
-        return session.delivered_until(subscription)
+        return progress.delivered_until(subscription)
 
     def prepare_for_stored(self, subscription: Inbox[Any], publisher: UUID, published: int) -> float:
         """Let a keeper's message stand in for its publisher's, and return the subscription's position there.
@@ -239,20 +241,20 @@ class TopicReader(Registry):
         if publisher in self._dead and published <= position:
             return inf  # Its last words are still to be delivered, after the messages that are arriving.
         if 0 <= position < published:
-            for source in self._running_with(self._departed.get(publisher)):
-                source.give_up()
+            for connection in self._running_with(self._departed.get(publisher)):
+                connection.give_up()
             # The keeper's value may be the last words, which must not come twice.
             if publisher in self._dead:
                 self._deliver_wills(publisher)
         return position
 
-    def _running_with(self, session: Progress | None) -> list[Connection]:
-        """Return the sources of a session that have not ended yet."""
-        return [source for source in self._running.values() if source.session is session]
+    def _running_with(self, progress: Progress | None) -> list[Connection]:
+        """Return the connections of a publisher that have not ended yet."""
+        return [connection for connection in self._running.values() if connection.progress is progress]
 
     def received(self) -> int:
         """Return the number of messages from other nodes."""
-        return self._received + sum(source.received for source in self._sources.values())
+        return self._received + sum(connection.received for connection in self._connections.values())
 
     # -- peers
 
@@ -264,9 +266,9 @@ class TopicReader(Registry):
             subscription.ledger.publisher_entered(peer.uuid)
         _, old_endpoint = self._peers.get(peer.uuid, (peer, endpoint))
         self._peers[peer.uuid] = (peer, endpoint)
-        if endpoint != old_endpoint and peer.uuid in self._sources:
+        if endpoint != old_endpoint and peer.uuid in self._connections:
             self._reconnect(peer.uuid)
-        elif self.by_number:
+        elif self.by_id:
             self._follow(peer.uuid)
             self.schedule_review()  # It may have become one publisher too many.
             if len(self._peers) == _MANY_PUBLISHERS:
@@ -291,7 +293,7 @@ class TopicReader(Registry):
         self._unreviewed.discard(uuid)
         self.interests.stop_asking(uuid)
         self.schedule_review()
-        source = self._sources.pop(uuid, None)
+        connection = self._connections.pop(uuid, None)
         is_expelled = at_once and not has_died
         for subscription in self.subscriptions:
             subscription.ledger.publisher_exited(uuid)
@@ -299,91 +301,91 @@ class TopicReader(Registry):
                 subscription.ledger.publisher_expelled(uuid)
             if subscription.is_watch:
                 cast("TrafficWatch", subscription).forget_publisher(uuid)
-        if source is None:
+        if connection is None:
             self._dead.pop(uuid, None)  # It was expelled while its last words were waiting.
             self.wills.remove(uuid)
             if uuid in self._waiting:
                 self._stop_waiting(uuid, has_died=has_died)
             return
-        _log.debug("publisher %r %s", source.peer.name, "died" if has_died else "left")
-        self._note_partial_answer(source, has_died=has_died)
-        self._retire(source, at_once=at_once, said_goodbye=not has_died)
-        self._departed[uuid] = source.session
+        _log.debug("publisher %r %s", connection.peer.name, "died" if has_died else "left")
+        self._note_partial_answer(connection, has_died=has_died)
+        self._retire(connection, at_once=at_once, said_goodbye=not has_died)
+        self._departed[uuid] = connection.progress
         if is_expelled:
-            source.session.stop_counting()
+            connection.progress.stop_counting()
         self._limit_counts()
         if not has_died:
             self.note_successors(uuid)  # The goodbye may have overtaken its last words.
             self.wills.remove(uuid)
-            self._ask_keepers(source.session)
+            self._ask_keepers(connection.progress)
             return
-        self._dead[uuid] = source, last_seen
+        self._dead[uuid] = connection, last_seen
         # No message may follow its last words, so either those wait, or the connection ends.
-        if not source.is_still_receiving:
+        if not connection.is_still_receiving:
             if uuid in self.wills:
-                source.give_up()
+                connection.give_up()
             self._deliver_wills(uuid)
-        self._ask_keepers(source.session)
+        self._ask_keepers(connection.progress)
 
-    def _note_partial_answer(self, source: Connection, *, has_died: bool) -> None:
+    def _note_partial_answer(self, connection: Connection, *, has_died: bool) -> None:
         """Count the frame that a peer was sending at its exit as the beginning of its answer to each `get`."""
-        if not source.has_partial_frame:
+        if not connection.has_partial_frame:
             return
         # The frame's recipient is unknown, because a piece does not name it. A peer that leaves in order is often
         # finishing another subscription's message, and a warning would then also hit a `get` for which it has nothing.
-        if not has_died and len(self.by_number) > 1:
+        if not has_died and len(self.by_id) > 1:
             return
         for subscription in self.subscriptions:
             if subscription.is_snapshot:
-                subscription.answered_by[source.peer.uuid] = source.peer.name
+                subscription.answered_by[connection.peer.uuid] = connection.peer.name
 
     def _stop_waiting(self, uuid: UUID, *, has_died: bool) -> None:
-        """Handle the exit of a peer without a connection. If it returns, its session shows what was missed."""
-        session = self._waiting.pop(uuid)
-        self._departed[uuid] = session
+        """Handle the exit of a peer without a connection. If it returns, its progress shows what was missed."""
+        progress = self._waiting.pop(uuid)
+        self._departed[uuid] = progress
         self.changed.wake_all()
         if has_died:
             for subscription in self.subscriptions:
                 subscription.publisher_lost(uuid)
-        self._ask_keepers(session)
+        self._ask_keepers(progress)
 
     def _limit_counts(self) -> None:
         """Discard the numbers of the peers that departed first, until the rest fits `_MAX_COUNTS`."""
-        counts = sum(session.count_numbers() for session in self._departed.values())
-        for session in self._departed.values():
+        counts = sum(progress.count_numbers() for progress in self._departed.values())
+        for progress in self._departed.values():
             if counts <= _MAX_COUNTS:
                 break
-            counts -= session.count_numbers()
-            session.stop_counting()
+            counts -= progress.count_numbers()
+            progress.stop_counting()
 
     def _deliver_wills(self, uuid: UUID) -> None:
         """Deliver the last words of a peer that died to the subscriptions that may have its values."""
-        source, last_seen = self._dead.pop(uuid)
-        session = source.session
+        connection, last_seen = self._dead.pop(uuid)
+        progress = connection.progress
         self.note_successors(uuid)
         for message in self.wills.remove(uuid, last_seen):
             topic = message.topic.encode()
             wanted = [
                 subscription
                 for subscription in self._index.find(topic)
-                if session.state(subscription) in _ESTABLISHED or session.position(subscription)
+                if progress.state(subscription) in _ESTABLISHED or progress.position(subscription)
             ]
-            if not wanted or not self.access.may_receive(source.peer, topic):
+            if not wanted or not self.access.may_receive(connection.peer, topic):
                 continue
             for subscription in wanted:
-                is_new = session.stream(subscription).note_will(message)
+                is_new = progress.stream(subscription).note_will(message)
                 if is_new and (will := subscription.ledger.admit_will(message)) is not None:
                     subscription.note_topic(topic)
                     subscription.put(will)
         for subscription in self.subscriptions:
             subscription.publisher_lost(uuid)
 
-    def _ask_keepers(self, session: Progress) -> None:
+    def _ask_keepers(self, progress: Progress) -> None:
         """Ask keepers for the values that a peer had not sent when it died or left."""
         for subscription in self.subscriptions:
             wants_values = not (subscription.since or subscription.is_watch)
-            if wants_values and session.state(subscription) is not State.LIVE:
-                for other in self._sources.values():
+            if wants_values and progress.state(subscription) is not State.LIVE:
+                for other in self._connections.values():
                     other.refetch_stored(subscription)
 
     def handle_will(self, message: TopicMessage[Any]) -> None:
@@ -395,38 +397,38 @@ class TopicReader(Registry):
 
     def relocated(self) -> None:
         """Reconnect to peers whose connection uses an address that this node may have lost."""
-        for uuid in list(self._sources):
+        for uuid in list(self._connections):
             _, endpoint = self._peers[uuid]
             if self.host.local_address(endpoint) != self._origins[uuid]:
                 self._reconnect(uuid)
 
     def reconnect_peer(self, uuid: UUID) -> None:
         """Reconnect to a peer, because there is a better route to it."""
-        if uuid in self._sources:
+        if uuid in self._connections:
             self._reconnect(uuid)
 
     def _reconnect(self, uuid: UUID) -> None:
-        """Continue the session with a present peer on a new connection. Until that is up, the old one stays in use."""
+        """Continue with a present peer on a new connection. Until that is up, the old one stays in use."""
         if self._closed:
             return
-        source = self._sources[uuid]
+        connection = self._connections[uuid]
         self._cancel_standby(uuid)
-        self._standbys[uuid] = self._start_source(uuid, source.session)
-        if not source.is_connected:
+        self._standbys[uuid] = self._start_connection(uuid, connection.progress)
+        if not connection.is_connected:
             self.switch_over(uuid)
 
     def switch_over(self, publisher: UUID) -> None:
-        """Give a publisher's session to its standby source, if it has one."""
+        """Give a publisher's progress to its standby connection, if it has one."""
         if publisher not in self._standbys:
             return
-        source = self._sources[publisher]
-        if source.has_seen_end:  # The publisher is closing, and may not answer on another connection.
+        connection = self._connections[publisher]
+        if connection.has_seen_end:  # The publisher is closing, and may not answer on another connection.
             self._cancel_standby(publisher)
             return
         standby = self._standbys.pop(publisher)
-        self._retire(source, at_once=True)
-        self._sources[publisher] = standby
-        standby.attach(source)
+        self._retire(connection, at_once=True)
+        self._connections[publisher] = standby
+        standby.attach(connection)
 
     def _cancel_standby(self, uuid: UUID) -> None:
         if (standby := self._standbys.pop(uuid, None)) is not None:
@@ -434,32 +436,32 @@ class TopicReader(Registry):
 
     def invalidate_cache(self) -> None:
         """Apply the access policy again to every topic."""
-        for source in self._sources.values():
-            source.invalidate_cache()
+        for connection in self._connections.values():
+            connection.invalidate_cache()
 
-    def _retire(self, source: Connection, *, at_once: bool = False, said_goodbye: bool = False) -> None:
-        self._cancel_standby(source.peer.uuid)
-        self._received += source.received
-        source.retire(at_once=at_once, said_goodbye=said_goodbye)
+    def _retire(self, connection: Connection, *, at_once: bool = False, said_goodbye: bool = False) -> None:
+        self._cancel_standby(connection.peer.uuid)
+        self._received += connection.received
+        connection.retire(at_once=at_once, said_goodbye=said_goodbye)
         self.changed.wake_all()
 
     # -- when to connect
 
     def _follow(self, uuid: UUID) -> None:
         """Make sure that all subscriptions get a peer's messages: connect to it, or ask it whether to."""
-        if uuid in self._sources or self._closed:
+        if uuid in self._connections or self._closed:
             return
         if not self.interests.may_ask(uuid):
             self._connect(uuid)
             return
-        self._waiting[uuid] = self._take_session(uuid)
+        self._waiting[uuid] = self._take_progress(uuid)
         self.interests.ask(uuid)
 
     def handle_answer(self, uuid: UUID, answer: Answer) -> None:
         """Handle a publisher's answer or invitation that came without a connection."""
         if answer.owed:
             self._note_owed(uuid, answer)
-        if uuid in self._sources or self._closed:
+        if uuid in self._connections or self._closed:
             return
         if answer.version and uuid not in self._peers:
             self._early_answers[uuid] = answer
@@ -469,7 +471,7 @@ class TopicReader(Registry):
         elif not answer.is_invitation:
             self.interests.handle_answer(uuid, answer.version)
             self._skip_catch_ups(uuid, answer)
-        elif answer.version and self.by_number:
+        elif answer.version and self.by_id:
             self._connect(uuid)
         else:
             self.interests.ask(uuid)  # It lacks our patterns, or has outdated ones.
@@ -480,38 +482,40 @@ class TopicReader(Registry):
         for subscription in self.interests.covered_by(invitation.version):
             digest = digest_of(subscription.pattern, is_exact=subscription.matcher.is_exact)
             if digest in invitation.owed and not subscription.is_snapshot:
-                owed.setdefault(subscription.number, invitation.time)
+                owed.setdefault(subscription.id, invitation.time)
         self._owed[uuid] = owed
 
-    def _report_unserved(self, source: Connection) -> None:
+    def _report_unserved(self, connection: Connection) -> None:
         """Report the messages of a peer that has invited this node, and has exited before it could send them."""
-        for number, invited_at in self._owed.pop(source.peer.uuid, {}).items():
-            subscription = self.by_number.get(number)
-            if subscription is None or source.session.position(subscription) >= invited_at:
+        for subscription_id, invited_at in self._owed.pop(connection.peer.uuid, {}).items():
+            subscription = self.by_id.get(subscription_id)
+            if subscription is None or connection.progress.position(subscription) >= invited_at:
                 continue
-            if source.said_goodbye:  # One that was only taken for dead counts them exactly when it returns.
-                subscription.lose(1, publisher=source.peer.uuid)
+            if (
+                connection.said_goodbye
+            ):  # One that was only taken for dead counts them exactly when it returns.
+                subscription.lose(1, publisher=connection.peer.uuid)
             _log.warning(
                 "%r is gone before this node could connect to it, and subscription %r lacks at least one of its "
                 "messages; subscribe with eager=True to connect in advance",
-                source.peer.name,
+                connection.peer.name,
                 subscription.pattern,
             )
 
     def handle_dismissal(self, publisher: UUID, answer: Answer) -> None:
         """End the connection to a publisher that has nothing for this node."""
-        source = self._sources.pop(publisher)
+        connection = self._connections.pop(publisher)
         self._unreviewed.discard(publisher)
-        self._retire(source, at_once=True)
-        self._waiting[publisher] = source.session
+        self._retire(connection, at_once=True)
+        self._waiting[publisher] = connection.progress
         self._skip_catch_ups(publisher, answer)
         if answer.version != self.interests.version or not self.interests.may_ask(publisher):
             self._follow(publisher)
 
     def _skip_catch_ups(self, uuid: UUID, answer: Answer) -> None:
-        if (session := self._waiting.get(uuid)) is not None:
+        if (progress := self._waiting.get(uuid)) is not None:
             for subscription in self.interests.covered_by(answer.version):
-                session.skip_catch_up(subscription, answer.time)
+                progress.skip_catch_up(subscription, answer.time)
             self.changed.wake_all()
 
     def handle_connected(self, publisher: UUID) -> None:
@@ -521,7 +525,7 @@ class TopicReader(Registry):
 
     def schedule_review(self) -> None:
         """Review the connections soon, because the size of the mesh or the subscriptions have changed."""
-        if not self.by_number:
+        if not self.by_id:
             return  # Without subscriptions, there are no connections.
         if (
             self._waiting
@@ -538,75 +542,75 @@ class TopicReader(Registry):
             self._connect_if_subscribed(uuid)
         for uuid in list(filter(may_ask, self._unreviewed)):
             self._unreviewed.remove(uuid)
-            self._sources[uuid].state_interest(self.interests.frame())
+            self._connections[uuid].state_interest(self.interests.frame())
         now = asyncio.get_running_loop().time()
         if now < self._changed_at + _REVIEW_DELAY - _REVIEW_SLACK:
             self._review_timer.set(now + _REVIEW_DELAY)
 
     def _connect_if_subscribed(self, uuid: UUID) -> None:
-        if self.by_number and uuid in self._peers:
+        if self.by_id and uuid in self._peers:
             self._connect(uuid)
 
     # -- connections
 
-    def _take_session(self, uuid: UUID) -> Progress:
-        """Return the session with a peer that has no source, or a new one."""
+    def _take_progress(self, uuid: UUID) -> Progress:
+        """Return the progress at a peer that has no connection, or a new one."""
         from .progress import Progress
 
         if uuid in self._waiting:
             return self._waiting.pop(uuid)
-        session = self._departed.pop(uuid, None) or Progress()
-        for source in self._running_with(session):
-            source.retire(at_once=True)
-        session.rejoin()
-        return session
+        progress = self._departed.pop(uuid, None) or Progress()
+        for connection in self._running_with(progress):
+            connection.retire(at_once=True)
+        progress.rejoin()
+        return progress
 
     def _connect(self, uuid: UUID) -> None:
         """Connect to a peer's topics."""
-        if uuid in self._sources or self._closed:
+        if uuid in self._connections or self._closed:
             return
         self.interests.stop_asking(uuid)
-        source = self._start_source(uuid, self._take_session(uuid))
-        self._sources[uuid] = source
-        source.attach()
+        connection = self._start_connection(uuid, self._take_progress(uuid))
+        self._connections[uuid] = connection
+        connection.attach()
 
-    def _start_source(self, uuid: UUID, session: Progress) -> Connection:
+    def _start_connection(self, uuid: UUID, progress: Progress) -> Connection:
         peer, endpoint = self._peers[uuid]
         self._origins[uuid] = self.host.local_address(endpoint)
         from .connection import Connection  # A node that only publishes or calls starts faster without it.
 
-        source = Connection(peer, endpoint, self, session)
-        task = self._tasks.create_task(source.run(), name=f"topic source {endpoint}")
-        self._running[task] = source
-        task.add_done_callback(self._on_source_done)
-        return source
+        connection = Connection(peer, endpoint, self, progress)
+        task = self._tasks.create_task(connection.run(), name=f"topic connection {endpoint}")
+        self._running[task] = connection
+        task.add_done_callback(self._on_connection_done)
+        return connection
 
-    def _on_source_done(self, task: asyncio.Task[None]) -> None:
-        """Clean up after a source, and replace it if it ended with an unexpected error."""
-        source = self._running.pop(task)
-        uuid = source.peer.uuid
+    def _on_connection_done(self, task: asyncio.Task[None]) -> None:
+        """Clean up after a connection, and replace it if it ended with an unexpected error."""
+        connection = self._running.pop(task)
+        uuid = connection.peer.uuid
         # Kept values that arrived after its goodbye made it count as present again.
         if uuid not in self._peers:
             if not self._closed:
-                self._report_unserved(source)
+                self._report_unserved(connection)
             for subscription in self.subscriptions:
                 subscription.ledger.publisher_exited(uuid)
-            if source.said_goodbye:
-                source.session.stop_counting()
+            if connection.said_goodbye:
+                connection.progress.stop_counting()
             if uuid not in self._dead or self._closed:
                 self.wills.remove(uuid)  # They may have arrived after its exit.
-            elif self._dead[uuid][0] is source:
+            elif self._dead[uuid][0] is connection:
                 self._deliver_wills(uuid)
-        if self._is_needed(source):
-            asyncio.get_running_loop().call_later(self._restart_after, self._replace_failed, uuid, source)
+        if self._is_needed(connection):
+            asyncio.get_running_loop().call_later(self._restart_after, self._replace_failed, uuid, connection)
 
-    def _replace_failed(self, uuid: UUID, source: Connection) -> None:
-        if self._is_needed(source):
+    def _replace_failed(self, uuid: UUID, connection: Connection) -> None:
+        if self._is_needed(connection):
             self._reconnect(uuid)
 
-    def _is_needed(self, source: Connection) -> bool:
-        uuid = source.peer.uuid
-        return source in (self._sources.get(uuid), self._standbys.get(uuid)) and not self._closed
+    def _is_needed(self, connection: Connection) -> bool:
+        uuid = connection.peer.uuid
+        return connection in (self._connections.get(uuid), self._standbys.get(uuid)) and not self._closed
 
     async def close(self) -> None:
         """End every subscription and connection."""

@@ -16,7 +16,7 @@ from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.log import cursor, frames
 from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.subscribing.local import LocalDelivery
-from covey.mesh.topics.subscribing.reader import TopicReader
+from covey.mesh.topics.subscribing.manager import SubscriptionManager
 from covey.mesh.topics.wire import WANTS_COUNTERS
 from covey.messaging import Sub, XPub
 from tests.mesh.topics.ends import Publisher, new_reader, protocol_of
@@ -25,7 +25,7 @@ from tests.waiting import until
 PEER = Peer(UUID(int=1), "a", "tcp://127.0.0.1:1")
 
 
-def subscription(reader: TopicReader, pattern: str, **options: Any) -> Inbox[Any]:
+def subscription(reader: SubscriptionManager, pattern: str, **options: Any) -> Inbox[Any]:
     return Inbox(pattern, reader.open, reader.remove, **options)
 
 
@@ -38,14 +38,16 @@ def publish_each(publisher: Publisher, topics: str, data: bytes = b"") -> None:
         publisher.publish(topic, data)
 
 
-async def meet(reader: TopicReader, publisher: Publisher | XPub) -> str:
+async def meet(reader: SubscriptionManager, publisher: Publisher | XPub) -> str:
     endpoint = await publisher.bind("tcp://127.0.0.1:*")
     reader.peer_entered(PEER, endpoint)
     return endpoint
 
 
 @pytest.mark.usefixtures("any_protocol")
-async def test_messages_go_to_the_subscriptions_that_match(reader: TopicReader, publisher: Publisher) -> None:
+async def test_messages_go_to_the_subscriptions_that_match(
+    reader: SubscriptionManager, publisher: Publisher
+) -> None:
     async with (
         subscription(reader, "a") as first,
         subscription(reader, "ab/*/x") as second,
@@ -65,7 +67,7 @@ async def test_messages_go_to_the_subscriptions_that_match(reader: TopicReader, 
 
 @pytest.mark.usefixtures("any_protocol")
 async def test_nothing_is_sent_to_a_subscription_that_was_closed(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "a"):
@@ -75,7 +77,9 @@ async def test_nothing_is_sent_to_a_subscription_that_was_closed(
 
 @pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize("size", [1, 100_000])
-async def test_kept_values_come_first_and_once(reader: TopicReader, publisher: Publisher, size: int) -> None:
+async def test_kept_values_come_first_and_once(
+    reader: SubscriptionManager, publisher: Publisher, size: int
+) -> None:
     for number in range(5):
         publisher.publish("kept", bytes((number,)) * size, keep=3)
     publisher.publish("fleeting", b"x")
@@ -98,7 +102,7 @@ async def test_kept_values_come_first_and_once(reader: TopicReader, publisher: P
 
 @pytest.mark.usefixtures("any_protocol")
 async def test_a_new_subscriber_gets_messages_published_while_it_connects(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     publisher.publish("t", b"too old", keep=1)
     publisher.publish("t", b"before", keep=1)
@@ -119,7 +123,7 @@ async def test_a_new_subscriber_gets_messages_published_while_it_connects(
 
 
 @pytest.mark.usefixtures("any_protocol")
-async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Publisher) -> None:
+async def test_a_subscription_can_look_back(reader: SubscriptionManager, publisher: Publisher) -> None:
     publisher.publish("t", b"early")
     publisher.publish("t", b"replaced", keep=1)
     publisher.publish("t", b"kept", keep=1)
@@ -146,7 +150,7 @@ async def test_a_subscription_can_look_back(reader: TopicReader, publisher: Publ
 @pytest.mark.integration
 @pytest.mark.parametrize(("held", "lost"), [(10, 0), (5, 3)])
 async def test_a_reconnect_replays_queued_messages_and_counts_the_rest(
-    reader: TopicReader, publisher: Publisher, monkeypatch: pytest.MonkeyPatch, held: int, lost: int
+    reader: SubscriptionManager, publisher: Publisher, monkeypatch: pytest.MonkeyPatch, held: int, lost: int
 ) -> None:
     monkeypatch.setattr(cursor, "MAX_QUEUED_BATCHES", held)
     async with subscription(reader, "t") as heard, subscription(reader, "**") as everything:
@@ -173,7 +177,7 @@ async def test_a_reconnect_replays_queued_messages_and_counts_the_rest(
 
 @pytest.mark.parametrize("is_replaced", [False, True])
 async def test_a_returning_peer_replays_missed_messages(
-    reader: TopicReader, publisher: Publisher, is_replaced: bool
+    reader: SubscriptionManager, publisher: Publisher, is_replaced: bool
 ) -> None:
     async with subscription(reader, "t") as heard:
         endpoint = await meet(reader, publisher)
@@ -199,7 +203,7 @@ async def test_a_returning_peer_replays_missed_messages(
 @pytest.mark.parametrize("is_gone", [False, True])
 @pytest.mark.usefixtures("any_protocol")
 async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
-    reader: TopicReader, publisher: Publisher, is_gone: bool
+    reader: SubscriptionManager, publisher: Publisher, is_gone: bool
 ) -> None:
     async with subscription(reader, "**") as everything, subscription(reader, "b") as one:
         endpoint = await meet(reader, publisher)
@@ -231,7 +235,7 @@ async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
 
 
 async def test_batched_messages_are_counted_for_a_subscriber_that_was_declared_dead(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     async with subscription(reader, "t") as heard:
         endpoint = await meet(reader, publisher)
@@ -250,7 +254,7 @@ async def test_batched_messages_are_counted_for_a_subscriber_that_was_declared_d
 
 @pytest.mark.usefixtures("any_protocol")
 async def test_losses_are_reported_to_a_slow_subscriber(
-    reader: TopicReader, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
+    reader: SubscriptionManager, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cursor, "MAX_QUEUED_BATCHES", 4)
     async with subscription(reader, "t") as heard:
@@ -266,7 +270,9 @@ async def test_losses_are_reported_to_a_slow_subscriber(
         assert 0 < heard.missed == publisher.dropped
 
 
-async def test_nobody_waits_for_a_subscriber_that_is_gone(reader: TopicReader, publisher: Publisher) -> None:
+async def test_nobody_waits_for_a_subscriber_that_is_gone(
+    reader: SubscriptionManager, publisher: Publisher
+) -> None:
     async with subscription(reader, "t"):
         await meet(reader, publisher)
         await publisher.wait_subscribed("t", 1)
@@ -283,7 +289,7 @@ async def test_nobody_waits_for_a_subscriber_that_is_gone(reader: TopicReader, p
 
 @pytest.mark.usefixtures("any_protocol")
 async def test_last_words_are_delivered_when_a_peer_dies_and_not_when_it_leaves(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     endpoint = await meet(reader, publisher)
     async with subscription(reader, "state/*") as states:
@@ -298,7 +304,9 @@ async def test_last_words_are_delivered_when_a_peer_dies_and_not_when_it_leaves(
         assert [(one.topic, one.value) for one in await states.next_many()] == [("state/a", "offline")]
 
 
-async def test_a_peer_with_oversized_last_words_is_refused(reader: TopicReader, publisher: Publisher) -> None:
+async def test_a_peer_with_oversized_last_words_is_refused(
+    reader: SubscriptionManager, publisher: Publisher
+) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "t") as heard:
         await reader.wait_complete(heard)
@@ -309,7 +317,7 @@ async def test_a_peer_with_oversized_last_words_is_refused(reader: TopicReader, 
 
 @pytest.mark.usefixtures("any_protocol")
 async def test_a_peer_can_report_no_more_losses_than_it_can_have_published(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     reader.access = AccessPolicy()
     reader.access.may_receive = lambda peer, topic: topic.startswith(b"t")
@@ -329,7 +337,7 @@ async def test_a_peer_can_report_no_more_losses_than_it_can_have_published(
 
 @pytest.mark.parametrize("theirs", [2**63 - 1, 2**63, 2**64 - 1])
 async def test_a_peer_whose_clock_is_impossible_is_refused(
-    reader: TopicReader, publisher: Publisher, theirs: int
+    reader: SubscriptionManager, publisher: Publisher, theirs: int
 ) -> None:
     async with subscription(reader, "t") as heard:
         await meet(reader, publisher)
@@ -342,7 +350,7 @@ async def test_a_peer_whose_clock_is_impossible_is_refused(
 
 
 async def test_the_state_of_departed_peers_is_bounded(
-    reader: TopicReader, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
+    reader: SubscriptionManager, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     endpoint = await meet(reader, publisher)
     async with subscription(reader, "") as everything:
@@ -352,7 +360,7 @@ async def test_the_state_of_departed_peers_is_bounded(
         for number in range(20):
             publisher.publish(f"t/{number}", b"")
         await take(everything, 20)
-        monkeypatch.setattr("covey.mesh.topics.subscribing.reader._MAX_COUNTS", 15)
+        monkeypatch.setattr("covey.mesh.topics.subscribing.manager._MAX_COUNTS", 15)
         for has_died in (True, False):
             reader.peer_exited(PEER.uuid, at_once=True, has_died=has_died)
             (session,) = reader._departed.values()
@@ -367,7 +375,7 @@ async def test_the_state_of_departed_peers_is_bounded(
 
 
 async def test_names_of_topics_are_cached_up_to_a_limit(
-    reader: TopicReader, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
+    reader: SubscriptionManager, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("covey.mesh.topics.subscribing.delivery._MAX_PLAIN_TOPICS", 10)
     await meet(reader, publisher)
@@ -376,8 +384,8 @@ async def test_names_of_topics_are_cached_up_to_a_limit(
         for number in range(100):
             publisher.publish(f"t/{number}/" + "x" * (number % 2 * 60_000), b"")
         assert len(await take(heard, 100)) == 100
-        (source,) = reader._sources.values()
-        assert sum(map(len, source.session.stream(heard).plain_topics)) < 100
+        (source,) = reader._connections.values()
+        assert sum(map(len, source.progress.stream(heard).plain_topics)) < 100
 
 
 @pytest.mark.integration
@@ -388,7 +396,7 @@ async def test_names_of_topics_are_cached_up_to_a_limit(
     ids=["wildcards", "long", "watches"],
 )
 async def test_a_subscriber_that_asks_for_too_much_is_refused(
-    reader: TopicReader, publisher: Publisher, pattern: str, flags: int, count: int
+    reader: SubscriptionManager, publisher: Publisher, pattern: str, flags: int, count: int
 ) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "t") as heard:
@@ -398,14 +406,14 @@ async def test_a_subscriber_that_asks_for_too_much_is_refused(
         greedy.wants = flags
         protocol = protocol_of(reader, PEER.uuid)
         for number in range(count):
-            greedy.number = 10**9 + number
+            greedy.id = 10**9 + number
             protocol.subscribe(greedy)
         await until(lambda: pipe not in publisher.subscribers)
 
 
 @pytest.mark.usefixtures("any_protocol")
 async def test_subscribers_learn_what_was_forgotten_and_until_when(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     reported: list[tuple[str, UUID, int]] = []
 
@@ -442,7 +450,7 @@ async def test_subscribers_learn_what_was_forgotten_and_until_when(
             assert {topic for topic, *_ in reported} == {"t/before", "t", "t/while away"}
 
 
-async def test_a_plain_publisher_is_read_by_prefixes(reader: TopicReader) -> None:
+async def test_a_plain_publisher_is_read_by_prefixes(reader: SubscriptionManager) -> None:
     async with XPub(linger=0) as publisher:
         await meet(reader, publisher)
         async with subscription(reader, "a/*/c") as heard, subscription(reader, "a/b/c"):
@@ -454,7 +462,7 @@ async def test_a_plain_publisher_is_read_by_prefixes(reader: TopicReader) -> Non
         assert {await publisher.recv(), await publisher.recv()} == {b"\x00a/", b"\x00a/b/c"}
 
 
-async def test_what_a_plain_publisher_sent_before_it_left_is_known(reader: TopicReader) -> None:
+async def test_what_a_plain_publisher_sent_before_it_left_is_known(reader: SubscriptionManager) -> None:
     async with XPub(linger=0) as publisher, subscription(reader, "t") as heard:
         await meet(reader, publisher)
         await publisher.recv()
@@ -481,7 +489,7 @@ async def test_a_plain_subscriber_gets_two_frames_and_kept_values(publisher: Pub
 @pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize("size", [0, 1, 33, 5000])
 async def test_messages_of_one_loop_iteration_arrive_in_order(
-    reader: TopicReader, publisher: Publisher, size: int
+    reader: SubscriptionManager, publisher: Publisher, size: int
 ) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "") as heard:
@@ -499,7 +507,7 @@ async def test_messages_of_one_loop_iteration_arrive_in_order(
 
 
 async def test_a_reader_without_subscriptions_does_not_connect(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     await meet(reader, publisher)
     await asyncio.sleep(0.05)
@@ -508,7 +516,7 @@ async def test_a_reader_without_subscriptions_does_not_connect(
         await publisher.wait_subscribed("a", 1)
 
 
-async def test_the_last_messages_of_a_leaving_peer_are_still_read(reader: TopicReader) -> None:
+async def test_the_last_messages_of_a_leaving_peer_are_still_read(reader: SubscriptionManager) -> None:
     publisher = Publisher()
     await meet(reader, publisher)
     async with subscription(reader, "") as everything:
@@ -577,7 +585,7 @@ async def test_a_second_address_change_before_reconnecting_repeats_and_hides_not
 
 
 async def test_own_messages_reach_only_subscriptions_with_own(
-    reader: TopicReader, publisher: Publisher
+    reader: SubscriptionManager, publisher: Publisher
 ) -> None:
     local = LocalDelivery(publisher.batcher, reader.wills, reader.host)
     for data in (b"replaced", b"kept", bytes(100_000)):
@@ -598,7 +606,7 @@ async def test_own_messages_reach_only_subscriptions_with_own(
     assert publisher.batcher.local_sink is None
 
 
-async def test_a_closed_reader_ends_subscriptions_old_and_new(reader: TopicReader) -> None:
+async def test_a_closed_reader_ends_subscriptions_old_and_new(reader: SubscriptionManager) -> None:
     async with subscription(reader, "") as old:
         await reader.close()
         assert [message async for message in old] == []
@@ -610,7 +618,7 @@ async def test_a_closed_reader_ends_subscriptions_old_and_new(reader: TopicReade
 @pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize("size", [10, 1000])
 async def test_an_application_may_close_a_subscription_in_the_middle_of_a_batch(
-    reader: TopicReader, publisher: Publisher, size: int
+    reader: SubscriptionManager, publisher: Publisher, size: int
 ) -> None:
     await meet(reader, publisher)
     async with subscription(reader, "t") as whole:
