@@ -145,7 +145,8 @@ class ModelReader:
         if self._union_validators:
             objects = adapter.finishing(self._union_validators).adapt(self._schema, value).value
         yield from (partial(self._validate_objects, validate, objects) for validate in validators)
-        if not adapted.misfits:  # As text, bytes or a time could pass for a field of another type.
+        # As text, the bytes or times in MessagePack could pass for fields of other types.
+        if adapter.is_json or not adapted.misfits:
             yield as_json
 
     def _validate_json(self, adapted: _Adapted) -> Any:

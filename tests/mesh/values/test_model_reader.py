@@ -101,6 +101,17 @@ def test_a_model_whose_json_is_a_string_is_read_from_the_answer_of_a_program():
     assert read_value(Encoding.BYTES, b'"a" and b', pydantic.RootModel[str]).root == '"a" and b'
 
 
+def test_a_strict_model_reads_its_own_json():
+    import pydantic
+
+    class Prices(pydantic.BaseModel, strict=True):
+        label: bytes | str
+        by_size: dict[int, in_json(decimal.Decimal, float)]
+
+    prices = Prices(label=b"a", by_size={1: decimal.Decimal("0.5")})
+    assert decode_value(Encoding.JSON, prices.model_dump_json().encode(), Prices).by_size == prices.by_size
+
+
 def test_a_validator_gets_base64_as_text_only_if_it_reads_that():
     import pydantic
 
