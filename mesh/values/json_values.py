@@ -10,7 +10,6 @@ Values come from other nodes, so the conversion is bounded, and `to_json` and `t
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Callable
 from contextlib import suppress
@@ -99,6 +98,8 @@ def exact_payload(encoding: int, data: bytes) -> bytes:
 
 def _report_lost_numbers(request: Any) -> Any:
     """Warn of NaN and infinity, because the request's caller may take the null in an answer for None."""
+    import json  # Commands that only print a value start faster without it.
+
     try:
         json.dumps(request, allow_nan=False)
     except ValueError:

@@ -49,7 +49,7 @@ _MAX_MODULES = 305
     [
         ("pub target 1", f"{_SUBSCRIBING} {_CALLING}"),
         ("get value", _CALLING),
-        ("call echo 1", _SUBSCRIBING),
+        ("call echo 1", f"{_SUBSCRIBING} json"),
     ],
     ids=["pub", "get", "call"],
 )
