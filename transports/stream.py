@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from covey.errors import CoveyError
 from covey.forked import close_in_children
 from covey.security.mechanism import AuthenticationReply
-from covey.system.sockets import reset_on_close, unacknowledged
+from covey.system.sockets import acknowledge_now, reset_on_close, unacknowledged
 from covey.unexpected import note
 
 from .authentication import Spawner, authenticate_peer, without_port
@@ -199,6 +199,10 @@ class StreamLink(StreamSender):
             self._fail(error)
             if not isinstance(error, Exception):
                 raise
+
+    def acknowledge_now(self) -> None:
+        """Confirm what has arrived at once, because the peer waits for that and will get no answer."""
+        acknowledge_now(self._sock)
 
     def _read_more(self, view: memoryview) -> int:
         """Read further data, so that fewer large messages are split, and more are delivered together."""

@@ -63,6 +63,16 @@ def test_a_kernel_that_cannot_count_unacknowledged_bytes_is_not_taken_to_have_de
     assert sandboxed["unanswered_for"](tcp_pair[0]) is None
 
 
+@linux_only("only Linux has TCP_QUICKACK")
+def test_acknowledging_at_once_ends_the_delay_and_ignores_other_sockets(tcp_pair):
+    receiver = tcp_pair[1]
+    receiver.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
+    sockets.acknowledge_now(receiver)
+    assert receiver.getsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK)
+    with socket.socket(socket.AF_UNIX) as other:
+        sockets.acknowledge_now(other)
+
+
 def test_without_tcp_info_a_connection_may_be_dead() -> None:
     one, other = socket.socketpair()
     with one, other:

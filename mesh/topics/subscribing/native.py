@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 from covey.transports.shared_memory import MemoryReader
+from covey.transports.stream import StreamLink
 from covey.transports.zmtp.frames import SKIPPED
 
 from ...peer import Peer
@@ -271,10 +272,15 @@ class NativeProtocol(Protocol):
             case Join() | Key() | Repair() | Leave():
                 self._feed_listener().handle_frame(frame)
             case End():
-                self._manager.host.mark_leaving(self._peer.uuid)
-                # It says nothing about a subscription whose request it has crossed.
-                resuming = {one for one, stream in self._streams.items() if stream.reader.position}
-                self.has_seen_end = resuming.issubset(frame.subscriptions)
+                self._handle_end(frame)
+
+    def _handle_end(self, end: End) -> None:
+        self._manager.host.mark_leaving(self._peer.uuid)
+        # It says nothing about a subscription whose request it has crossed.
+        resuming = {one for one, stream in self._streams.items() if stream.reader.position}
+        self.has_seen_end = resuming.issubset(end.subscriptions)
+        if self.pipe is not None and isinstance(self.pipe.link, StreamLink):
+            self.pipe.link.acknowledge_now()  # The publisher's program cannot exit before that.
 
     def _handle_will(self, will: Will) -> None:
         if will.content is None:

@@ -115,6 +115,13 @@ def reset_on_close(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
 
 
+def acknowledge_now(sock: socket.socket) -> None:
+    """Send the acknowledgement that Linux delays for 40 ms in case an answer follows. Other systems cannot."""
+    if sys.platform == "linux":
+        with suppress(OSError):  # It is no TCP socket, or the connection has ended.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+
+
 def reserve_address(sock: socket.socket) -> None:
     """Let a stream socket bind to an address in TIME_WAIT, but not to one that is in use.
 

@@ -1,4 +1,4 @@
-"""Frames of a publisher that does not keep to the protocol."""
+"""How a subscriber takes the frames of a publisher, also of one that does not keep to the protocol."""
 
 from uuid import UUID
 
@@ -8,6 +8,7 @@ from msgspec import msgpack
 from covey.mesh.peer import Peer
 from covey.mesh.topics.inbox import Inbox
 from covey.mesh.topics.log.frames import Data, encode
+from covey.transports.stream import StreamLink
 from tests.waiting import until
 
 VALID = {
@@ -52,3 +53,15 @@ async def test_an_invalid_batch_ends_the_connection_and_delivers_nothing(reader,
         await until(lambda: pipe not in publisher.subscribers)
         publisher.publish("t", b"next")
         assert ((await anext(heard)).data, heard.missed) == (b"next", 0)
+
+
+async def test_the_end_is_acknowledged_at_once_so_that_the_publisher_can_exit(reader, publisher, monkeypatch):
+    acknowledged = []
+    monkeypatch.setattr(StreamLink, "acknowledge_now", lambda link: acknowledged.append(link))
+    reader.peer_entered(Peer(UUID(int=1), "a", ""), await publisher.bind("tcp://127.0.0.1:*"))
+    async with Inbox("", reader.open, reader.remove) as heard:
+        await reader.wait_complete(heard)
+        assert acknowledged == []
+        (subscriber,) = publisher.subscribers.values()
+        subscriber.finish()
+        await until(lambda: acknowledged)
