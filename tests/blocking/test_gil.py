@@ -1,8 +1,10 @@
-"""Python's switch interval is short only while a thread other than the main one works for covey."""
+"""Python's switch interval is short only while a thread works for covey."""
 
 import random
+import socket
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -43,7 +45,7 @@ def setting(monkeypatch):
 
 @pytest.fixture
 def every_sleep_is_long(monkeypatch):
-    monkeypatch.setattr(gil, "_MIN_GIL_WAIT", 0.0)
+    monkeypatch.setattr(gil, "_LONG_SLEEP", 0.0)
 
 
 def microseconds():
@@ -59,12 +61,22 @@ def test_the_interval_is_short_between_two_sleeps(setting, every_sleep_is_long):
     assert setting.microseconds == USUAL
 
 
-def test_it_stays_as_it_is_while_sleeps_are_too_short_for_a_thread_to_compute(setting, monkeypatch):
-    monkeypatch.setattr(gil, "_MIN_GIL_WAIT", 3600.0)
+@pytest.mark.parametrize("own", [500, 2000, USUAL, 20_000])
+def test_it_is_short_only_after_a_sleep_that_may_include_a_wait_for_the_gil(setting, monkeypatch, own):
+    now, tester = [0.0], threading.get_ident()
+    monkeypatch.setattr(
+        gil, "monotonic", lambda: now[0] if threading.get_ident() == tester else time.monotonic()
+    )
     interval = gil.SwitchInterval()
-    interval.sleep(int)
-    interval.shorten()
-    assert setting.microseconds == USUAL
+    setting.microseconds = own
+
+    def after_sleep(share):
+        interval.sleep(lambda: now.insert(0, now[0] + share * own * 1e-6))
+        return setting.microseconds
+
+    assert [after_sleep(0.5), after_sleep(1.0)] == [own, SHORT]
+    assert {after_sleep(0.5) for _ in range(gil._MAX_SHORT_SLEEPS)} == {SHORT}
+    assert after_sleep(0.5) == own
 
 
 def test_every_value_of_the_program_is_restored_exactly(setting, every_sleep_is_long):
@@ -137,3 +149,26 @@ def test_every_thread_that_runs_a_loop_shortens_and_restores_it(run, every_sleep
         assert caller not in gil.switch_interval.threads
     blocking_until(lambda: microseconds() == USUAL)
     loop.close()
+
+
+@not_on_windows("each loop has a thread of its own there")
+def test_so_does_the_main_thread_in_a_long_wait(every_sleep_is_long):
+    loop, (reader, writer), seen = Loop(), socket.socketpair(), []
+    tester = threading.get_ident()
+
+    def observe():
+        reader.recv(1)
+        if threading.get_ident() == tester and tester in gil.switch_interval.threads:
+            seen.append(True)
+        else:
+            writer.send(b"x")
+
+    reader.setblocking(False)
+    writer.setblocking(False)
+    with reader, writer:
+        with loop.lock:
+            loop.add_reader(reader, observe)
+        writer.send(b"x")
+        assert loop.wait(lambda: seen, 60)
+        assert threading.get_ident() not in gil.switch_interval.threads
+        loop.close()

@@ -23,9 +23,11 @@ _SHORT: Final = _SHORT_MICROSECONDS * 1e-6
 """The same as `getswitchinterval` returns it."""
 _ROUNDING: Final = 0.5e-6
 """`setswitchinterval` truncates to microseconds, so a value could otherwise shrink each time that it is restored."""
-_MIN_GIL_WAIT: Final = 0.004
-"""A sleep of fewer seconds cannot include a wait of Python's usual interval, so no thread is computing. The interval
-then stays as it is, because a short one makes busy workers interrupt each other, which costs a fifth more CPU time."""
+_LONG_SLEEP: Final = 0.8
+"""A sleep of a smaller share of the program's interval includes no wait for the GIL. Without such waits the interval
+stays as it is, because a short one makes busy workers interrupt each other, which costs a fifth more CPU time."""
+_MAX_SHORT_SLEEPS: Final = 3
+"""After more short sleeps in a row, no thread is computing. One may end before the system has woken that thread."""
 _get_ident = native("_thread", "get_ident")
 
 
@@ -39,20 +41,21 @@ class SwitchInterval:
     def __init__(self) -> None:
         self.threads: set[int] = set()
         self._original = getswitchinterval()
-        self._may_be_contended = False
+        self._short_sleeps = _MAX_SHORT_SLEEPS + 1
 
     def sleep(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call a function that blocks, with `restore` before it and `shorten` after it."""
         self.restore()
         began = monotonic()
         result = function(*arguments)
-        self._may_be_contended = monotonic() - began >= _MIN_GIL_WAIT
+        is_long = monotonic() - began >= _LONG_SLEEP * self._original
+        self._short_sleeps = 0 if is_long else self._short_sleeps + 1
         self.shorten()
         return result
 
     def shorten(self) -> None:
         """Keep the interval short until this thread calls `restore`, if another thread may be computing."""
-        if not self._may_be_contended:
+        if self._short_sleeps > _MAX_SHORT_SLEEPS:
             return
         self.threads.add(_get_ident())
         current = getswitchinterval()
@@ -63,7 +66,10 @@ class SwitchInterval:
     def restore(self) -> None:
         """Undo `shorten`. A value that the program has set meanwhile stays."""
         self.threads.discard(_get_ident())
-        if not self.threads and getswitchinterval() == _SHORT:
+        current = getswitchinterval()
+        if current != _SHORT:
+            self._original = current
+        elif not self.threads:
             setswitchinterval(self._original + _ROUNDING)
 
     def reset_after_fork(self) -> None:

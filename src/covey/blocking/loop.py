@@ -620,7 +620,8 @@ class Loop(NativeLoop):
         if timeout is None or timeout > left:
             timeout = None if left == _NEVER else left
         changes = self._selecting.changes
-        if self._leader == signals.main:
+        # The main thread's first event is usually its own result. Only later ones show that it works for other threads.
+        if self._is_first_wait and self._leader == signals.main:
             ready = self.lock.wait(select, timeout)
         else:
             ready = switch_interval.sleep(self.lock.wait, select, timeout)
