@@ -11,7 +11,9 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from covey.bounded import BoundedTable
+from covey.errors import ResourceError
 from covey.rate_limits import TokenBucket
+from covey.system.datagrams import UNSUPPORTED
 from covey.system.interface import Interface
 from covey.system.interfaces import route_source
 from covey.system.neighbours import larger_table_remedy
@@ -328,5 +330,9 @@ def _open(family: int, port: int, own: int | None = None) -> UdpSocket:
     if sys.platform == "linux":
         from .linux import LinuxSocket
 
-        return LinuxSocket(family, port, own)
+        try:
+            return LinuxSocket(family, port, own)
+        except ResourceError as error:
+            if error.errno not in UNSUPPORTED:  # Some sandboxes cannot report the receiving interface.
+                raise
     return UdpSocket(family, port, own)

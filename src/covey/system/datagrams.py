@@ -26,7 +26,7 @@ HAS_LOOPBACK_BROADCAST: Final = sys.platform != "darwin"
 SPARE_LOOPBACK: Final = "" if sys.platform == "darwin" else "127.0.0.2"
 """A loopback address that reaches only wildcard-bound sockets. Empty on macOS, which has only 127.0.0.1."""
 UNSUPPORTED: Final = frozenset((errno.EINVAL, errno.EIO, errno.ENOPROTOOPT, errno.EMSGSIZE, errno.EOPNOTSUPP))
-"""Errors from `send_run` that indicate a lack of GSO support."""
+"""Errors that indicate that the kernel lacks a socket option, or GSO in the case of `send_run`."""
 
 # Linux constants that Python lacks
 _SOL_UDP: Final = 17
@@ -173,8 +173,10 @@ def path_mtu(sock: socket.socket) -> int:
 def share_port(sock: socket.socket) -> None:
     """Allow other sockets with the same options to bind to this socket's port."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    if hasattr(socket, "SO_REUSEPORT"):
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    if hasattr(
+        socket, "SO_REUSEPORT"
+    ):  # Some sandboxes refuse it, but Linux shares a UDP port without it, too.
+        _try_option(sock, socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
 
 
 def set_receive_buffer(sock: socket.socket, size: int) -> None:
