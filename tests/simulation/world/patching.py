@@ -58,19 +58,27 @@ def _defaults_of(function):
 
 
 @cache
-def _may_refer_to(module, function_names):
-    """Return whether a module has a global or a default with one of these names. Most have none, and are skipped."""
-    defaults = [value for function in _functions_with_defaults(module) for value in _defaults_of(function)]
-    values = (*vars(module).values(), *defaults)
-    names = {value.__name__ for value in values if isinstance(value, _FUNCTION_TYPES)}
-    return not function_names.isdisjoint({*vars(module), *names})
+def _references(module, function_names):
+    """Return a module's globals that may hold a function with one of these names, and its functions whose defaults may.
+
+    Most modules have neither.
+    """
+
+    def is_named(value):
+        return isinstance(value, _FUNCTION_TYPES) and value.__name__ in function_names
+
+    names = [name for name, value in vars(module).items() if name in function_names or is_named(value)]
+    functions = [one for one in _functions_with_defaults(module) if any(map(is_named, _defaults_of(one)))]
+    return names, functions
 
 
-def _rebind(module, replacements):
-    """Replace objects, given by id, in a module's globals and default arguments."""
-    names = vars(module)
-    names.update({name: replacements.get(id(value), value) for name, value in names.items()})
-    for function in _functions_with_defaults(module):
+def _rebind(module, names, functions, replacements):
+    """Replace objects, given by id, in these globals of a module and in the default arguments of these functions."""
+    values = vars(module)
+    for name in names:
+        if id(values.get(name)) in replacements:
+            values[name] = replacements[id(values[name])]
+    for function in functions:
         if function.__defaults__:
             function.__defaults__ = tuple(replacements.get(id(one), one) for one in function.__defaults__)
         for name, value in (function.__kwdefaults__ or {}).items():
@@ -83,7 +91,7 @@ class Patches:
     def __init__(self):
         self._attributes = []
         self._everywhere = []
-        self._skipped = set()
+        self._references = {}
 
     def set(self, owner, name, value):
         """Replace one attribute."""
@@ -96,7 +104,7 @@ class Patches:
 
     def __enter__(self):
         names = frozenset(name for name, _, _ in self._everywhere)
-        self._skipped = {module for module in covey_modules() if not _may_refer_to(module, names)}
+        self._references = {module: _references(module, names) for module in covey_modules()}
         for owner, name, _, value in self._attributes:
             setattr(owner, name, value)
         self._rebind({id(original): value for _, original, value in self._everywhere})
@@ -111,5 +119,9 @@ class Patches:
 
     def _rebind(self, replacements):
         for module in covey_modules():
-            if module not in self._skipped:
-                _rebind(module, replacements)
+            if module in self._references:
+                names, functions = self._references[module]
+            else:  # It was imported meanwhile, so it may hold a replacement under any name.
+                names, functions = vars(module), _functions_with_defaults(module)
+            if names or functions:
+                _rebind(module, names, functions, replacements)

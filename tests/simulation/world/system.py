@@ -13,7 +13,7 @@ import socket
 import ssl  # noqa: F401 - It subclasses the real socket.
 import threading
 import time
-from functools import cache
+from functools import cache, lru_cache
 
 import msgspec
 import nacl.bindings
@@ -21,10 +21,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from covey import unexpected
 from covey.bounded import BoundedTable
+from covey.discovery import interfaces
 from covey.mesh.topics import inbox
 from covey.mesh.trust import directory_watch
 from covey.security import sodium
 from covey.security.trust import node_ids
+from covey.security.trust.announcement_secrets import EpochSecret
 from covey.system import descriptors, interface_snapshot, linux_interfaces, sockets, threads
 from covey.transports import lookup
 from covey.transports.multicast import acceleration
@@ -37,6 +39,8 @@ from .udp import DatagramSocket
 
 _EPOCH = 1_800_000_000
 """The wall clock's value when the monotonic clock is 0."""
+_remembered_secret_at = lru_cache(256)(EpochSecret.at)
+"""An authority's secret takes 65,535 hashes, and worlds with the same seed create the same authority."""
 
 
 def simulated_system(world):
@@ -53,6 +57,8 @@ def simulated_system(world):
     # These numbers change the sizes of frames, so a run would depend on the tests before it.
     patches.set(inbox, "_numbers", itertools.count(1))
     _remember_signatures(patches)
+    _remember_interface_choices(patches)
+    patches.set(EpochSecret, "at", _remembered_secret_at)
     return patches
 
 
@@ -134,6 +140,20 @@ def _remember_signatures(patches):
 
     patches.replace(nacl.bindings, "crypto_sign", sign)
     patches.replace(nacl.bindings, "crypto_sign_open", open_signed)
+
+
+def _remember_interface_choices(patches):
+    """Choose once among the same interfaces. covey remembers only its last choice, which the next host would evict."""
+    real_choose = interfaces.choose
+    choices = {}
+
+    def choose(rows, pins=(), **options):
+        key = tuple(map(msgspec.structs.astuple, rows)), tuple(pins), tuple(options.items())
+        if key not in choices:
+            choices[key] = real_choose(rows, pins, **options)
+        return choices[key]
+
+    patches.set(interfaces, "choose", choose)
 
 
 class _Poll:
