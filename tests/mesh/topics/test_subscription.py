@@ -18,6 +18,7 @@ from covey.mesh.topics.message import TopicMessage
 from covey.mesh.topics.message_queue import MESSAGES_LIMIT
 from covey.mesh.topics.subscription import Subscription
 from covey.mesh.values.codec import Encoding
+from tests.marks import further_seeds_repeat
 from tests.waiting import until
 
 SENDER = Peer(UUID(int=1), "a", "tcp://10.0.0.1:1")
@@ -92,7 +93,7 @@ async def test_the_oldest_messages_are_dropped_and_are_counted_on_their_own_topi
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(5)))
 async def test_received_and_missed_add_up_for_each_topic_whatever_is_dropped(seed: int) -> None:
     rng, subscription = random.Random(seed), Record().make()
     published, counted = Counter[str](), Counter[str]()

@@ -6,13 +6,14 @@ import pytest
 
 from covey.mesh.values.codec import Encoding, decode_value, encode_value, read_value
 from covey.mesh.values.json_values import exact_payload
+from tests.marks import further_seeds_repeat
 
 pytestmark = [
     pytest.mark.needs("pydantic"),
     pytest.mark.filterwarnings("ignore:Pydantic serializer warnings"),
 ]
 every_range = pytest.mark.parametrize(
-    "seeds", [range(start, start + 100) for start in range(0, 400, 100)], ids=str
+    "seeds", further_seeds_repeat(range(start, start + 100) for start in range(0, 400, 100)), ids=str
 )
 
 

@@ -24,6 +24,7 @@ from covey.mesh.zre.messages import (
     decode,
     encode,
 )
+from tests.marks import further_seeds_repeat
 from tests.mesh.simnet import Network, SimNode, next_event
 
 
@@ -560,7 +561,7 @@ def test_a_flood_of_sightings_is_bounded_and_spares_live_peers() -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(5)))
 def test_twenty_nodes_form_a_full_mesh_whatever_the_order(seed: int) -> None:
     rng = random.Random(seed)
     nodes = [SimNode(number, f"n{number}") for number in range(1, 21)]

@@ -10,6 +10,7 @@ import pytest
 import covey
 from covey.mesh.config import MEDIA
 from covey.tools.commands import get, pub
+from tests.marks import further_seeds_repeat
 from tests.simulation import simulated
 from tests.simulation.commands import run_command
 from tests.simulation.meshes import SEED, Mesh, names
@@ -64,7 +65,7 @@ async def test_a_census_that_cannot_name_all_members_still_counts_them(world, mo
     assert len(names(new)) == 5
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(8)))
 @simulated
 async def test_no_member_is_missed_among_late_lost_and_short_lived_ones(world, seed):
     rng, lan = random.Random(seed), world.link()

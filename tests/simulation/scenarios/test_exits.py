@@ -8,6 +8,7 @@ import pytest
 
 import covey
 from covey.discovery.sighting import Sighting
+from tests.marks import further_seeds_repeat
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.meshes import Mesh, is_syn, peer_of, reject_between, routed_pair
 from tests.waiting import until
@@ -427,7 +428,7 @@ async def test_a_goodbye_counts_although_it_is_retransmitted_after_the_port_has_
     assert [report.reason for report in mesh.exits_among_members()] == ["goodbye"]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(4)))
 @simulated
 async def test_a_stopped_peer_is_kept_if_the_seed_reports_it_only_after_it_became_evasive(world, seed):
     mesh = await Mesh(world, "nat").start(1)

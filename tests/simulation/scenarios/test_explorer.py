@@ -9,16 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.marks import further_seeds_repeat
 from tests.simulation.explorer.old_bugs import OLD_BUGS
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(2700)]  # `.ci/run` gives them a low priority.
 
-PARTS = ("--trial", "--brief", "--state")
 SEEDS = [
-    "1-20",
-    *(pytest.param(f"{first}-{first + 19}", marks=pytest.mark.repetition) for first in range(21, 100, 20)),
-    *(f"1-4 {option}" for option in PARTS),
-    *(pytest.param(f"5-20 {option}", marks=pytest.mark.repetition) for option in PARTS),
+    *(f"{first}-{first + 19}" for first in range(1, 100, 20)),
+    *(f"{seeds} {part}" for seeds in ("1-4", "5-20") for part in ("--trial", "--brief", "--state")),
     "1-2 --nodes 2 --faults congest",
     "1-2 --nodes 2 --faults flap congest stop silence",
 ]
@@ -39,15 +37,12 @@ def explore(*arguments, status=0):
     return done.stdout
 
 
-@pytest.mark.timeout(2700)  # `.ci/run` gives them a low priority.
-@pytest.mark.parametrize("seeds", SEEDS)
+@pytest.mark.parametrize("seeds", further_seeds_repeat(SEEDS, first=1))
 def test_seeds_keep_every_promise(seeds):
     assert re.search("^0 of [1-9]", explore("--seeds", *seeds.split()), re.MULTILINE)
 
 
-@pytest.mark.parametrize(
-    "mode", [mode if mode == "open" else pytest.param(mode, marks=pytest.mark.repetition) for mode in MODES]
-)
+@pytest.mark.parametrize("mode", further_seeds_repeat(MODES, first=1))
 def test_a_seed_gives_the_same_run_with_the_debug_log_and_with_another_allocator(mode, monkeypatch):
     arguments = "--seeds", MODES[mode], "--nodes", 2
     plain, verbose = explore(*arguments), explore(*arguments, "--debug")

@@ -18,6 +18,7 @@ from covey.mesh.members.topic_host import NodeTopicHost
 from covey.security.trust.authority import Authority
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
+from tests.marks import further_seeds_repeat
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.mesh.timings import with_small_mesh
 from tests.mesh.topics.ends import connected_subscribers
@@ -524,7 +525,7 @@ async def test_new_subscriptions_and_topics_meet_after_datagrams_have_stopped_fo
     assert values == [1]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(4)))
 @simulated
 async def test_lost_interests_and_invitations_are_repeated(world, seed):
     a, b = await mesh(world)

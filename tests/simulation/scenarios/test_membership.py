@@ -8,6 +8,7 @@ import pytest
 import covey
 from covey.mesh.config import MEDIA
 from covey.security.secret import Secret
+from tests.marks import further_seeds_repeat
 from tests.simulation import UDP, simulated
 from tests.simulation.meshes import LAYOUTS, Mesh, peer_of, reject_between, routed_pair
 from tests.waiting import until
@@ -69,7 +70,7 @@ async def test_members_use_the_seed_while_their_direct_paths_are_broken(world, l
         )
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(3)))
 @simulated
 async def test_datagrams_leave_a_slow_seed_although_a_late_one_moves_them_back(world, seed):
     mesh = await Mesh(world, "routed").start(2)
@@ -82,7 +83,7 @@ async def test_datagrams_leave_a_slow_seed_although_a_late_one_moves_them_back(w
     assert peer_of(first, second).path == peer_of(second, first).path == "udp/direct"
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(4)))
 @simulated
 async def test_datagrams_leave_the_seed_after_each_of_two_cuts(world, seed):
     mesh = await Mesh(world, "routed").start(2)
@@ -157,7 +158,9 @@ async def test_relayed_members_outlast_a_restart_of_their_only_seed(world, state
             await keeps_flowing(received)
 
 
-@pytest.mark.parametrize(("restarted", "seed"), [*(("seed", seed) for seed in range(4)), ("gateway", 0)])
+@pytest.mark.parametrize(
+    ("restarted", "seed"), [*further_seeds_repeat(("seed", seed) for seed in range(4)), ("gateway", 0)]
+)
 @simulated
 async def test_two_lans_with_one_gateway_each_outlast_a_restart(world, restarted, seed):
     mesh = Mesh(world, "sites")
@@ -349,7 +352,7 @@ async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(wo
         ] == [], fault
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(4), first=1))
 @pytest.mark.parametrize("distant", ["m2", "seed0"], ids=["peer", "seed of another mesh"])
 @both_states
 @simulated
@@ -393,7 +396,7 @@ async def test_a_busy_newcomer_that_is_back_at_its_seed_is_not_reported(world, p
     assert not mesh.exits
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(3), first=1))
 @pytest.mark.parametrize("downtime", [3, 8, 13])
 @simulated
 async def test_a_pair_with_a_broken_path_outlasts_a_restart_of_its_seed(world, downtime, seed):

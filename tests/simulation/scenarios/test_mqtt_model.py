@@ -14,6 +14,7 @@ from collections import Counter
 
 import pytest
 
+from tests.marks import further_seeds_repeat
 from tests.simulation import simulated
 from tests.simulation.mqtt.model import Message, Model
 from tests.simulation.mqtt.site import Device, retained_at, start_broker
@@ -302,7 +303,7 @@ def _contents(messages):
 
 @pytest.mark.integration
 @pytest.mark.parametrize("broker_count", [1, 3])
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", further_seeds_repeat(SEEDS))
 @simulated
 async def test_brokers_behave_like_the_model_of_a_single_one(world, broker_count, seed):
     run = Run(world, broker_count, seed)

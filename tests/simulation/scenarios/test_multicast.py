@@ -10,6 +10,7 @@ from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.topics.wire import NODE_PROPERTY
 from covey.security.trust.patterns import Patterns
 from covey.transports.multicast.group import GroupSender
+from tests.marks import further_seeds_repeat
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.security import SharedSecret
 from tests.simulation.fan_out import MBIT, Scenario, Stream, Subscriber, compare, generate, run
@@ -34,7 +35,7 @@ def log(caplog):
     return caplog
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(8), first=4))
 def test_the_promises_hold_in_a_generated_scenario(seed):
     assert not compare(generate(seed, max_bytes=2_000_000))[1]
 

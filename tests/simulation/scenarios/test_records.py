@@ -13,6 +13,7 @@ from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import KIND_MEMBER_HINT, KIND_MEMBER_QUERY
 from covey.mesh.config import MEDIA
 from covey.security.secret import Successor
+from tests.marks import further_seeds_repeat
 from tests.simulation import simulated
 from tests.simulation.explorer.security import MESH, MODES
 from tests.simulation.meshes import Mesh, names
@@ -168,7 +169,7 @@ async def test_a_peer_introduces_two_members_although_it_can_connect_to_neither(
     await mesh.heals()
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(3), first=1))
 @pytest.mark.parametrize("outage", [0, 20])
 @simulated
 async def test_two_members_that_move_while_the_seed_is_down_meet_through_a_third(world, outage, seed):
@@ -279,7 +280,7 @@ async def test_a_newcomer_finds_all_members_after_a_rotation(world, nat):
     assert names(newcomer) == ["member", *["neighbour"] * (nat is None), "seed"]
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(2), first=1))
 @simulated
 async def test_a_node_behind_nat_returns_to_its_relay_soon_after_an_outage(world, monkeypatch, seed):
     monkeypatch.setattr("covey.mesh.media.manager._MDNS_DELAY", 1e6)  # The world has no mDNS.

@@ -8,6 +8,7 @@ from collections import Counter
 import pytest
 
 import covey
+from tests.marks import further_seeds_repeat
 from tests.simulation import simulated
 from tests.waiting import until
 
@@ -39,7 +40,7 @@ async def start_worker(host, runs, *, thread=False, **options):
     return worker
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(6)))
 @simulated
 async def test_every_job_ends_with_one_result_or_one_error(world, seed):
     chance, lan, runs = random.Random(seed), world.link(), Counter()
@@ -123,7 +124,7 @@ async def test_a_rolling_restart_under_load_loses_no_call_and_repeats_none(world
     assert set(runs.values()) == {1}
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(2), first=1))
 @simulated
 async def test_short_lived_callers_lose_no_call_to_workers_that_restart_at_once(world, seed):
     chance, lan, runs = random.Random(seed), world.link(latency=0.005, jitter=0.015), Counter()

@@ -6,11 +6,12 @@ from random import Random
 
 import pytest
 
+from tests.marks import further_seeds_repeat
 from tests.simulation import simulated
 from tests.simulation.twins import Simulated, connected
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(20), first=4))
 @simulated
 async def test_truncated_and_lost_segments_are_repaired(world, seed):
     random = Random(seed)

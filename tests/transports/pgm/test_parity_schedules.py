@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from covey.transports.pgm import constants as c
 from covey.transports.pgm.framing import Message
 from covey.transports.pgm.settings import ParitySettings, SenderSettings
+from tests.marks import further_seeds_repeat
 from tests.transports.pgm.simnet import Impairments, SimNet
 from tests.transports.pgm.test_schedules import all_delivered, make_messages, send_paced, talk
 
@@ -32,7 +33,7 @@ def draw_impairments(draw: random.Random) -> Impairments:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("block", range(5))
+@pytest.mark.parametrize("block", further_seeds_repeat(range(5)))
 def test_everything_arrives_in_order_under_any_network_conditions(block: int) -> None:
     for seed in range(block * 60, block * 60 + 60):
         draw = random.Random(seed)

@@ -12,6 +12,7 @@ from covey.transports.pgm import constants as c
 from covey.transports.pgm.events import Departure, LostPackets, SourceJoined, SourceLeft
 from covey.transports.pgm.framing import Message
 from covey.transports.pgm.settings import ParitySettings, ReceiverSettings, SenderSettings
+from tests.marks import further_seeds_repeat
 from tests.transports.pgm.simnet import Impairments, ReceiverHost, SenderHost, SimNet
 
 SIZES = (0, 3, 32, 250, 254, 1400, 3000)
@@ -67,7 +68,7 @@ STORM = Impairments(loss=0.1, duplication=0.1, reordering=0.2, jitter=0.001)
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("block", range(10))
+@pytest.mark.parametrize("block", further_seeds_repeat(range(10)))
 def test_everything_arrives_in_order_under_any_network_conditions(block: int) -> None:
     for seed in range(block * 100, block * 100 + 100):
         draw = random.Random(seed)
