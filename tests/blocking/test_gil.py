@@ -101,6 +101,8 @@ def test_a_short_value_that_the_program_has_saved_and_put_back_does_not_last(set
     interval = gil.SwitchInterval()
     interval.sleep(int)
     saved = setting.microseconds
+    setting.microseconds = 1
+    interval.sleep(int)
     interval.restore()
     setting.microseconds = saved
     assert interval.sleep(lambda: setting.microseconds) == USUAL

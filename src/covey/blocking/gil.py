@@ -67,9 +67,9 @@ class SwitchInterval:
         """Undo `shorten`. A value that the program has set meanwhile stays."""
         self.threads.discard(_get_ident())
         current = getswitchinterval()
-        if current != _SHORT:
+        if current > _SHORT:
             self._original = current
-        elif not self.threads:
+        elif current == _SHORT and not self.threads:
             setswitchinterval(self._original + _ROUNDING)
 
     def reset_after_fork(self) -> None:
