@@ -49,6 +49,15 @@ async def test_a_callback_can_resume_a_task_at_once():
     assert steps == ["resumed", "returned"]
 
 
+async def test_the_first_attempt_that_succeeds_wins_a_race():
+    async def refuse():
+        raise ConnectionRefusedError
+
+    attempts = [refuse, asyncio.Event().wait, lambda: asyncio.sleep(0, "connected")]
+    winner, _, errors = await internals.staggered_race(attempts, 0.001)
+    assert (winner, type(errors[0])) == ("connected", ConnectionRefusedError)
+
+
 @pytest.mark.parametrize("kind", [selectors.SelectSelector, selectors.DefaultSelector])
 def test_a_loop_shows_its_selector(kind):
     with closing(asyncio.SelectorEventLoop(kind())) as loop:
@@ -158,9 +167,13 @@ if __name__ == "__main__":
 DOCUMENTED = {"_thread", "_exit", "_typeshed", "_Decompress"}
 """Names that the standard library documents in spite of their underscore, and names for type checkers."""
 PRIVATE_ATTRIBUTES = {"_is_owned", "_run_once", "_asyncio_future_blocking", "f_lasti", "register_after_fork"}
+UNDOCUMENTED_MODULES = {"base_events", "selector_events", "sslproto", "staggered", "trsock", "unix_events"}
+"""Parts of asyncio whose names have no underscore."""
 
 
 def is_private(name):
+    if name in UNDOCUMENTED_MODULES:
+        return True
     return name.startswith("_") and not name.endswith("__") and name not in DOCUMENTED
 
 

@@ -7,7 +7,6 @@ import errno
 import functools
 import os
 import socket
-from asyncio.staggered import staggered_race
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -15,6 +14,7 @@ from msgspec.structs import replace
 from covey import timers
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, ResourceError
+from covey.internals import staggered_race
 from covey.system.descriptors import closing_on_error
 from covey.system.interfaces import interface_addresses
 from covey.system.sockets import (

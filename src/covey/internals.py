@@ -7,6 +7,7 @@ module uses one.
 from __future__ import annotations
 
 import asyncio
+import asyncio.staggered
 import dis
 import logging
 import selectors
@@ -24,6 +25,9 @@ T = TypeVar("T")
 
 set_running_loop: Final = asyncio._set_running_loop
 """Makes a loop the running one of this thread. Otherwise only `run_forever` does that, at the cost of an iteration."""
+
+staggered_race: Final = asyncio.staggered.staggered_race
+"""Starts attempts at intervals until one succeeds. `create_connection` does so too, but only with its own sockets."""
 
 
 def leave_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None:
