@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -46,6 +47,18 @@ def test_a_host_that_acknowledges_data_counts_as_alive_even_if_nobody_reads(
             continue
     assert unacknowledged(tcp_pair[0]) > 0
     assert not is_unacknowledged(tcp_pair[0])
+
+
+@linux_only("only Linux has TCP_INFO")
+@pytest.mark.parametrize(
+    ("probes", "segments", "milliseconds", "is_silent"),
+    [(1, 0, 1300, False), (1, 0, 2000, True), (2, 0, 1300, True), (1, 1, 1300, True), (0, 0, 9000, False)],
+)
+def test_a_host_that_ignores_one_probe_of_its_full_window_is_not_silent(
+    probes, segments, milliseconds, is_silent
+):
+    sock = SimpleNamespace(getsockopt=lambda *_: sockets._INFO.pack(probes, segments, milliseconds))
+    assert is_unacknowledged(sock) == is_silent
 
 
 @linux_only("it imitates a sandbox that calls itself Linux")

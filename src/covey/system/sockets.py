@@ -40,6 +40,8 @@ _NO_LINGER: Final = struct.pack("@ii", 1, 0)
 _FIRST_UNPRIVILEGED_PORT: Final = 1024
 _PROTOCOLS: Final = "/proc/net/protocols"
 _ACK_TIMEOUT: Final = 1.0
+_SECOND_PROBE_WITHIN: Final = 2.0
+"""Linux ignores a zero-window probe that follows another within 0.5 s. The next one comes within this many seconds."""
 _MAX_JOINED_BYTES: Final = 256 * 1024
 
 
@@ -326,7 +328,9 @@ def unanswered_for(sock: socket.socket) -> float | None:
         probes, segments, silence = _INFO.unpack(info)
     except (OSError, struct.error):
         return None
-    return silence / 1000 if probes or segments else 0.0
+    seconds: float = silence / 1000
+    may_be_ignored = probes == 1 and seconds < _SECOND_PROBE_WITHIN
+    return seconds if segments or (probes and not may_be_ignored) else 0.0
 
 
 def kernel_round_trip(sock: socket.socket) -> float:
