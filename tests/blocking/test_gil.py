@@ -61,7 +61,7 @@ def test_the_interval_is_short_between_two_sleeps(setting, every_sleep_is_long):
     assert setting.microseconds == USUAL
 
 
-@pytest.mark.parametrize("own", [500, 2000, USUAL, 20_000])
+@pytest.mark.parametrize("own", [2 * SHORT, USUAL, 20_000])
 def test_it_is_short_only_after_a_sleep_that_may_include_a_wait_for_the_gil(setting, monkeypatch, own):
     now, tester = [0.0], threading.get_ident()
     monkeypatch.setattr(
