@@ -98,8 +98,10 @@ with covey.Node(secret=covey.Secret.generate(), interface="lo"):
 @pytest.mark.needs("gevent")
 def test_under_gevent_a_forked_child_has_its_own_node_and_ends_quietly():
     program = """
-import os, sys, warnings, covey.blocking as covey
+import logging, os, sys, warnings, covey.blocking as covey
 warnings.simplefilter("ignore", DeprecationWarning)
+# On a busy machine, the nodes live long enough to report that the other one has another secret.
+logging.getLogger("covey.mesh.diagnosis").setLevel(logging.ERROR)
 with covey.Node(secret=covey.Secret.generate(), interface="lo"):
     if not (child := os.fork()):
         with covey.Node(secret=covey.Secret.generate(), interface="lo") as node:
