@@ -181,6 +181,5 @@ def limits(world, *, tight):
             host.tcp_buffer_size = _TIGHT_TCP_BUFFER
     patches = Patches()
     for module, name, value in values:
-        assert hasattr(module, name), f"{module.__name__} no longer has {name}"
         patches.set(module, name, value)
     return patches

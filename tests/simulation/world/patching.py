@@ -94,7 +94,8 @@ class Patches:
         self._references = {}
 
     def set(self, owner, name, value):
-        """Replace one attribute."""
+        """Replace one attribute. It must exist, or a rename in covey would silently disable the patch."""
+        assert hasattr(owner, name), f"{owner.__name__} no longer has {name}"
         self._attributes.append((owner, name, vars(owner).get(name, _MISSING), value))
 
     def replace(self, owner, name, value):

@@ -23,6 +23,7 @@ from covey import unexpected
 from covey.bounded import BoundedTable
 from covey.discovery import interfaces
 from covey.mesh.topics import inbox
+from covey.mesh.topics.subscribing import native
 from covey.mesh.trust import directory_watch
 from covey.security import sodium
 from covey.security.trust import node_ids
@@ -55,7 +56,8 @@ def simulated_system(world):
     _replace_hashes(patches)
     patches.set(unexpected, "_logged", {})
     # These numbers change the sizes of frames, so a run would depend on the tests before it.
-    patches.set(inbox, "_numbers", itertools.count(1))
+    patches.set(inbox, "_ids", itertools.count(1))
+    patches.set(native, "_attempts", itertools.count(1))
     _remember_signatures(patches)
     _remember_interface_choices(patches)
     patches.set(EpochSecret, "at", _remembered_secret_at)
