@@ -122,6 +122,8 @@ class Inbox(MessageQueue, Generic[T]):
         self._closed = closed
         self._is_open = False
         self._ended = False
+        self.opened_at_counter = 0.0
+        """The reading of `time.perf_counter` at `opened_at`. On Windows, only that clock tells close events apart."""
         self.opened_at = 0.0
         """The monotonic time at which it was opened."""
         self.began = 0.0
@@ -258,6 +260,7 @@ class Inbox(MessageQueue, Generic[T]):
         if not self._is_open and not self._ended:
             check_loop(self._loop)
             self.opened_at = time.monotonic()
+            self.opened_at_counter = time.perf_counter()
             self.began = self.began or time.time()
             self._is_open = True
             self.ledger.holds_values = self.wants_current

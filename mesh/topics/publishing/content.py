@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from covey.errors import ProtocolError
+from covey.system.clocks import MONOTONIC_STEP
 
 from ..host import AccessPolicy
 from ..log.log import Log
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 
 _MAX_REQUEST_DELAY = 60 * 10**9
 """Nanoseconds that a request can take to arrive. An even older time means that one of the clocks was set."""
+_CLOCK_MARGIN = 1_000_000 * int(2000 * MONOTONIC_STEP)
+"""Nanoseconds by which coarse clocks at both ends, as on Windows, may understate the delay of a request."""
 _MAX_DRIFT_DIVISOR = 1000
 """Two clocks drift apart by at most one part in this many, because NTP slews each by 500 ppm at most."""
 
@@ -103,7 +106,7 @@ class Content:
         """
         assert recipient.pipe is not None
         now = self.log.now()
-        max_delay = int(1e9 * (asyncio.get_running_loop().time() - recipient.pipe.created_at))
+        max_delay = int(1e9 * (asyncio.get_running_loop().time() - recipient.pipe.created_at)) + _CLOCK_MARGIN
         if not is_synchronized:
             # The subscriber had the connection no sooner than this node, which bounds the time without any clock.
             max_delay -= connected_for - connected_for // _MAX_DRIFT_DIVISOR

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import time
 
+from covey.system.clocks import precise_time_ns
+
 from ..wire import MAX_TIME
 
 _MIN_STEP = 100_000_000
@@ -33,7 +35,7 @@ class PublisherClock:
         Args:
             monotonic: a reading of `time.monotonic` that precedes this call.
         """
-        now = time.time_ns()
+        now = precise_time_ns()
         expected = self._sampled_at + int(1e9 * (monotonic - self._sampled_at_monotonic))
         was_set_back = self.is_known and now < expected - _MIN_STEP
         return (expected if was_set_back else now) - self.shift

@@ -130,7 +130,7 @@ class NativeProtocol(Protocol):
             has_numbers=stream.reader.has_numbers,
             sent_at=max(0, clock.their_time(now)),
             is_synchronized=clock.is_known,
-            age=ceil(1e9 * (time.monotonic() - subscription.opened_at)),
+            age=ceil(1e9 * (time.perf_counter() - subscription.opened_at_counter)),
             lookback=int(1e9 * subscription.lookback),
             latest=subscription.latest,
             max_age=min(ceil(1e9 * (subscription.max_age or 0)), MAX_TIME),

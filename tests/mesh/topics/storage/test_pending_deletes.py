@@ -37,7 +37,7 @@ def unsynced(file, monkeypatch):
 def test_the_file_is_closed_after_a_failed_sync(file, unsynced):
     file.write(DELETIONS)
     (descriptor,) = unsynced
-    with pytest.raises(OSError, match=rf"Errno {errno.EBADF}|handle is invalid"):
+    with pytest.raises(OSError, match=rf"Errno {errno.EBADF}|WinError 6"):
         os.fstat(descriptor)
 
 
