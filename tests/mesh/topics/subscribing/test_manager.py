@@ -550,6 +550,8 @@ async def test_connections_from_a_lost_address_are_replaced() -> None:
                 sent += 1
                 await asyncio.sleep(0.01)
                 found += heard.take_all()
+            while sum(1 + message.missed for message in found) < sent:
+                found.append(await anext(heard))
             # Kept values are not repeated, and messages lost meanwhile are counted.
             assert {message.data for message in found} == {b"new"}
             assert sum(1 + message.missed for message in found) == sent
