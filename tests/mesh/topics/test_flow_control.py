@@ -317,6 +317,7 @@ async def test_a_frozen_reader_finds_the_loss_report_with_the_usual_socket_buffe
     assert 0 < heard.missed == publisher.dropped
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports that a connection is silent")
 async def test_a_reader_that_is_both_slow_and_cut_off_loses_no_message_twice(
     subscribe, reader, publisher, monkeypatch
 ):

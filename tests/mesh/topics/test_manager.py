@@ -70,7 +70,11 @@ async def test_a_slow_callback_lets_other_tasks_run_within_a_burst():
 async def test_a_fast_reader_empties_a_long_queue_before_more_is_received(monkeypatch):
     """Otherwise a flood keeps the event loop busy with messages that the queue drops."""
     read = 0
-    monkeypatch.setattr(inbox, "time", SimpleNamespace(monotonic=lambda: read * 1e-6, time=time.time))
+    monkeypatch.setattr(
+        inbox,
+        "time",
+        SimpleNamespace(monotonic=lambda: read * 1e-6, time=time.time, perf_counter=time.perf_counter),
+    )
     heard = Inbox("t", bool, bool)
     async with Subscription(heard) as subscription:
         for _ in range(10):
@@ -86,7 +90,11 @@ async def test_a_fast_reader_empties_a_long_queue_before_more_is_received(monkey
 async def test_an_old_backlog_does_not_prolong_the_time_slices_of_a_slow_callback(monkeypatch):
     """Otherwise ten such subscriptions block the event loop for two seconds in each iteration."""
     calls = []
-    monkeypatch.setattr(inbox, "time", SimpleNamespace(monotonic=lambda: len(calls) * 1e-3, time=time.time))
+    monkeypatch.setattr(
+        inbox,
+        "time",
+        SimpleNamespace(monotonic=lambda: len(calls) * 1e-3, time=time.time, perf_counter=time.perf_counter),
+    )
     heard = Inbox("t", bool, bool)
     async with Subscription(heard).on_message(calls.append):
         for _ in range(10_000):
