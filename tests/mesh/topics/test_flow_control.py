@@ -282,6 +282,8 @@ async def test_messages_that_a_closing_publisher_cannot_send_are_counted_on_both
 ):
     monkeypatch.setattr(closing, "_FINAL_STALL_TIMEOUT", 60)
     heard, count, link = await subscribe("t"), 30_000_000 // size, link_of(reader)
+    # A goodbye does this. Once the publisher has closed the connection, an answer to a poll would reset it.
+    protocol_of(reader, PEER.uuid).is_muted = True
     link.pause_reading()
     publish_numbers(publisher, "t", count, size)
     leaving = asyncio.create_task(publisher.socket.close(10))
