@@ -278,11 +278,11 @@ def _is_spelled_as(part: Any, shown: str) -> bool:
     """Return whether text is a date, a time or a decimal number, in any format that has all of it."""
     with suppress(ValueError, ArithmeticError):
         if isinstance(part, (date, time)):
-            numbers = _numbers_in(
-                part.isoformat()
-            )  # Their order differs by country, as in "31.12.2026 8:30".
-            has_all_numbers = bool(numbers) and numbers <= _numbers_in(shown)
-            return has_all_numbers or type(part).fromisoformat(shown) == part
+            # Their order differs by country, as in "31.12.2026 8:30". Text with further numbers may be a mask, such as
+            # the range "2026-01-01 to 2026-12-31".
+            numbers = _numbers_in(part.isoformat())
+            has_same_numbers = bool(numbers) and numbers == _numbers_in(shown)
+            return has_same_numbers or type(part).fromisoformat(shown) == part
         return isinstance(part, Decimal) and Decimal(shown) == part
     return False
 

@@ -103,6 +103,11 @@ def test_a_time_keeps_its_type_in_any_format_that_has_all_of_it(pattern, is_comp
     assert sent(value) == {"at": at.isoformat() if is_complete else at.strftime(pattern)}
 
 
+def test_a_date_is_not_sent_because_the_range_that_masks_it_has_its_numbers():
+    year = in_json(datetime.date, lambda day: f"{day.year}-01-01 to {day.year}-12-31")
+    assert sent(model(born=(year, datetime.date(1990, 1, 12)))) == {"born": "1990-01-01 to 1990-12-31"}
+
+
 def test_times_keep_their_types_in_a_model_whose_json_has_them_as_numbers():
     import pydantic
 
