@@ -129,6 +129,39 @@ signal.raise_signal(signal.SIGTERM)
 
 
 @pytest.mark.integration
+@not_on_windows("`faulthandler.register` is missing there")
+@pytest.mark.parametrize("when", ["before", "during"])
+def test_ctrl_c_reaches_the_handler_of_a_c_library_during_and_after_the_run(when: str) -> None:
+    code = f"""
+import asyncio, covey, faulthandler, signal
+
+def register(now):
+    if now == {when!r}:
+        faulthandler.register(signal.SIGINT, chain=True)
+
+async def interrupt():
+    register("during")
+    signal.raise_signal(signal.SIGINT)
+    try:
+        await asyncio.Event().wait()
+    except asyncio.CancelledError:
+        print("cancelled")
+        raise
+
+register("before")
+for step in (lambda: covey.run(interrupt()), lambda: signal.raise_signal(signal.SIGINT)):
+    try:
+        step()
+    except KeyboardInterrupt:
+        print("interrupted")
+print(signal.getsignal(signal.SIGINT) is signal.default_int_handler)
+"""
+    done = run_program(code)
+    assert done.stdout.split() == ["cancelled", "interrupted", "interrupted", "True"], done.stderr
+    assert done.stderr.count("most recent call first") == 2
+
+
+@pytest.mark.integration
 def test_a_second_sigterm_ends_a_program_that_waits_for_a_thread() -> None:
     code = """
 import asyncio, covey, os, signal, time

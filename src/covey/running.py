@@ -6,11 +6,13 @@ import asyncio
 import signal
 import sys
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, nullcontext
+from functools import partial
 from typing import Any, TypeVar
 
 from covey.system.loops import running_loop
-from covey.system.signal_actions import c_handler
+from covey.system.signal_actions import c_handler, replace_python_handler, save_c_handler
 from covey.system.signals import StopSignals
 
 T = TypeVar("T")
@@ -47,7 +49,10 @@ def run(
     is_unhandled = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and c_handler(signal.SIGTERM) is None
     with StopSignals([signal.SIGTERM] if is_main_thread and is_unhandled else []) as stop:
         try:
-            with asyncio.Runner(debug=debug, loop_factory=loop_factory) as runner:
+            with (
+                asyncio.Runner(debug=debug, loop_factory=loop_factory) as runner,
+                _keeping_c_handler_of_sigint(runner) if is_main_thread else nullcontext(),
+            ):
                 # What is not a coroutine gets asyncio's own error.
                 return runner.run(stop.run(main) if asyncio.iscoroutine(main) else main)
         except asyncio.CancelledError:
@@ -58,3 +63,28 @@ def run(
             if debug or hasattr(sys, "ps1"):  # An interactive session must not exit.
                 raise
             raise _Interrupted(128 + signal.SIGINT) from None
+
+
+@contextmanager
+def _keeping_c_handler_of_sigint(runner: asyncio.Runner) -> Iterator[None]:
+    """Keep a C library's handler of SIGINT, which `Runner.run` would remove as it sets and resets its own handler."""
+    if signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        yield  # The runner then leaves the signal alone.
+        return
+    restore_c_handler = save_c_handler(signal.SIGINT)
+    wrapper = None
+
+    def take_over() -> None:
+        nonlocal wrapper
+        handler = signal.getsignal(signal.SIGINT)
+        if callable(handler) and handler is not signal.default_int_handler:
+            wrapper = partial(handler)  # The runner resets only a handler that it recognizes.
+            signal.signal(signal.SIGINT, wrapper)
+            restore_c_handler()
+
+    runner.get_loop().call_soon(take_over)  # This precedes the first step of the program's task.
+    try:
+        yield
+    finally:
+        if wrapper is not None and signal.getsignal(signal.SIGINT) is wrapper:
+            replace_python_handler(signal.SIGINT, signal.default_int_handler)

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import ctypes
 import sys
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from covey.internals import get_signal_handler, set_signal_handler
@@ -38,8 +40,21 @@ def c_handler(number: int) -> int | None:
         return action[0]
 
 
+def save_c_handler(number: int) -> Callable[[], object]:
+    """Return a function that reinstalls the C function that handles a signal now, with its flags."""
+    if sys.platform == "win32":
+        address = c_handler(number)
+        # Windows restores the default action for a moment when a signal arrives.
+        return lambda: address is None or _signal(number, address)
+    else:  # noqa: RET505 - for type checkers
+        action = _Action()
+        _sigaction(number, None, action)
+        return partial(_sigaction, number, action, None)
+
+
 def replace_python_handler(number: int, handler: Any) -> None:
     """Replace one Python function that handles a signal with another, and keep the C function and its flags."""
+    # Each blocking call comes here twice, so this inlines `save_c_handler`.
     if sys.platform == "win32":
         address = c_handler(number)
         try:
