@@ -267,9 +267,8 @@ async def _output_of(program: Sequence[str]) -> str:
             (output, end), (_, errors) = await asyncio.gather(
                 _read(read_output(process)), _read(read_output(process, stderr=True))
             )
-            await close_pipes(
-                process
-            )  # Otherwise each run that leaves a background process would cost two descriptors.
+            # Otherwise each run that leaves a background process would cost two descriptors.
+            await close_pipes(process)
             if status := process.returncode:
                 reason = f"{program[0]} {exit_text(status)}"
                 last_line = _last_line(errors) or _last_line(end)

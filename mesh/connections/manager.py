@@ -412,9 +412,8 @@ class Connections(PeerDriver):
             return
         self.core.connector.switch(record, endpoint, self.clock())
         self.publishers.connect(self.table.value(record))
-        self.topics.reconnect_peer(
-            record.uuid
-        )  # The endpoint may be the same, and only the route to it better.
+        # The endpoint may be the same, and only the route to it better.
+        self.topics.reconnect_peer(record.uuid)
 
     def dial_back(self, caller: PeerRecord, request: DialBack) -> None:
         if self.config.relay:

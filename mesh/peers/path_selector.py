@@ -329,9 +329,8 @@ class PathSelector:
             candidate.probed_at = now
             place = candidate.source
             if not place.host.startswith("fe80:"):
-                place = Place(
-                    place.host, place.port, "", 0
-                )  # It has to take the route that connections will take.
+                # It has to take the route that connections will take.
+                place = Place(place.host, place.port, "", 0)
             flags = PathFlag.BETTER if is_better and not is_resting else PathFlag(0)
             self._announcer.send_path_probe(uuid, place, flags, now)
         return candidate.probe_due(now)

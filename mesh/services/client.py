@@ -579,9 +579,8 @@ def _error_of(failure: Failure, call: OpenCall) -> Exception:
     if failure.code == UNKNOWN:
         return NotStarted(None)
     if failure.code == EXPIRED:
-        return Returned(
-            None
-        )  # The provider has sent a new reading of its clock, and there may still be time.
+        # The provider has sent a new reading of its clock, and there may still be time.
+        return Returned(None)
     if failure.code == NO_SLOT or (failure.code == BUSY and call.is_recalled):
         return Returned(None)
     if failure.code == FAILED:

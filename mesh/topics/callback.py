@@ -61,9 +61,8 @@ class CallbackRunner:
         self._subscription_id = subscription.id
         self._pattern = subscription.pattern
         self._drain_time = drain_time
-        previous = _in_callback_of.set(
-            self._subscription_id
-        )  # Tasks and threads start with a copy of the context.
+        # Tasks and threads start with a copy of the context.
+        previous = _in_callback_of.set(self._subscription_id)
         try:
             self.task = start()
         finally:

@@ -122,10 +122,10 @@ class Inbox(MessageQueue, Generic[T]):
         self._closed = closed
         self._is_open = False
         self._ended = False
-        self.opened_at_counter = 0.0
-        """The reading of `time.perf_counter` at `opened_at`. On Windows, only that clock tells close events apart."""
         self.opened_at = 0.0
         """The monotonic time at which it was opened."""
+        self.opened_at_counter = 0.0
+        """The same by `time.perf_counter`. On Windows, only that clock tells close events apart."""
         self.began = 0.0
         """The same as Unix time. Older kept values are marked as `kept`."""
 

@@ -341,9 +341,8 @@ def read_value(encoding: int, data: bytes, kind: Any) -> Any:
     if type(kind) is DeferredType:
         return Unconverted(partial(read_value, encoding, data, kind.kind))
     if encoding == Encoding.BYTES and is_pydantic(kind) and data[:1] == b'"':
-        encoding = (
-            Encoding.ANY
-        )  # A model whose JSON is a string would take the quotes for a part of its text.
+        # A model whose JSON is a string would take the quotes for a part of its text.
+        encoding = Encoding.ANY
     try:
         return decode_value(encoding, data, kind)
     except InvalidValue:

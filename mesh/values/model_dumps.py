@@ -136,9 +136,8 @@ def dump_pydantic_field(value: Any) -> Any:
         return list(IteratorReader().read(value))
     if isinstance(value, os.PathLike):
         return os.fspath(value)
-    if (
-        type(value).__module__ == "ipaddress"
-    ):  # pydantic 2.10 and 2.11 know these only as the types of fields.
+    if type(value).__module__ == "ipaddress":
+        # pydantic 2.10 and 2.11 know these only as the types of fields.
         return str(value)
     try:
         return import_module("pydantic_core").to_jsonable_python(value)

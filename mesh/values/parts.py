@@ -122,9 +122,8 @@ def replace_parts(value: Any, replace: Callable[[Any], object]) -> Any:
         if type(part) in SCALAR_TYPES:
             return part
         if type(part) is bytes:
-            return replace(
-                part
-            )  # Equal bytes are often one object, but each place may need its own replacement.
+            # Equal bytes are often one object, but each place may need its own replacement.
+            return replace(part)
         if id(part) not in known:
             known[id(part)] = part, part  # It may contain itself.
             known[id(part)] = part, rebuild(part)

@@ -144,9 +144,8 @@ def innermost_frames() -> dict[int, FrameType]:
 def handled_exception(thread: int) -> object:
     """Return the exception that another thread is handling, or None."""
     handled: object = sys._current_exceptions().get(thread)
-    return (
-        handled[1] if isinstance(handled, tuple) else handled
-    )  # Python 3.11 returns a tuple like `sys.exc_info`.
+    # Python 3.11 returns a tuple like `sys.exc_info`.
+    return handled[1] if isinstance(handled, tuple) else handled
 
 
 def assigned_variable(frame: FrameType) -> str | None:

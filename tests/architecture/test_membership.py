@@ -68,9 +68,8 @@ def writes(tree):
         is_mutation = isinstance(node, ast.Call) and getattr(node.func, "attr", "") in MUTATORS
         target = node.func.value if is_mutation else node if is_store(node) else None
         is_foreign = isinstance(target, ast.Attribute) and ast.unparse(target.value) != "self"
-        if is_foreign and not (
-            is_mutation and target.attr == "endpoints"
-        ):  # That is a method of `Endpoints`.
+        if is_foreign and not (is_mutation and target.attr == "endpoints"):
+            # That is a method of `Endpoints`.
             yield target
 
 

@@ -170,9 +170,8 @@ class Stubs:
             if not hasattr(kind, "close"):
                 body.append("    def close(self, *, timeout: float | None = None) -> None: ...\n")
         if "__init__" in vars(kind) and not is_made_by_users:
-            body.append(
-                "    def __getattr__(self, name: str) -> Any: ...\n"
-            )  # attributes that the constructor sets
+            # attributes that the constructor sets
+            body.append("    def __getattr__(self, name: str) -> Any: ...\n")
         heading = (
             f"class {self.classes[kind]}({', '.join(bases)}):" if bases else f"class {self.classes[kind]}:"
         )

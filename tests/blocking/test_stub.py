@@ -31,9 +31,8 @@ def declared():
         if isinstance(member, ast.FunctionDef) and member.name not in ("__init__", "__getattr__")
     }
     for kind in classes.values():
-        for name in dir(
-            kind
-        ):  # A subclass may have its own copy of a method that the stub declares in a base.
+        for name in dir(kind):
+            # A subclass may have its own copy of a method that the stub declares in a base.
             if found := [labels[base, name] for base in kind.__mro__ if (base, name) in labels]:
                 yield kind, name, found[0]
     assert all(hasattr(kind, name) for kind, name in labels)

@@ -213,9 +213,8 @@ async def test_a_worker_that_blocks_its_node_keeps_its_job(mesh, caplog):
                 started and any(peer.name == "worker" and peer.liveness == "evasive" for peer in boss.peers())
             )
         )
-        await asyncio.sleep(
-            3 * expired
-        )  # Without the job, the worker would be declared lost after twice that time.
+        # Without the job, the worker would be declared lost after twice that time.
+        await asyncio.sleep(3 * expired)
         assert "worker" in [peer.name for peer in boss.peers()]
         may_finish.set()
         assert ([result.value for result in await reading], started) == (["done"], ["frame"])

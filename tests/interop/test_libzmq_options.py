@@ -61,9 +61,8 @@ async def test_welcome_messages_cross(libzmq: LibzmqFactory) -> None:
         await sub.connect(await theirs.bind())
         welcome = asyncio.create_task(sub.recv())
         while not welcome.done():
-            await theirs.poll(
-                0.02
-            )  # a libzmq publisher sends its welcome only when its application calls into it
+            # a libzmq publisher sends its welcome only when its application calls into it
+            await theirs.poll(0.02)
         assert await welcome == b"W"
     subscriber = await peer.open("SUB", subscribe="W")
     async with covey.XPub(xpub_welcome_msg=b"W") as pub:

@@ -71,9 +71,8 @@ def firewall(path: str, loopback: str, monkeypatch: pytest.MonkeyPatch) -> Firew
         connect(sock, address)
 
     monkeypatch.setattr(socket.socket, "connect", filtered)
-    monkeypatch.setattr(
-        Discover, "uses_servers", False
-    )  # Without datagrams, all peers are connected at once.
+    # Without datagrams, all peers are connected at once.
+    monkeypatch.setattr(Discover, "uses_servers", False)
     return wall
 
 

@@ -146,9 +146,8 @@ async def test_a_revocation_in_one_folder_spreads_and_disconnects_the_member(
             gone = await event_of(stream, Exited, reason="revoked")
             assert gone.peer.name == "bad"
         assert await a.publish("t", b"secret") == 0
-        await bad.publish(
-            "t", b"lies"
-        )  # It reaches nobody, or only peers whose disconnect it has not noticed yet.
+        # It reaches nobody, or only peers whose disconnect it has not noticed yet.
+        await bad.publish("t", b"lies")
         for queue in (overheard, heard):
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.2):

@@ -35,7 +35,5 @@ async def test_its_loss_reports_and_replies_count_only_for_permitted_topics(ca, 
         subscriber.send()
         await unruly.publish("x", b"2")
         assert (await anext(others)).data == b"2"
-        assert (heard.missed <= 1, inbox_of(heard).take_all()) == (
-            True,
-            [],
-        )  # once, a keeper may miss what it stored
+        # once, a keeper may miss what it stored
+        assert (heard.missed <= 1, inbox_of(heard).take_all()) == (True, [])

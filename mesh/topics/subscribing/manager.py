@@ -491,9 +491,8 @@ class SubscriptionManager(Registry):
             subscription = self.by_id.get(subscription_id)
             if subscription is None or connection.progress.position(subscription) >= invited_at:
                 continue
-            if (
-                connection.said_goodbye
-            ):  # One that was only taken for dead counts them exactly when it returns.
+            if connection.said_goodbye:
+                # One that was only taken for dead counts them exactly when it returns.
                 subscription.lose(1, publisher=connection.peer.uuid)
             _log.warning(
                 "%r is gone before this node could connect to it, and subscription %r lacks at least one of its "

@@ -173,9 +173,8 @@ def path_mtu(sock: socket.socket) -> int:
 def share_port(sock: socket.socket) -> None:
     """Allow other sockets with the same options to bind to this socket's port."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    if hasattr(
-        socket, "SO_REUSEPORT"
-    ):  # Some sandboxes refuse it, but Linux shares a UDP port without it, too.
+    if hasattr(socket, "SO_REUSEPORT"):
+        # Some sandboxes refuse it, but Linux shares a UDP port without it, too.
         _try_option(sock, socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
 
 

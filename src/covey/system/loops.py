@@ -54,9 +54,8 @@ def check_loop(owner: asyncio.AbstractEventLoop | None) -> None:
     The call would wait forever, because nothing wakes a loop when another thread completes its future.
     """
     try:
-        running = (
-            asyncio.get_running_loop()
-        )  # Each message comes here, so this avoids calling `running_loop`.
+        # Each message comes here, so this avoids calling `running_loop`.
+        running = asyncio.get_running_loop()
     except RuntimeError:
         return
     if running is owner or owner is None:

@@ -88,9 +88,8 @@ class ThreadCache:
                 is_first = len(self._finished) == 1
             if self._shared is not None and not self._starting:
                 return self._shared
-            if (
-                is_first
-            ):  # Calls that end together share one wake-up of the event loop, and their answers one write.
+            if is_first:
+                # Calls that end together share one wake-up of the event loop, and their answers one write.
                 post(self._loop, self._deliver)
             return None
 

@@ -131,7 +131,6 @@ async def test_a_revoked_member_is_excluded_on_every_medium(
     for node in honest:
         assert (await node.wait_event("Exited", name="bad"))["reason"] == "revoked"
     assert await nodes["a"].ask("publish", topic="t", data="for members") == 2
-    while await nodes["bad"].ask(
-        "publish", topic="t", data="lies"
-    ):  # until it has noticed that all disconnected
+    while await nodes["bad"].ask("publish", topic="t", data="lies"):
+        # until it has noticed that all disconnected
         pass

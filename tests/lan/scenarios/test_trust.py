@@ -101,9 +101,8 @@ async def test_a_revoked_member_is_cut_off(remote: RemoteFactory, lan: LanFactor
     for node in honest:
         assert (await node.wait_event("Exited", name="bad"))["reason"] == "revoked"
     assert await nodes["a"].ask("publish", topic="t", data="for members") == 2
-    while await nodes["bad"].ask(
-        "publish", topic="t", data="lies"
-    ):  # until it has noticed that all disconnected
+    while await nodes["bad"].ask("publish", topic="t", data="lies"):
+        # until it has noticed that all disconnected
         pass
     assert (await nodes["c"].wait_event("message"))["data"] == "for members"
     refused = await nodes["a"].wait_event("Refused", offence="revoked")

@@ -359,9 +359,8 @@ def test_a_new_node_at_a_peers_endpoint_replaces_it() -> None:
             watch.table.record_at(PLACE.endpoint(7000)), watch.now, unless_up=True, is_proven=True
         )
         watch.table.met(uuid, ADVERTISEMENT, PLACE, watch.now)
-    watch.table.departures.replace(
-        watch.table.record_at(PLACE.endpoint(7000)), watch.now, unless_up=False
-    )  # A mere report may be outdated.
+    # A mere report may be outdated.
+    watch.table.departures.replace(watch.table.record_at(PLACE.endpoint(7000)), watch.now, unless_up=False)
     watch.drain()
     assert watch.names() == ["Entered", "Exited replaced", "Entered"]
     assert TWO in watch.table

@@ -119,9 +119,8 @@ async def test_leaving_waits_for_messages_that_were_published_with_wait(enter):
         await publisher.publish_many("t", [bytes(1000)] * 30_000, wait=True)
         with pytest.raises(TimeoutError, match="too slow"):
             await publisher.flush(timeout=0.01)
-        asyncio.get_running_loop().call_later(
-            1.5, link.resume_reading
-        )  # Leaving otherwise takes less than 1 s.
+        # Leaving otherwise takes less than 1 s.
+        asyncio.get_running_loop().call_later(1.5, link.resume_reading)
         await publisher.__aexit__(None, None, None)
         assert (len(inbox_of(heard).take_all()), heard.missed, publisher.statistics().publish_dropped) == (
             30_000,

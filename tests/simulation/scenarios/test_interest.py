@@ -740,9 +740,8 @@ async def test_an_invitation_reveals_no_forbidden_topic_until_that_is_permitted(
     assert connections(world) == 0
 
     authority.certify("n1", Permissions())
-    os.utime(
-        tmp_path / "n1", ns=(time.time_ns(),) * 2
-    )  # The real clock may not have ticked since the last change.
+    # The real clock may not have ticked since the last change.
+    os.utime(tmp_path / "n1", ns=(time.time_ns(),) * 2)
     await asyncio.sleep(15)
     assert await publish(a, "to/n1/private", "after") == 1
     await asyncio.sleep(1)

@@ -398,9 +398,8 @@ def test_keys_are_never_locked_silently(covey: Covey, lab: Path, monkeypatch: py
     assert f"k {notice}" in covey("keys", "new", "k").errors
     assert f"other.authority {notice}" in covey("authority", "new", "other").errors
     for arguments in (("join", "request", "--dir", "n"), ("keys", "new", "l")):
-        assert (
-            notice not in covey(*arguments, "--keyring").errors
-        )  # the command line overrides the environment
+        # the command line overrides the environment
+        assert notice not in covey(*arguments, "--keyring").errors
     covey("authority", "new", "open", "--no-passphrase")
     monkeypatch.delenv("COVEY_PASSPHRASE_FILE")
     assert Issuer.load("open.authority", None).mesh == "open"

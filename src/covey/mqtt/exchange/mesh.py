@@ -86,10 +86,8 @@ class MeshLink:
                 topic, payloads, wait=wait, encoding=encoding, properties=properties
             )
         if batch.retain and not self.has_early_brokers:
-            properties = {
-                **(properties or {}),
-                MQTT_RETAIN: "1",
-            }  # Unlike a program's value, it yields to deletions.
+            # Unlike a program's value, it yields to deletions.
+            properties = {**(properties or {}), MQTT_RETAIN: "1"}
         if batch.retain and not payloads[0]:
             properties = {**(properties or {}), DELETED: "1"}
         return await self._node.publish(
