@@ -63,6 +63,7 @@ _FOREIGN_VARIABLES = frozenset(
         "NO_COLOR",
         "NOTIFY_SOCKET",
         "PKEXEC_UID",
+        "PYTHONUNBUFFERED",
         "PYZMQ_BACKEND",
         "STATE_DIRECTORY",
         "SUDO_UID",

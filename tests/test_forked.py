@@ -63,6 +63,10 @@ os._exit(0)
 @pytest.mark.parametrize("start", ["start_blocking", "start_asyncio"])
 def test_a_fork_is_safe_at_seeded_moments_after_a_node_starts(start):
     # An option gives the program a new interpreter, which has yet to import the modules.
-    command = [sys.executable, "-W", "ignore", "-c", FORKS, start]
+    options = ["-W", "ignore"]
+    if start == "start_asyncio":
+        # The program's own thread then writes the log, and a fork can leave Python's buffer locked in the child.
+        options.append("-u")
+    command = [sys.executable, *options, "-c", FORKS, start]
     done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=200)
     assert done.stdout == "{0}\n", done.stderr[-2000:]

@@ -585,7 +585,7 @@ def ask(number):
             questions.send(bytes(size))
             assert len(questions.recv()) == size
         return number
-print(sum(gevent.pool.Group().map(ask, range(5))), switched)
+print(sum(gevent.pool.Group().map(ask, range(5))), switched, flush=True)
 os._exit(0)
 """
     start = "from gevent import monkey; monkey.patch_all()\nimport asyncio, greenlet, os, traceback, gevent.pool\n"
