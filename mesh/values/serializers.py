@@ -79,14 +79,15 @@ def serializers_of(kinds: frozenset[type], suspects: frozenset[int] = frozenset(
     # The items of an iterator may be models of any class.
     is_unknown = any(has_own_json(kind) or is_iterator(kind) for kind in kinds)
     has_any = any(schema["type"] == "any" for schema in schemas)
-    has_info = bool(suspects) or any(one.get("info_arg") for one in masks)
+    may_mask = is_unknown or bool(masks)
+    has_info = is_unknown or bool(suspects) or any(one.get("info_arg") for one in masks)
     classes = {schema["cls"] for schema in schemas if "cls" in schema}
     return Serializers(
         suspects=suspects,
         has_functions=bool(custom),
-        may_mask=is_unknown or bool(masks),
+        may_mask=may_mask,
         has_wrapper=bool(wrappers),
-        has_info=is_unknown or has_info,
+        has_info=has_info,
         watched=set() if has_any else classes,
         uses_aliases=any(schema.get("config", {}).get("serialize_by_alias") for schema in schemas),
         aliases=aliases,

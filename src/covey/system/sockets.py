@@ -330,7 +330,8 @@ def unanswered_for(sock: socket.socket) -> float | None:
         return None
     seconds: float = silence / 1000
     may_be_ignored = probes == 1 and seconds < _SECOND_PROBE_WITHIN
-    return seconds if segments or (probes and not may_be_ignored) else 0.0
+    has_unanswered_probe = probes > 0 and not may_be_ignored
+    return seconds if segments or has_unanswered_probe else 0.0
 
 
 def kernel_round_trip(sock: socket.socket) -> float:
