@@ -57,7 +57,7 @@ IDENTITY_LENGTH = 17
 SERVICE_PREFIX = b"\0covey services 1"
 """First frame of the whispers that carry the service protocol. Hidden from applications."""
 TOPICS_PREFIX = b"\0covey topics 1"
-"""First frame of the whispers that carry interests and invitations where datagrams fail. Hidden from applications."""
+"""First frame of the whispers that carry interests and solicitations where datagrams fail. Hidden from applications."""
 SEALED_GROUP_PREFIX = "sealed/"
 """Name prefix of the node group whose members share the keys of a sealed group."""
 

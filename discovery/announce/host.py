@@ -9,7 +9,7 @@ from .topics_listener import TopicsListener
 _NO_TOPICS = TopicsListener()
 
 
-class Carrier(Protocol):
+class DatagramSender(Protocol):
     """Sends an announcer's datagrams, and sets the pace of its broadcasts."""
 
     def transmit(self) -> None:
@@ -28,7 +28,7 @@ class Carrier(Protocol):
 class AnnouncerHost:
     """The node around an announcer. This default has neither part."""
 
-    def carrier(self) -> Carrier | None:
+    def carrier(self) -> DatagramSender | None:
         """Return the backend that sends datagrams; None while none is running."""
         return None
 

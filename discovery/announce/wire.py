@@ -137,7 +137,7 @@ class Advertisement(Value):
     probe_interval: float = 0.0
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
     answers_interests: bool = False
-    """Whether a subscriber may tell it its patterns, and wait for an invitation."""
+    """Whether a subscriber may tell it its patterns, and wait for a solicitation."""
 
 
 class PathFlag(enum.IntFlag):

@@ -369,7 +369,7 @@ class BeaconService:
         if self._timer.handle is None:
             self._timer.set(now + _ERROR_RETRY_DELAY)
 
-    # -- `Carrier`, for the node's announcer
+    # -- `DatagramSender`, for the node's announcer
 
     def announce_change(self) -> None:
         """Broadcast a changed advertisement soon."""

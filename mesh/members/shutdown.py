@@ -9,7 +9,7 @@
     a new census                     the same, and a member never answered   RECOUNT
     further nodes to be heard        the same, and it has no census or list  `settle` plus ENTERING after its start
     a seed, or a neighbour it hears  the same, and it has no peer            FIRST_PEER after its start
-    subscribers to connect           the same, or if distant or invited      SUBSCRIBE
+    subscribers to connect           the same, or if distant or solicited      SUBSCRIBE
     distant peers to be connected    whispers or shouts wait for them        LAST_WHISPERS
     peers to be reconnected          no datagram can carry its goodbye       ATTEMPT
     all that is still missing        always                                  `Timings.leaving` plus CLOSING
@@ -169,13 +169,13 @@ class Shutdown:
         # Peers that enter later were not running when the messages were published.
         peers = {uuid for uuid in table.peers if is_reliable or _is_distant(connections, uuid)}
         publication = connections.topics.publication
-        peers.update(publication.invited())
+        peers.update(publication.solicited())
         # A subscriber that computes for a second is evasive. With a connection, its kernel would take the messages.
-        counted = set(publication.invited(with_messages=True))
+        counted = set(publication.solicited(with_messages=True))
         while True:
             now = self._loop.time()
             subscribers = table.subscribers(now, includes_evasive=is_reliable)
-            subscribers += counted.intersection(publication.invited(), table.peers)
+            subscribers += counted.intersection(publication.solicited(), table.peers)
             unconnected = peers.intersection(connections.topics.unconnected(subscribers))
             for uuid in self._awaited.keys() - unconnected:
                 if not _is_lost(connections, uuid):

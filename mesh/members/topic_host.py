@@ -258,10 +258,10 @@ class TopicDatagrams(TopicsListener):
         return self._topics.offer_interest(uuid, room)
 
     def met(self, uuid: UUID, frames: Sequence[bytes], *, is_silent: bool) -> bytes:
-        with contained("an interest or an invitation"):
+        with contained("an interest or a solicitation"):
             return self._topics.handle_meeting(uuid, frames, is_silent=is_silent)
         return b""
 
     def received(self, uuid: UUID, frame: bytes) -> None:
-        with contained("an interest or an invitation"):
+        with contained("an interest or a solicitation"):
             self._topics.handle_datagram(uuid, frame)

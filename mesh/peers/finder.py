@@ -33,7 +33,7 @@ from covey.unexpected import contained
 from ..headers import HEADER_TOPICS
 from .host import MembershipHost, PortReport
 from .lost_nodes import URGENT_RETRY, LostNodes
-from .meeting import Attempt
+from .meeting import MeetingStep
 from .path import Cause, Datagrams, Path
 from .path_selector import PathSelector
 from .record import PeerRecord
@@ -107,7 +107,7 @@ class Finder:
     def _can_forward_to(self, uuid: UUID) -> bool:
         return self._forwarding is not None and self._forwarding.can_forward_to(uuid)
 
-    def _note(self, uuid: UUID, attempt: Attempt) -> None:
+    def _note(self, uuid: UUID, attempt: MeetingStep) -> None:
         if (path := self._table.paths.get(uuid)) is not None:
             path.attempt(attempt)
 
@@ -194,7 +194,7 @@ class Finder:
             self._host.expect(uuid)
         is_asked = self._referrals.take(sighting, now)
         if is_asked:
-            self._note(uuid, Attempt.QUERY)
+            self._note(uuid, MeetingStep.QUERY)
         self._referrals_due = min(self._referrals_due, self._referrals.next_timeout(now))
         return is_asked
 
@@ -226,11 +226,11 @@ class Finder:
         min_timeout: float = 0.0,
     ) -> None:
         def checked(failure: OSError | None) -> None:
-            path.attempt(Attempt.CHECKED)
+            path.attempt(MeetingStep.CHECKED)
             then(failure)
 
         if place is not None:
-            path.attempt(Attempt.CHECK_PORT)
+            path.attempt(MeetingStep.CHECK_PORT)
             owner = path.uuid if asks_owner else None
             timeout = max(min_timeout, timeouts.PORT_CHECK.at(self._table.round_trip(path.uuid)))
             self._host.check_port(place, timeout, owner, checked)
@@ -347,7 +347,7 @@ class Finder:
         if uuid in self.retries.meet:
             return True  # It is being queried already.
         self.retries.meet.add(uuid, now)
-        self._note(uuid, Attempt.ASK_HUB)
+        self._note(uuid, MeetingStep.ASK_HUB)
         if can_wait and self.retries.is_healing(now):
             return True  # After a partition, the nodes that UDP does not reach come first.
         self._query_through_hub(uuid, 0, now)
@@ -423,7 +423,7 @@ class Finder:
         """Handle a node that no hub forwards to, or that does not answer there."""
         was_queried = self.retries.meet.cancel(uuid)
         if was_queried:
-            self._note(uuid, Attempt.NOT_AT_HUB)
+            self._note(uuid, MeetingStep.NOT_AT_HUB)
             self._fall_back(uuid)
 
     def _fall_back(self, uuid: UUID) -> None:

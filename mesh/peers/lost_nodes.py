@@ -13,7 +13,7 @@ from uuid import UUID
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.sighting import Place, Sighting
 
-from .meeting import Attempt
+from .meeting import MeetingStep
 from .path import Path
 from .record import PeerRecord
 from .table import PeerTable
@@ -120,7 +120,7 @@ class LostNodes:
             self._retries.find.cancel(uuid)
             return
         if uuid not in self._table.records:
-            path.attempt(Attempt.END)  # The previous attempt has failed.
+            path.attempt(MeetingStep.END)  # The previous attempt has failed.
 
         elsewhere = list(path.sightings)
         if path.on_link is not None:

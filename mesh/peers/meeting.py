@@ -33,7 +33,7 @@ class Meeting(enum.StrEnum):
         return self is _CHECKING or self is _BOTH
 
 
-class Attempt(enum.StrEnum):
+class MeetingStep(enum.StrEnum):
     """What changes `Meeting`."""
 
     QUERY = "it is queried"
@@ -50,19 +50,19 @@ _IDLE, _QUERIED, _CHECKING, _AT_HUB, _BOTH, _CONNECTING, _MET = Meeting
 # fmt: off
 _TRANSITIONS = {
     # from               IDLE         QUERIED      CHECKING     AT_HUB       BOTH         CONNECTING   MET
-    Attempt.QUERY:      (_QUERIED,    _QUERIED,    _CHECKING,   _AT_HUB,     _BOTH,       _CONNECTING, _MET),
-    Attempt.CHECK_PORT: (_CHECKING,   _CHECKING,   _CHECKING,   _BOTH,       _BOTH,       _CONNECTING, _MET),
-    Attempt.CHECKED:    (_IDLE,       _QUERIED,    _QUERIED,    _AT_HUB,     _AT_HUB,     _CONNECTING, _MET),
-    Attempt.ASK_HUB:    (_AT_HUB,     _AT_HUB,     _BOTH,       _AT_HUB,     _BOTH,       _CONNECTING, _MET),
-    Attempt.NOT_AT_HUB: (_IDLE,       _QUERIED,    _CHECKING,   _QUERIED,    _CHECKING,   _CONNECTING, _MET),
-    Attempt.CONNECT:    (_CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _MET),
-    Attempt.ENTER:      (_MET,        _MET,        _MET,        _MET,        _MET,        _MET,        _MET),
-    Attempt.END:        (_IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE),
+    MeetingStep.QUERY:      (_QUERIED,    _QUERIED,    _CHECKING,   _AT_HUB,     _BOTH,       _CONNECTING, _MET),
+    MeetingStep.CHECK_PORT: (_CHECKING,   _CHECKING,   _CHECKING,   _BOTH,       _BOTH,       _CONNECTING, _MET),
+    MeetingStep.CHECKED:    (_IDLE,       _QUERIED,    _QUERIED,    _AT_HUB,     _AT_HUB,     _CONNECTING, _MET),
+    MeetingStep.ASK_HUB:    (_AT_HUB,     _AT_HUB,     _BOTH,       _AT_HUB,     _BOTH,       _CONNECTING, _MET),
+    MeetingStep.NOT_AT_HUB: (_IDLE,       _QUERIED,    _CHECKING,   _QUERIED,    _CHECKING,   _CONNECTING, _MET),
+    MeetingStep.CONNECT:    (_CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _CONNECTING, _MET),
+    MeetingStep.ENTER:      (_MET,        _MET,        _MET,        _MET,        _MET,        _MET,        _MET),
+    MeetingStep.END:        (_IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE,       _IDLE),
 }
 # fmt: on
 _COLUMNS = {stage: column for column, stage in enumerate(Meeting)}
 
 
-def after(stage: Meeting, attempt: Attempt) -> Meeting:
+def after(stage: Meeting, attempt: MeetingStep) -> Meeting:
     """Return the stage that follows an attempt."""
     return _TRANSITIONS[attempt][_COLUMNS[stage]]

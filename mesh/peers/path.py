@@ -16,7 +16,7 @@ from uuid import UUID
 from covey.discovery.sighting import Place, Sighting
 from covey.values import Value
 
-from .meeting import Attempt, Meeting, after
+from .meeting import Meeting, MeetingStep, after
 from .path_timing import PathTiming
 
 _log = logging.getLogger(__name__)
@@ -160,7 +160,7 @@ class Path:
             self.is_indirect = state not in (Route.UNKNOWN, Route.DIRECT)
             self._describe()
 
-    def attempt(self, attempt: Attempt) -> None:
+    def attempt(self, attempt: MeetingStep) -> None:
         """Follow the table of `meeting.py`."""
         stage = after(self.meeting, attempt)
         if stage is not self.meeting:
@@ -221,7 +221,7 @@ class Path:
         self.was_open = False
         self.relays = {}
         self.reversed_targets = frozenset()
-        self.attempt(Attempt.END)
+        self.attempt(MeetingStep.END)
         self.heard_by(Datagrams.NONE)
         self.change(Cause.LOST)
 

@@ -48,7 +48,7 @@ from .actions import Action, Disconnect
 from .departures import FINAL_REASONS, Departures
 from .failure_detector import FailureDetector, Hubs
 from .host import MembershipHost
-from .meeting import Attempt
+from .meeting import MeetingStep
 from .path import Datagrams, Path
 from .ping_schedule import OwnIntervals
 from .record import ConnectionState, PeerRecord, PeerState
@@ -215,7 +215,7 @@ class PeerTable:
         """Report a node as a peer, and start watching it."""
         self.peers[record.uuid] = self.records[record.uuid]
         record.state = PeerState.ALIVE
-        record.path.attempt(Attempt.ENTER)
+        record.path.attempt(MeetingStep.ENTER)
         _log.debug("%s (%s) enters by %s; path %s", record.uuid, record.name, record.via, record.path.text)
         self.changes.append((record, PeerState.ALIVE, None))
         self.detector.watch(record, now)

@@ -165,7 +165,7 @@ class Admission:
         runner = self._runner
         return len(runner.running) + len(runner.waiting) + runner.held < self._depth(uuid)
 
-    def invitation(self, uuid: UUID, *, allow_queue: bool) -> int:
+    def prefetch_limit(self, uuid: UUID, *, allow_queue: bool) -> int:
         """Return how many calls a caller may have open without a reservation; 0 if it must make one."""
         slots = self._runner.slots
         depth = self._depth(uuid)

@@ -85,7 +85,7 @@ class Candidate:
         takes_reservations: False before its offers arrive, and for earlier releases.
         capacity: the latest capacity that it reported, in its offers or in an answer.
         running: the calls that it has got and not ended.
-        invited_until: until when it may get calls without a reservation; minus infinity if it has not said so.
+        prefetch_until: until when it may get calls without a reservation; minus infinity if it has not said so.
         asked: the slots that it is being asked for, even if this node is still connecting; 0 for none.
         reservation: the number of the open reservation; 0 for none.
         asked_at: when the open reservation was sent.
@@ -107,7 +107,7 @@ class Candidate:
         self.takes_reservations = False
         self.capacity = 1
         self.running: dict[OpenCall, None] = {}
-        self.invited_until = -inf
+        self.prefetch_until = -inf
         self.asked = 0
         self.reservation = 0
         self.asked_at = -inf

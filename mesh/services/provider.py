@@ -274,9 +274,9 @@ class Provider:
                 seconds_left = max(0.0, round(self._draining[serving] - self._loop.time(), 2))
                 await drain(f"service {serving.name!r}", serving._runner.unfinished(), seconds_left)
         finally:
-            await self.end(serving, error)
+            await self._end(serving, error)
 
-    async def end(self, serving: Serving, error: object = None) -> None:
+    async def _end(self, serving: Serving, error: object) -> None:
         """Cancel the calls of a service, and wait for their tasks."""
         self._cut_off([serving], error)
         await serving._runner.close()
@@ -558,7 +558,7 @@ class Provider:
             if not request.is_movable:
                 capacity = serving._runner.capacity(allow_queue=allow_queue)
             elif serving in self._admissions:
-                capacity = self._admissions[serving].invitation(client.uuid, allow_queue=allow_queue)
+                capacity = self._admissions[serving].prefetch_limit(client.uuid, allow_queue=allow_queue)
             else:
                 capacity = 0
             now = time.monotonic()

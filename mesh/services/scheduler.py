@@ -11,7 +11,7 @@ that computes or stalls. So calls wait in a `Backlog` at the caller, and only re
 This is Sparrow's late binding. Only the call itself can start a handler, and it is at one provider at a time, so no
 lost or late reservation can make it run twice. Three cases need no reservation:
 
-- A provider whose calls are very short *invites* further ones in its answers, since asking would take longer.
+- A provider whose calls are very short *prefetches*: its answers allow further ones, as asking would take longer.
 - The only provider gets its calls at once, and they wait there. They are recalled if a second one appears.
 - Providers of earlier releases take no reservations. They get calls in rotation, as far as their capacity goes.
 """
@@ -192,8 +192,8 @@ class Scheduler(Generic[C]):
             return False
         if not self._can_reserve and self._backlog.may_overfill:
             return True
-        needs_invitation = self._can_reserve and candidate.takes_reservations
-        if needs_invitation and now >= candidate.invited_until:
+        needs_permission = self._can_reserve and candidate.takes_reservations
+        if needs_permission and now >= candidate.prefetch_until:
             return False
         return len(candidate.running) < candidate.capacity
 
@@ -354,7 +354,7 @@ class Scheduler(Generic[C]):
             return True
         if not (self._can_reserve and candidate.takes_reservations) or share >= candidate.capacity:
             return False
-        if candidate.invited_until > -inf and not candidate.spare_capacity:
+        if candidate.prefetch_until > -inf and not candidate.spare_capacity:
             return False  # The answer to one of its calls will say whether it wants more.
         return self._caller.can_send(candidate.peer, self.service)
 
@@ -412,7 +412,7 @@ class Scheduler(Generic[C]):
         candidate = self.candidates.get(peer.uuid.int)
         if candidate is not None:
             self._release(candidate)
-            candidate.invited_until = -inf
+            candidate.prefetch_until = -inf
 
     def handle_waiting(self) -> None:
         """Recall a call that waits at its provider, if there is another one by now."""
@@ -427,9 +427,9 @@ class Scheduler(Generic[C]):
         if type(outcome) is Answer:
             candidate.capacity = outcome.capacity or candidate.offered or 1
             if call.is_movable:
-                candidate.invited_until = self._invited_until(candidate) if outcome.capacity else -inf
+                candidate.prefetch_until = self._prefetch_until(candidate) if outcome.capacity else -inf
         elif isinstance(outcome, NotStarted):
-            candidate.invited_until = -inf
+            candidate.prefetch_until = -inf
             if call.is_recalled and not candidate.takes_reservations:
                 # A new call would only wait there too.
                 candidate.paused_until = self._loop.time() + PATIENCE
@@ -437,7 +437,7 @@ class Scheduler(Generic[C]):
             elif not isinstance(outcome, Returned) and (self._has_choice or not self._backlog.may_overfill):
                 candidate.paused_until = self._loop.time() + _REFUSAL_PAUSE
 
-    def _invited_until(self, candidate: Candidate) -> float:
+    def _prefetch_until(self, candidate: Candidate) -> float:
         return self._loop.time() + timeouts.SLOT.at(self._round_trip(candidate))
 
     def _round_trip(self, candidate: Candidate) -> float:

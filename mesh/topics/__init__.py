@@ -35,18 +35,18 @@ With up to 16 publishers, a subscriber connects to all of them. With more, it fi
 Interest
     The subscriber sends all its patterns (INTEREST) to each unconnected publisher, and again when they change
     (`subscribing/interests.py`). These are the nodes that would learn them from `Open`. No pattern is broadcast, and
-    the publisher names no topic. The subscriber connects without an invitation if the patterns do not fit into a
+    the publisher names no topic. The subscriber connects without a solicitation if the patterns do not fit into a
     datagram, if it is eager or watches traffic, or if the publisher is of an earlier release or does not answer.
 
 Answer
-    The publisher invites the subscriber if it has a permitted topic that matches, a keeper that may store one, or a
+    The publisher solicits the subscriber if it has a permitted topic that matches, a keeper that may store one, or a
     tombstone for a keeper. Otherwise it remembers the patterns, and answers with its time. That answer stands for an
     empty catch-up on a connection that then broke: `get` is complete, and the readers have a position and count from 0.
 
-Invitation
-    A new topic makes the publisher invite the waiting subscribers that match (`publishing/prospects.py`). Until one has
-    connected, a cursor for each of its patterns holds its messages, and `publish` counts it. `flush`, `last_words` and
-    leaving wait for it.
+Solicitation
+    A new topic makes the publisher solicit the waiting subscribers that match (`publishing/prospects.py`). Until one
+    has connected, a cursor for each of its patterns holds its messages, and `publish` counts it. `flush`, `last_words`
+    and leaving wait for it.
 
 Closing
     Shortly after it has connected, the mesh has grown or a subscription has ended, the subscriber sends INTEREST on its

@@ -144,7 +144,7 @@ class TopicHost:
         """Warn once that topics have fewer guarantees with a node."""
 
     def answers_interests(self, uuid: UUID) -> bool:
-        """Return whether a peer exchanges datagrams with this node, and invites subscribers."""
+        """Return whether a peer exchanges datagrams with this node, and solicits subscribers."""
         return False
 
     def max_datagram_frame(self) -> int:

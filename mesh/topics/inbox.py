@@ -83,7 +83,7 @@ class Inbox(MessageQueue, Generic[T]):
     is_snapshot: bool = False
     """Whether it only collects the values for a `get`, and takes no live messages."""
     is_eager: bool = False
-    """Whether the node connects to all peers for it, instead of waiting for invitations."""
+    """Whether the node connects to all peers for it, instead of waiting for solicitations."""
     is_barrier: bool = False
     """Whether it is complete only when the node's other subscriptions have all earlier messages."""
     is_watch: bool = False

@@ -26,7 +26,7 @@ MAX_INTEREST_BYTES = 1200
 _ANSWER = Struct("!BQQ?")
 _DIGEST = Struct("!I")
 _MAX_OWED = 64
-"""The number of digests that still leaves an invitation small enough for any datagram."""
+"""The number of digests that still leaves a solicitation small enough for any datagram."""
 _MAX_RETRY_DELAY = 1.0
 """The seconds at which the backoff ends. Messages may be waiting, so a path that recovers must be noticed soon."""
 _REVIEW_INTERVAL = 2.0
@@ -41,7 +41,7 @@ class Use(enum.IntEnum):
     KEEPER = 2
     """It stores the messages, and so also needs the tombstones that the publisher holds for others."""
     SNAPSHOT = 4
-    """It wants only the present values, so later topics need no invitation."""
+    """It wants only the present values, so later topics need no solicitation."""
 
 
 class Interest(msgspec.Struct, array_like=True, frozen=True):
@@ -61,28 +61,28 @@ class Interest(msgspec.Struct, array_like=True, frozen=True):
 
 
 def digest_of(pattern: str, *, is_exact: bool) -> int:
-    """Return the number by which an invitation names one of its receiver's patterns."""
+    """Return the number by which a solicitation names one of its receiver's patterns."""
     return crc32(pattern.encode(), is_exact)
 
 
-class Answer(Value):
+class InterestAnswer(Value):
     """The ANSWER frame.
 
     Attributes:
         version: that of the interest which it answers; 0 if the publisher has none, and asks for it.
         time: the publisher's timestamp.
-        is_invitation: whether the subscriber must connect. Otherwise nothing has matched up to `time`.
+        is_solicitation: whether the subscriber must connect. Otherwise nothing has matched up to `time`.
         owed: the digests of the patterns for which messages are waiting.
     """
 
     version: int
     time: int
-    is_invitation: bool
+    is_solicitation: bool
     owed: tuple[int, ...] = ()
 
     def encode(self) -> bytes:
         """Return the frame."""
-        head = _ANSWER.pack(Kind.ANSWER, self.version, self.time, self.is_invitation)
+        head = _ANSWER.pack(Kind.ANSWER, self.version, self.time, self.is_solicitation)
         return head + b"".join(map(_DIGEST.pack, self.owed[:_MAX_OWED]))
 
 
@@ -100,16 +100,16 @@ def read_interest(content: bytes) -> Interest:
         raise ProtocolError(f"an invalid interest: {cause}") from cause
 
 
-def read_answer(frame: bytes) -> Answer:
+def read_answer(frame: bytes) -> InterestAnswer:
     """Decode an ANSWER frame. Raises ProtocolError if it is too short."""
     try:
-        _, version, time, is_invitation = _ANSWER.unpack_from(frame)
+        _, version, time, is_solicitation = _ANSWER.unpack_from(frame)
         owed = tuple(
             digest for (digest,) in _DIGEST.iter_unpack(frame[_ANSWER.size :][: _MAX_OWED * _DIGEST.size])
         )
     except error as cause:
         raise ProtocolError(f"an invalid answer to an interest: {cause}") from cause
-    return Answer(version, min(time, MAX_TIME), is_invitation, owed)
+    return InterestAnswer(version, min(time, MAX_TIME), is_solicitation, owed)
 
 
 class RetryTimers:

@@ -93,7 +93,7 @@ class _State(msgspec.Struct, gc=False):
         )
 
 
-class Replay(NamedTuple):
+class FilteredReplay(NamedTuple):
     """The result of filtering a publisher's catch-up.
 
     Attributes:
@@ -148,7 +148,7 @@ class Ledger:
 
     def admit_replayed(
         self, messages: list[_Message], position: int, *, ignore_position: bool = False
-    ) -> Replay:
+    ) -> FilteredReplay:
         """Filter the messages of one topic from a publisher's catch-up.
 
         Args:
@@ -172,7 +172,7 @@ class Ledger:
 
         if fresh and fresh[-1].keep and not self.admit_kept(fresh[-1]):
             fresh.pop()
-        return Replay(fresh, superseded, was_overtaken)
+        return FilteredReplay(fresh, superseded, was_overtaken)
 
     def admit_kept(self, message: _Message) -> bool:
         """Return whether to deliver a value that its publisher keeps, and record it."""

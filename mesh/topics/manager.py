@@ -437,7 +437,7 @@ class Topics:
             name_of=self._subscribing.name_of,
         )
 
-    # -- interests and invitations
+    # -- interests and solicitations
 
     def offer_interest(self, uuid: UUID, room: int) -> bytes | None:
         """Implement `TopicsListener.offer`."""

@@ -11,7 +11,7 @@ The frames that deliver messages are in `log/frames.py`.
     COMPLETE  11  subscription(4) [failed(1)]                   ends the stored messages
     TRAFFIC   84  subscription(4) time(8) MessagePack           a `TrafficReport`, once a second
     TOMBSTONE 27  until(8) uuid(16) [proof] topic FF [proof] name   a tombstone of any node (`tombstones.py`)
-    ANSWER    81  version(8) time(8) invites(1)                 answers INTEREST (`interest.py`)
+    ANSWER    81  version(8) time(8) solicits(1)                 answers INTEREST (`interest.py`)
 
     from the subscriber
     INTEREST  85  MessagePack                                   asks whether it needs a connection

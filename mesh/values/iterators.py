@@ -46,14 +46,14 @@ class IteratorReader:
             raise MessageTooLarge(self._size, MAX_FRAME_SIZE, "the items of an iterator, in memory,")
 
     def record(self, part: Any) -> Any:
-        """Return a `Replay` for an iterator, and anything else unchanged. Nothing is read yet."""
+        """Return a `ReplayableIterator` for an iterator, and anything else unchanged. Nothing is read yet."""
         if not is_iterator(type(part)):
             return part
         items = _replace_in_items(self.read(part), self.record)
-        return Replay(part, tee(items, 1)[0])
+        return ReplayableIterator(part, tee(items, 1)[0])
 
 
-class Replay:
+class ReplayableIterator:
     """Stands for an iterator. `replay` returns further ones that yield the same items."""
 
     def __init__(self, source: Any, items: Iterator[Any]) -> None:
@@ -69,16 +69,16 @@ class Replay:
     def __getattr__(self, name: str) -> Any:
         return getattr(self.__source, name)  # A serializer may want an attribute, and not the items.
 
-    def replay(self, replace: Callable[[Any], Any]) -> Replay:
+    def replay(self, replace: Callable[[Any], Any]) -> ReplayableIterator:
         """Return a new iterator over the items, with their parts replaced."""
-        return Replay(self.__source, _replace_in_items(copy(self.__items), replace))
+        return ReplayableIterator(self.__source, _replace_in_items(copy(self.__items), replace))
 
 
 def replayed(value: Any, replace: Callable[[Any], Any] = lambda part: part) -> Any:
     """Return a value with replaced parts, whose iterators can be read without using up those of the original."""
 
     def replace_part(part: Any) -> Any:
-        return part.replay(replace_part) if type(part) is Replay else replace(part)
+        return part.replay(replace_part) if type(part) is ReplayableIterator else replace(part)
 
     return replace_parts(value, replace_part)
 

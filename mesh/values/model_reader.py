@@ -76,9 +76,9 @@ class ModelReader:
         self._validator = Validator(adapter)
         self._schema = adapter.core_schema
         schemas = list(schemas_in(self._schema))
-        self._index = _Index(
+        self._index = _SchemaIndex(
             definitions={schema["ref"]: schema for schema in schemas if "ref" in schema},
-            records={id(schema): _Record(schema) for schema in schemas if schema["type"] in RECORDS},
+            records={id(schema): _Structure(schema) for schema in schemas if schema["type"] in RECORDS},
         )
         self._has_bytes = any(schema["type"] == "bytes" for schema in schemas)
         has_aliases = any("validation_alias" in schema for schema in schemas)
@@ -192,7 +192,7 @@ def _is_due_to_encoding(problem: dict[str, Any]) -> bool:
     return False
 
 
-class _Record:
+class _Structure:
     """The fields of a model, a dataclass or a `TypedDict`."""
 
     def __init__(self, schema: Schema) -> None:
@@ -231,10 +231,10 @@ class _Record:
         }
 
 
-class _Index(NamedTuple):
+class _SchemaIndex(NamedTuple):
     definitions: dict[str, Schema]
     """The schemas to which others refer."""
-    records: dict[int, _Record]
+    records: dict[int, _Structure]
     """By the IDs of their schemas."""
 
 
@@ -287,7 +287,7 @@ class _Adapter:
         passed: the texts of `bytes` fields that the application's validators leave unchanged.
     """
 
-    def __init__(self, index: _Index, *, is_json: bool, passed: Collection[bytes] = ()) -> None:
+    def __init__(self, index: _SchemaIndex, *, is_json: bool, passed: Collection[bytes] = ()) -> None:
         self._index = index
         self.is_json = is_json
         self._passed = passed

@@ -21,7 +21,7 @@ from covey.unexpected import note
 
 from ..peer import Timings
 from ..peers.actions import Connect, Introduce, Redial
-from ..peers.meeting import Attempt
+from ..peers.meeting import MeetingStep
 from ..peers.record import ConnectionState, PeerRecord, PeerState
 from ..peers.session import PeerSession
 from .outbound import Outbound
@@ -78,7 +78,7 @@ class Connector:
     def _open(self, record: PeerRecord, now: float, session: int) -> None:
         record.session = PeerSession()
         record.connection.concluded_at = now
-        record.path.attempt(Attempt.CONNECT)
+        record.path.attempt(MeetingStep.CONNECT)
         self._change(record, ConnectionState.CONNECTING, now)
         self._table.actions.append(Connect(record.uuid, record.endpoint, record.public_key))
         record.session.hear(session)

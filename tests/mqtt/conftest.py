@@ -9,7 +9,7 @@ import pytest
 import covey
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.cluster import handover
-from covey.mqtt.exchange import feed
+from covey.mqtt.exchange import ingress
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
 
@@ -20,7 +20,7 @@ from .helpers import Client
 async def serve(loopback, monkeypatch):
     """Return a function that starts a broker and returns its port and node; see `stops[node]()`, `brokers[node]`."""
     monkeypatch.setattr(handover, "_ANSWER_TIMEOUT", 30.0)  # A busy machine must not look like a dead broker.
-    monkeypatch.setattr(feed, "_SYNC_TIMEOUT", 10.0)
+    monkeypatch.setattr(ingress, "_SYNC_TIMEOUT", 10.0)
     async with AsyncExitStack() as stack:
 
         async def start(name="broker", *, access=None, limits=None, store="", **options):

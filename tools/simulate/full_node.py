@@ -8,7 +8,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.discovery.announce.host import AnnouncerHost, Carrier
+from covey.discovery.announce.host import AnnouncerHost, DatagramSender
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.open_announcer import OpenAnnouncer
 from covey.discovery.announce.wire import PREFIX, Advertisement, OpenSealing, Suspicion
@@ -106,7 +106,7 @@ class FullNode(MembershipHost, AnnouncerHost):
 
     # -- the announcer's carrier
 
-    def carrier(self) -> Carrier:
+    def carrier(self) -> DatagramSender:
         """Return this node, which carries its announcer's datagrams itself."""
         return self
 

@@ -21,10 +21,10 @@ from covey.mqtt.http.listener import HttpListener, admit
 from covey.tools.catalog.formats import prometheus_targets
 from covey.tools.listening import listening
 
-from .feed import LINGER, PageFeed
 from .metrics import registry_of
 from .page_connections import Handler, PageConnections
 from .status import Status
+from .updates import LINGER, PageUpdates
 
 if TYPE_CHECKING:
     from covey.mqtt.http.api import WebApi
@@ -74,7 +74,7 @@ class StatusPage:
     ) -> None:
         self._node = node
         self._status = status
-        self._feed = PageFeed(node, status, show_values=show_values, linger=linger)
+        self._updates = PageUpdates(node, status, show_values=show_values, linger=linger)
         self._place = place
         self._interfaces = interfaces
         self._stack = AsyncExitStack()
@@ -119,7 +119,7 @@ class StatusPage:
             tasks = await stack.enter_async_context(asyncio.TaskGroup())
             for work, name in (
                 (self._status.follow(), "events for the status page"),
-                (self._feed.run(), "traffic for the status page"),
+                (self._updates.run(), "traffic for the status page"),
             ):
                 stack.callback(tasks.create_task(work, name=name).cancel)
             self._stack = stack.pop_all()
@@ -129,7 +129,7 @@ class StatusPage:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Stop the server."""
-        self._feed.close()
+        self._updates.close()
         await self._stack.__aexit__(kind, error, trace)
 
     async def _send_status(self, _request: web.Request) -> web.Response:
@@ -148,18 +148,18 @@ class StatusPage:
         return web.json_response(prometheus_targets(instances))
 
     async def _send_changes(self, request: web.Request) -> web.StreamResponse:
-        return await self._stream(request, self._feed.changes())
+        return await self._stream(request, self._updates.changes())
 
     async def _send_topic(self, request: web.Request) -> web.StreamResponse:
-        return await self._stream(request, self._feed.topic(request.query.get("id", "")))
+        return await self._stream(request, self._updates.topic(request.query.get("id", "")))
 
     async def _stream(
         self, request: web.Request, messages: AsyncGenerator[Mapping[str, object]]
     ) -> web.StreamResponse:
         """Send messages as server-sent events until the page is closed."""
-        if self._feed.is_full:
+        if self._updates.is_full:
             raise web.HTTPServiceUnavailable(text="Too many pages are open. Close some.\n")
-        admit(request)  # The feed limits the number of streams.
+        admit(request)  # `PageUpdates` limits the number of streams.
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await response.prepare(request)
         async with aclosing(messages):

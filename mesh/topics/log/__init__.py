@@ -19,7 +19,7 @@ loss, and rule 3 therefore spares it. It differs from a *deletion* (`current.py`
 | `recent.py` | the newest batches, for subscriptions that have no cursor yet |
 | `catch_up.py` | the batches with which a new cursor begins |
 | `cursor.py` | the batches that one subscription lacks: the only queue of a publisher |
-| `link.py` | the cursors of one connection, which take turns within its window |
+| `multiplexer.py` | the cursors of one connection, which take turns within its window |
 | `frames.py` | what both ends send |
 | `reader.py` | what one subscription has received from one publisher |
 """

@@ -38,7 +38,7 @@ being decoded, so this must cover every row that `Cursor._survivors` keeps."""
 
 
 class Outlet(Protocol):
-    """Takes the batches of cursors: a `Link`, or an adapter for another protocol."""
+    """Takes the batches of cursors: a `Multiplexer`, or an adapter for another protocol."""
 
     def wake(self, cursor: Cursor) -> None:
         """Note that a cursor has something to send."""
@@ -53,7 +53,7 @@ class Outlet(Protocol):
         ...
 
 
-class Owner:
+class CursorOwner:
     """A subscriber, whose cursors share its permissions and the limit of its queue.
 
     Attributes:
@@ -117,7 +117,7 @@ class Cursor:
 
     def __init__(
         self,
-        owner: Owner,
+        owner: CursorOwner,
         subscription_id: int,
         is_kept: Callable[[Row], bool],
         *,

@@ -183,17 +183,17 @@ class Memory(Frame, tag=11):
 
 
 class Join(Frame, tag=12):
-    """Asks a subscriber to listen to a multicast group, and to report. A member gets it again if the group changes.
+    """Asks a subscriber to listen to a multicast group, and to report. A receiver gets it again if the group changes.
 
     Attributes:
-        member: identifies this membership.
+        receiver_id: is new for each offer, so that late reports are ignored.
         id: the subscription that the feed's frames are for.
         feed: the identifier in its datagrams.
         group: selects the multicast group.
         datagram_size: the bytes in a full datagram.
     """
 
-    member: Number
+    receiver_id: Number
     id: Number
     feed: Number
     group: Number
@@ -203,7 +203,7 @@ class Join(Frame, tag=12):
 class Key(Frame, tag=13):
     """Starts an epoch at the datagram `first`. `keys` is empty in an open mesh.
 
-    A member's first one follows all `Data` that the connection has for its subscription. The member opens no record
+    A receiver's first one follows all `Data` that the connection has for its subscription. The receiver opens no record
     without it, so the feed cannot overtake those frames.
     """
 
@@ -213,17 +213,17 @@ class Key(Frame, tag=13):
 
 
 class Repair(Frame, tag=14):
-    """Consecutive datagrams of one record that a member has reported as lost."""
+    """Consecutive datagrams of one record that a receiver has reported as lost."""
 
     datagrams: bytes
 
 
 class Leave(Frame, tag=15):
-    """Ends a membership. The subscription continues on the connection, from what it has reported."""
+    """Removes a receiver from its feed. The subscription continues on the connection, from what it has reported."""
 
 
 class Status(enum.IntEnum):
-    """Why a member sends a report. With any status but OK and POLLED, it has stopped listening."""
+    """Why a receiver sends a report. With any status but OK and POLLED, it has stopped listening."""
 
     OK = 0
     POLLED = 1
@@ -232,8 +232,8 @@ class Status(enum.IntEnum):
     FORGED = 3
 
 
-class Report(Frame, tag=16):
-    """A member's progress.
+class ReceiverReport(Frame, tag=16):
+    """A receiver's progress.
 
     Attributes:
         received: it has verified all datagrams before this one; 0 before its first `Key`.
@@ -242,7 +242,7 @@ class Report(Frame, tag=16):
         gaps: the first number and the length of each new run of missing datagrams.
     """
 
-    member: Number
+    receiver_id: Number
     status: Status
     received: Number = 0
     heard: Number = 0
@@ -250,7 +250,7 @@ class Report(Frame, tag=16):
     gaps: list[tuple[Number, Number]] = []
 
 
-Request = Hello | Open | Close | Ack | Clock | Memory | Report
+Request = Hello | Open | Close | Ack | Clock | Memory | ReceiverReport
 Reply = Opened | Data | Poll | Will | End | Clock | Memory | Join | Key | Repair | Leave
 
 encode = msgpack.Encoder().encode

@@ -32,7 +32,7 @@ from .batch import (
     time_of,
 )
 from .catch_up import Past, Start, catch_up
-from .cursor import Cursor, Outlet, Owner
+from .cursor import Cursor, CursorOwner, Outlet
 from .recent import Recent
 from .topic import Topic
 
@@ -346,7 +346,7 @@ class Log(Generic[T]):
 
     # -- cursors
 
-    def past(self, owner: Owner, pattern: TopicPattern, since: int = 0) -> Past:
+    def past(self, owner: CursorOwner, pattern: TopicPattern, since: int = 0) -> Past:
         """Return the recent batches after a position that match a pattern, and that a subscriber may receive."""
         self.flush()
         numbers = {topic.name: topic.number for topic in self.matching(owner, pattern)}
@@ -356,7 +356,7 @@ class Log(Generic[T]):
         batches = self.recent.find(numbers, since) if numbers else []
         return Past(batches, max(self.recent.floor, since), numbers | _numbers_before(batches))
 
-    def matching(self, owner: Owner, pattern: TopicPattern) -> list[T]:
+    def matching(self, owner: CursorOwner, pattern: TopicPattern) -> list[T]:
         """Return the topics that match a pattern, and that a subscriber may receive."""
         topics = self.index.matching(pattern)
         return (
@@ -364,12 +364,12 @@ class Log(Generic[T]):
         )
 
     def catch_up(
-        self, owner: Owner, pattern: TopicPattern, start: Start, past: Past | None = None
+        self, owner: CursorOwner, pattern: TopicPattern, start: Start, past: Past | None = None
     ) -> list[Batch]:
         """Return the batches with which a subscription begins. It then has the numbers of all its topics.
 
         Args:
-            past: what was held for an invited subscriber, which reaches further back than the recent batches.
+            past: what was held for a solicited subscriber, which reaches further back than the recent batches.
         """
         self.flush()
         topics = self.matching(owner, pattern)
@@ -393,7 +393,9 @@ class Log(Generic[T]):
         numbers = {topic.name: topic.number for topic in topics}
         return [*batches, *summarize(self.now(), numbers, [], Reason.MISSED)]
 
-    def may_undercount(self, owner: Owner, pattern: TopicPattern, start: Start, past: Past | None) -> bool:
+    def may_undercount(
+        self, owner: CursorOwner, pattern: TopicPattern, start: Start, past: Past | None
+    ) -> bool:
         """Return whether a subscription may have lost messages that the numbers of its catch-up cannot show."""
         floor = self.recent.floor if past is None else past.floor
         since = start.position if start.has_numbers else max(start.began, start.position)
@@ -406,7 +408,7 @@ class Log(Generic[T]):
         # The number that such a topic had at that time was released with the batches.
         return any(topic.born <= since < topic.last_time for topic in self.matching(owner, pattern))
 
-    def repeat_kept(self, owner: Owner, pattern: TopicPattern, position: int) -> list[Batch]:
+    def repeat_kept(self, owner: CursorOwner, pattern: TopicPattern, position: int) -> list[Batch]:
         """Return batches with the kept values of the topics that have had no newer one since a position."""
         self.flush()
         topics = [topic for topic in self.matching(owner, pattern) if not topic.has_kept_after(position)]
@@ -427,7 +429,7 @@ class Log(Generic[T]):
         self.flush()
         return batches[-1].until
 
-    def add_cursor(self, owner: Owner, subscription_id: int, **options: Any) -> Cursor:
+    def add_cursor(self, owner: CursorOwner, subscription_id: int, **options: Any) -> Cursor:
         """Return a new cursor without patterns; the options are those of `Cursor`."""
         cursor = Cursor(owner, subscription_id, self.is_kept, **options)
         owner.cursors[subscription_id] = cursor
@@ -462,8 +464,8 @@ class Log(Generic[T]):
         self._followers.remove((cursor, pattern))
         self._rematch(cursor, self.index.matching(pattern))
 
-    def apply_permissions(self, owner: Owner) -> None:
-        """Apply a change of `Owner.permits`. Messages for which it had no permission do not count as missed."""
+    def apply_permissions(self, owner: CursorOwner) -> None:
+        """Apply a change of `CursorOwner.permits`. Messages for which it had no permission do not count as missed."""
         self.flush()
         for cursor in owner.cursors.values():
             topics = dict.fromkeys(topic for one in cursor.patterns for topic in self.index.matching(one))
@@ -499,7 +501,7 @@ def _start_of(batches: Iterable[Batch]) -> int:
     return next(batch.until for batch in batches if batch.reason is Reason.START)
 
 
-def _wants(owner: Owner, pattern: TopicPattern, name: str) -> bool:
+def _wants(owner: CursorOwner, pattern: TopicPattern, name: str) -> bool:
     topic = name.encode()
     return pattern.matches(topic) and owner.may_receive(topic)
 

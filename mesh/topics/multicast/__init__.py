@@ -1,21 +1,21 @@
 """Sends a busy topic once to all its subscribers on a link. `docs/wire/multicast-topics.md` specifies the protocol.
 
 A *feed* is a stream of numbered datagrams from one publisher to subscriptions that match the same topics, its
-*members*. It carries the same `Data` frames as a connection, cut into *records*. Each member keeps its connection,
+*receivers*. It carries the same `Data` frames as a connection, cut into *records*. Each receiver keeps its connection,
 which carries keys, repairs, reports and all other frames.
 
-A member's cursor holds each batch until the member has reported it. If multicast fails for a member, its cursor rewinds
-and continues on the connection. So multicast can delay a message, but not lose it. `tuning.py` states the promises,
-and has the constants of the rules.
+A receiver's cursor holds each batch until the receiver has reported it. If multicast fails for a receiver, its cursor
+rewinds and continues on the connection. So multicast can delay a message, but not lose it. `tuning.py` states the
+promises, and has the constants of the rules.
 
 | module | responsibility |
 | --- | --- |
 | `threshold.py`, `choice.py` | find the busy topics, and decide which subscriptions share a feed |
-| `feed.py` | runs one feed: its cursor, its states, its timer, and its members' connections |
-| `sender.py`, `send_queue.py`, `member.py` | the publisher's end: records, repairs, flow control, failure detection |
-| `receiver.py` | a member's end: reassembly and reports |
+| `feed.py` | runs one feed: its cursor, its states, its timer, and its receivers' connections |
+| `sender.py`, `send_queue.py`, `remote_receiver.py` | the publisher's end: records, repairs, windows, failures |
+| `receiver.py` | a receiver's end: reassembly and reports |
 | `wire.py`, `sealing.py` | the format of datagrams; the encryption of records, and the proof of their sender |
 | `network.py` | interfaces and sockets |
 
-The two ends and `sealing.py` do no I/O. `subscribing/feed.py` drives a member's end.
+The two ends and `sealing.py` do no I/O. `subscribing/feed.py` drives a receiver's end.
 """

@@ -26,7 +26,7 @@ from ..publishing.session import Session
 from ..wire import FEEDS_PROPERTY
 from . import network, tuning
 from .feed import Feed, Seat
-from .member import Failure
+from .remote_receiver import FallbackReason
 
 _log = logging.getLogger("covey.mesh.topics.multicast")
 
@@ -74,34 +74,34 @@ class _Candidate:
         self._due = {cursor: cursor.end for cursor in session.cursors.values()}
 
 
-class Choice:
+class FeedChoice:
     """The feeds of one publisher. Implements `xpub.Multicast`.
 
     Args:
-        min_members: the number of subscriptions that start a feed.
+        min_receivers: the number of subscriptions that start a feed.
     """
 
-    def __init__(self, log: Log[CountedTopic], host: TopicHost, min_members: int) -> None:
+    def __init__(self, log: Log[CountedTopic], host: TopicHost, min_receivers: int) -> None:
         self._log = log
         self._host = host
-        self._min_members = min_members
+        self._min_receivers = min_receivers
         self._feeds: list[Feed] = []
         self._loads = Counter[_Audience]()
         """Bytes since the last review."""
         self._busy: dict[_Audience, _Load] = {}
         self._candidates: defaultdict[Session, _Candidate] = defaultdict(_Candidate)
         self._interfaces: list[Interface] = []
-        self._member_ids = count(1)
+        self._receiver_ids = count(1)
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._is_leaving = False
 
     def subscriber_count(self) -> int:
         """Return how many subscribers get a topic by multicast."""
-        return sum(seat.member.is_reached for feed in self._feeds for seat in feed.admitted)
+        return sum(seat.receiver.is_reached for feed in self._feeds for seat in feed.admitted)
 
     def check_topic(self, topic: CountedTopic) -> None:
-        """Handle a new topic, which may match only some members of a feed."""
+        """Handle a new topic, which may match only some receivers of a feed."""
         for feed in self._feeds:
             feed.check_topic(topic)
 
@@ -113,7 +113,7 @@ class Choice:
 
     def add_load(self, topic: CountedTopic, size: int) -> None:
         """Count messages that are about to be sent. This may start a feed."""
-        if topic.receivers < self._min_members and not self._feeds:
+        if topic.receivers < self._min_receivers and not self._feeds:
             return
         audience = topic.cursors
         self._loads[audience] += size + tuning.COST_OF_WRITE
@@ -154,8 +154,8 @@ class Choice:
         self._loads.clear()
         for session, candidate in self._candidates.items():
             seat = session.seat
-            if isinstance(seat, Seat) and seat.member.seems_unreached:
-                self._explain(session, Failure.UNREACHED.value)
+            if isinstance(seat, Seat) and seat.receiver.seems_unreached:
+                self._explain(session, FallbackReason.UNREACHED.value)
             if not (isinstance(seat, Seat) and seat.is_admitted):
                 candidate.review(session)
         self._timer = self._loop.call_later(tuning.REVIEW_INTERVAL, self._review) if busy else None
@@ -186,7 +186,7 @@ class Choice:
             feed = existing or self._open(interface, newcomers.values())
             for cursor, session in newcomers.items():
                 if feed is not None and session.pipe is not None:
-                    feed.offer(session, cursor, next(self._member_ids))
+                    feed.offer(session, cursor, next(self._receiver_ids))
 
     def _groups(self) -> list[tuple[Interface, dict[Cursor, Session]]]:
         """Return the subscriptions that should share a feed, the heaviest first. A node is in one at most."""
@@ -209,30 +209,32 @@ class Choice:
                     topics[key] = frozenset(self._log.matching(session, pattern))
                 alike[interfaces[session], cursor.latest, topics[key]].setdefault(session, cursor)
 
-        def weight(members: dict[Session, Cursor]) -> float:
+        def weight(receivers: dict[Session, Cursor]) -> float:
             # Each regrouping resends frames, so a present group counts for more.
-            return sum(loads[one] * (tuning.HYSTERESIS if _is_seated(one) else 1) for one in members.values())
+            return sum(
+                loads[one] * (tuning.HYSTERESIS if _is_seated(one) else 1) for one in receivers.values()
+            )
 
         groups: list[tuple[Interface, dict[Cursor, Session]]] = []
         free = set(interfaces)
-        for (interface, *_), members in sorted(alike.items(), key=lambda item: -weight(item[1])):
-            group = {cursor: session for session, cursor in members.items() if session in free}
+        for (interface, *_), receivers in sorted(alike.items(), key=lambda item: -weight(item[1])):
+            group = {cursor: session for session, cursor in receivers.items() if session in free}
             is_worthwhile = (
-                len(group) >= self._min_members or sum(map(_is_seated, group)) >= tuning.MIN_REMAINING
+                len(group) >= self._min_receivers or sum(map(_is_seated, group)) >= tuning.MIN_REMAINING
             )
             if is_worthwhile and len(groups) < tuning.MAX_FEEDS:
                 groups.append((interface, group))
                 free.difference_update(group.values())
         for session in free:
             self._explain(
-                session, f"fewer than {self._min_members} subscribers on its link have the same topics"
+                session, f"fewer than {self._min_receivers} subscribers on its link have the same topics"
             )
         return groups
 
     def _may_share(self, cursor: Cursor, session: Session) -> bool:
         if cursor.outlet is None:
             return False
-        if cursor.max_age:  # A feed cannot leave out what has expired for one member.
+        if cursor.max_age:  # A feed cannot leave out what has expired for one receiver.
             self._explain(session, "it subscribes to a busy topic with max_age")
             return False
         if cursor.wants_behind and len(session.patterns) > 1:
@@ -281,7 +283,7 @@ class Choice:
             candidate = self._candidates[session]
             if self._loop.time() < candidate.retry_at:
                 continue
-            # The feed's own timeouts decide when an admitted member is too slow.
+            # The feed's own timeouts decide when an admitted receiver is too slow.
             is_admitted = isinstance(session.seat, Seat) and session.seat.is_admitted
             # A feed that floods its port delays its other subscriptions, so it gets only one such try.
             would_delay_others = len(session.patterns) > 1 and candidate.was_admitted
@@ -290,7 +292,7 @@ class Choice:
             if session not in slow or may_be_slow:
                 eligible[session] = interface
             elif not candidate.retry_delay:
-                self._explain(session, Failure.SLOW.value)
+                self._explain(session, FallbackReason.SLOW.value)
         return eligible
 
     def _permitted(self, sessions: Iterable[Session]) -> dict[Session, Interface]:
@@ -346,16 +348,16 @@ class Choice:
             candidate.was_admitted = True
             candidate.keeps_up = True
             _log.debug("subscriber %s enters a feed on %s", self._describe(session), seat.feed.interface.name)
-        elif seat.member.failure is not None:
-            self._record_failure(session, seat.member.failure)
+        elif seat.receiver.failure is not None:
+            self._record_failure(session, seat.receiver.failure)
 
-    def _record_failure(self, session: Session, failure: Failure | str) -> None:
+    def _record_failure(self, session: Session, failure: FallbackReason | str) -> None:
         """Log why multicast has failed for a node, which gets no offer for a while."""
         now = self._loop.time()
         candidate = self._candidates[session]
         is_repeated = now < candidate.retry_at + tuning.MAX_RETRY
         # An offer that multicast does not reach delays no message, so it can be repeated soon.
-        if is_repeated and failure is not Failure.UNREACHED:
+        if is_repeated and failure is not FallbackReason.UNREACHED:
             candidate.retry_delay = min(2 * candidate.retry_delay, tuning.MAX_RETRY)
         else:
             candidate.retry_delay = tuning.FIRST_RETRY
@@ -376,7 +378,7 @@ class Choice:
     # -- leaving
 
     async def leave(self, deadline: float) -> None:
-        """Send what is queued until the deadline (loop time), and then return all members to their connections."""
+        """Send what is queued until the deadline (loop time), and then return all receivers to their connections."""
         self._is_leaving = True
         sent_all_at: dict[Feed, float] = {}
         while self._close_finished(sent_all_at) and self._loop.time() < deadline:  # noqa: ASYNC110 - it also polls
@@ -404,7 +406,7 @@ class Choice:
         return bool(self._feeds)
 
     def close(self) -> None:
-        """Return all members to their connections."""
+        """Return all receivers to their connections."""
         self._is_leaving = True
         if self._timer is not None:
             self._timer.cancel()

@@ -1,11 +1,11 @@
 """Carries the batches of several subscriptions in one multicast feed.
 
-The feed has a cursor of its own, which matches the same topics as those of its members. What it sends counts as sent
-for their cursors too, and their reports acknowledge it. A member leaves by rewinding its cursor to its connection.
+The feed has a cursor of its own, which matches the same topics as those of its receivers. What it sends counts as sent
+for their cursors too, and their reports acknowledge it. A receiver leaves by rewinding its cursor to its connection.
 
 ::
 
-    YIELDING ── a member's backlog is delivered ──► SENDING ── a member has left ──► MOVING
+    YIELDING ── a receiver's backlog is delivered ──► SENDING ── a receiver has left ──► MOVING
                                                        ▲                               │
                                                        └──── the others have moved ────┘
 """
@@ -26,28 +26,28 @@ from covey.transports.link import message_size
 from covey.transports.stream import StreamLink
 
 from ..log.batch import Batch, Reason, Retention
-from ..log.cursor import Cursor, Owner
-from ..log.frames import Data, Join, Leave, Report, encode
+from ..log.cursor import Cursor, CursorOwner
+from ..log.frames import Data, Join, Leave, ReceiverReport, encode
 from ..log.log import Log
 from ..publishing.batching import CountedTopic
 from ..publishing.progress import delivered_by, has_unsent
 from ..publishing.session import Session
 from ..wire import LARGE
 from . import tuning
-from .member import Failure, Member
 from .network import SendingSockets
+from .remote_receiver import FallbackReason, RemoteReceiver
 from .sender import FeedSender
 from .wire import MIN_DATAGRAM_SIZE
 
 
-class State(enum.Enum):
+class FeedState(enum.Enum):
     """What a feed does with its batches."""
 
     YIELDING = enum.auto()
-    """It leaves the link to the earlier frames on its members' connections, which they must deliver first."""
+    """It leaves the link to the earlier frames on its receivers' connections, which they must deliver first."""
     SENDING = enum.auto()
     MOVING = enum.auto()
-    """It pauses while its members join another multicast group."""
+    """It pauses while its receivers join another multicast group."""
     CLOSED = enum.auto()
 
 
@@ -65,22 +65,22 @@ def _is_private(batch: Batch) -> bool:
 class Seat:
     """One subscription's place in a feed. Implements `session.Seat`, and is its cursor's `Outlet` once admitted."""
 
-    def __init__(self, feed: Feed, session: Session, cursor: Cursor, member_id: int) -> None:
+    def __init__(self, feed: Feed, session: Session, cursor: Cursor, receiver_id: int) -> None:
         assert session.pipe is not None
         self.feed = feed
         self.session = session
         self.pipe = session.pipe
         self.cursor = cursor
-        self.member = Member(member_id)
+        self.receiver = RemoteReceiver(receiver_id)
         self.backlog_end = 0
-        """The bytes that its connection must deliver before the member can take the feed's frames."""
+        """The bytes that its connection must deliver before the receiver can take the feed's frames."""
         self.has_key = False
-        """Whether the member has read its first key, and with that all earlier frames of its connection."""
+        """Whether the receiver has read its first key, and with that all earlier frames of its connection."""
 
     @property
     def is_admitted(self) -> bool:
         """Whether it gets the frames of the feed."""
-        return self.member.first_frame is not None
+        return self.receiver.first_frame is not None
 
     @property
     def is_drained(self) -> bool:
@@ -92,7 +92,7 @@ class Seat:
         """Do nothing, because the feed's own cursor gets the same batches."""
 
     def release(self, cursor: Cursor) -> None:
-        """Do nothing, because only `leave` ends a membership."""
+        """Do nothing, because only `leave` removes a receiver."""
 
     def send(self) -> None:
         """Do nothing, as `wake` does."""
@@ -101,18 +101,18 @@ class Seat:
         """Return the subscription to its connection."""
         self.feed.dismiss(self)
 
-    def handle_report(self, report: Report) -> None:
-        """Handle the member's progress. Reports of an earlier membership are ignored."""
-        if report.member == self.member.id:
+    def handle_report(self, report: ReceiverReport) -> None:
+        """Handle the receiver's progress. Reports for an earlier offer are ignored."""
+        if report.receiver_id == self.receiver.id:
             self.has_key |= report.received > 0
             self.feed.handle_report(self, report)
 
 
 class Feed:
-    """One multicast group on one interface, and its members. Implements `Outlet` for its own cursor.
+    """One multicast group on one interface, and its receivers. Implements `Outlet` for its own cursor.
 
     Args:
-        on_change: called with the seat of a member that was admitted or has left.
+        on_change: called with the seat of a receiver that was admitted or has left.
 
     Raises:
         ResourceError: the socket cannot be opened.
@@ -127,10 +127,10 @@ class Feed:
         on_change: Callable[[Seat], None],
     ) -> None:
         self.interface = interface
-        self.seats: dict[Member, Seat] = {}
+        self.seats: dict[RemoteReceiver, Seat] = {}
         self.cursor: Cursor | None = None
-        """It exists while any member is admitted."""
-        self.state = State.YIELDING
+        """It exists while any receiver is admitted."""
+        self.state = FeedState.YIELDING
         self._log = log
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
@@ -163,7 +163,7 @@ class Feed:
 
     @property
     def admitted(self) -> list[Seat]:
-        """The members that get its frames."""
+        """The receivers that get its frames."""
         return [seat for seat in self.seats.values() if seat.is_admitted]
 
     @property
@@ -184,24 +184,24 @@ class Feed:
         """Whether datagrams are waiting for the link."""
         return self._sockets.is_busy
 
-    # -- members
+    # -- receivers
 
-    def offer(self, session: Session, cursor: Cursor, member_id: int) -> None:
-        """Invite a subscription. It is admitted when its node has reported a probe."""
-        seat = Seat(self, session, cursor, member_id)
+    def offer(self, session: Session, cursor: Cursor, receiver_id: int) -> None:
+        """Offer the feed to a subscription. It is admitted when its node has reported a probe."""
+        seat = Seat(self, session, cursor, receiver_id)
         session.seat = seat
-        self.seats[seat.member] = seat
-        self.sender.add(seat.member)
+        self.seats[seat.receiver] = seat
+        self.sender.add(seat.receiver)
         self._send_join(seat)
 
     def _send_join(self, seat: Seat) -> None:
-        join = Join(seat.member.id, seat.cursor.id, self.sender.feed, self._sockets.group, self.sender.size)
+        join = Join(seat.receiver.id, seat.cursor.id, self.sender.feed, self._sockets.group, self.sender.size)
         seat.session.send_control(encode(join))
 
     def admit(self, seat: Seat) -> None:
         """Send a subscription's batches through the feed from now on, if it has all that the feed has sent."""
         session = seat.session
-        if seat.is_admitted or session.seat is not seat or self.state is State.CLOSED:
+        if seat.is_admitted or session.seat is not seat or self.state is FeedState.CLOSED:
             return
         if not is_shareable(seat.cursor):
             return
@@ -212,7 +212,7 @@ class Feed:
         link = seat.pipe.link
         unsent = [*link.messages_in_flight, *seat.pipe.outbox] if isinstance(link, StreamLink) else []
         seat.backlog_end = sum(map(message_size, unsent)) + (link.sent if isinstance(link, StreamLink) else 0)
-        self.sender.admit(seat.member)
+        self.sender.admit(seat.receiver)
         self._on_change(seat)
         self._send_soon()
 
@@ -223,7 +223,7 @@ class Feed:
             self.dismiss(other)  # A topic that is newer than its offer sets it apart.
         candidates = [other.cursor for other in self.seats.values() if is_shareable(other.cursor)]
         first = min(candidates, key=lambda cursor: cursor.position)
-        owner = Owner()
+        owner = CursorOwner()
         owner.permits = first.owner.permits
         cursor = self._log.add_cursor(owner, self.sender.feed, position=first.position, latest=first.latest)
         for batch in first.unsent:
@@ -232,25 +232,25 @@ class Feed:
             self._log.follow(cursor, pattern)
         cursor.attach(self)
         self.cursor = cursor
-        self._enter(State.YIELDING)
+        self._enter(FeedState.YIELDING)
         return cursor
 
     def _topics_of(self, cursor: Cursor) -> list[CountedTopic]:
         return [topic for pattern in cursor.patterns for topic in self._log.matching(cursor.owner, pattern)]
 
     def dismiss(self, seat: Seat) -> None:
-        """End a membership. The connection continues from what the member has acknowledged."""
-        if seat.member not in self.seats:
+        """Remove a receiver. The connection continues from what the receiver has acknowledged."""
+        if seat.receiver not in self.seats:
             return
         session = seat.session
         self._acknowledge(seat)
-        self.sender.dismiss(seat.member)
-        del self.seats[seat.member]
+        self.sender.dismiss(seat.receiver)
+        del self.seats[seat.receiver]
         session.seat = None
         session.send_control(encode(Leave()))
         self._must_move = True  # Even one that has not answered yet will read the offer, and join the group.
         if seat.cursor.outlet is seat:
-            seat.cursor.attach(session.link)
+            seat.cursor.attach(session.multiplexer)
         if self.cursor is not None and not self.admitted:
             cursor = self.cursor
             self.cursor = None
@@ -260,24 +260,24 @@ class Feed:
         self._send_soon()
 
     def check_topic(self, topic: CountedTopic) -> None:
-        """Dismiss the members for which a topic makes the feed's batches differ from their own."""
+        """Dismiss the receivers for which a topic makes the feed's batches differ from their own."""
         if self.cursor is None:
             return
         is_fed = self.cursor in topic.cursors
         for seat in [seat for seat in self.seats.values() if (seat.cursor in topic.cursors) != is_fed]:
             self.dismiss(seat)
 
-    def handle_report(self, seat: Seat, report: Report) -> None:
-        """Handle a member's report: admit or dismiss it, repair its gaps, and send what it has made room for."""
-        member = seat.member
-        has_made_room = self.sender.handle_report(member, report)
+    def handle_report(self, seat: Seat, report: ReceiverReport) -> None:
+        """Handle a receiver's report: admit or dismiss it, repair its gaps, and send what it has made room for."""
+        receiver = seat.receiver
+        has_made_room = self.sender.handle_report(receiver, report)
         if sum(map(message_size, seat.pipe.outbox)) > tuning.MAX_REPAIR_BYTES:
-            member.fail(Failure.LOSSY)
-        if member.failure is not None:
+            receiver.fail(FallbackReason.LOSSY)
+        if receiver.failure is not None:
             self.dismiss(seat)
         elif seat.is_admitted:
             self._acknowledge(seat)
-        elif member.is_reached:
+        elif receiver.is_reached:
             self.admit(seat)
         self._write_output()
         if report.gaps:
@@ -288,10 +288,10 @@ class Feed:
             self._send_soon()
 
     def _acknowledge(self, seat: Seat) -> None:
-        """Release the batches of the frames that a member has reported."""
+        """Release the batches of the frames that a receiver has reported."""
         if self.cursor is None or not seat.is_admitted or not seat.has_key:
             return
-        unreported = self.sender.first_unreported(seat.member)
+        unreported = self.sender.first_unreported(seat.receiver)
         position = self.cursor.position if unreported is None else unreported.after
         seat.cursor.acknowledge(min(position, seat.cursor.position))
 
@@ -299,16 +299,16 @@ class Feed:
         """Send the keys, repairs and polls that are due. They go ahead of all unsent batches."""
         sessions: dict[Session, None] = {}
         while self.sender.output:
-            member, frame = self.sender.output.popleft()
-            if (seat := self.seats.get(member)) is not None:
+            receiver, frame = self.sender.output.popleft()
+            if (seat := self.seats.get(receiver)) is not None:
                 seat.session.write(encode(frame))
                 sessions[seat.session] = None
         for session in sessions:
             session.flush()
         while self.sender.silent:
             seat = self.seats.get(self.sender.silent.popleft())
-            if seat is not None and seat.session.link is not None:
-                seat.session.link.poll([seat.cursor])
+            if seat is not None and seat.session.multiplexer is not None:
+                seat.session.multiplexer.poll([seat.cursor])
 
     # -- batches
 
@@ -348,9 +348,9 @@ class Feed:
             self._loop.call_soon(self.send)
 
     def send(self) -> None:
-        """Send datagrams for as long as the members' windows and the socket have room."""
+        """Send datagrams for as long as the receivers' windows and the socket have room."""
         self._is_send_scheduled = False
-        if self.state is State.CLOSED or self._is_sending:
+        if self.state is FeedState.CLOSED or self._is_sending:
             return
         now = self._loop.time()
         self._update_state(now)
@@ -361,12 +361,12 @@ class Feed:
             self._send_records()
         finally:
             self._is_sending = False
-        is_waiting = self.state is State.SENDING and bool(self.sender.queue)
+        is_waiting = self.state is FeedState.SENDING and bool(self.sender.queue)
         self._waiting_since = self._loop.time() if is_waiting else None
         # A feed that always has something to send is not starved as long as its batches are young.
         if self._starved_for > tuning.MAX_STARVED and self.age > tuning.MAX_STARVED:
             for seat in self.admitted:
-                seat.member.fail(Failure.STARVED)
+                seat.receiver.fail(FallbackReason.STARVED)
                 self.dismiss(seat)
                 seat.session.send()  # The program may block the event loop before its next iteration.
         self._start_timer()
@@ -374,7 +374,7 @@ class Feed:
     def _send_records(self) -> None:
         """Send what is due, several records at a time.
 
-        Records that leave together wake the members only once. So their number doubles whenever the link takes them
+        Records that leave together wake the receivers only once. So their number doubles whenever the link takes them
         at once. On a slower link, they would wait outside the cursor, where `latest` cannot skip them.
         """
         socket = self._sockets.current
@@ -392,7 +392,7 @@ class Feed:
 
     def _due_records(self) -> Iterator[bytes]:
         """Yield the datagrams of each record that may be sent now. Probes and heartbeats are also sent in pauses."""
-        is_sending = self.state is State.SENDING
+        is_sending = self.state is FeedState.SENDING
         while True:
             if is_sending:
                 self._take_batches()
@@ -404,36 +404,36 @@ class Feed:
         """Account for the time since the last attempt to send."""
         if self._waiting_since is None:
             self._starved_for = 0.0
-        elif self._sockets.is_busy:  # The members' connections would have waited for a busy link too.
+        elif self._sockets.is_busy:  # The receivers' connections would have waited for a busy link too.
             self._starved_for = max(0.0, self._starved_for - (now - self._waiting_since))
         else:
             self._starved_for += now - self._waiting_since
 
     # -- states
 
-    def _enter(self, state: State, seconds: float = inf) -> None:
+    def _enter(self, state: FeedState, seconds: float = inf) -> None:
         self.state = state
         self._state_ends_at = self._loop.time() + seconds
         self._waiting_since = None
 
     def _update_state(self, now: float) -> None:
         """Make the transitions that are due."""
-        if self.state is State.YIELDING:
+        if self.state is FeedState.YIELDING:
             drained = [seat.is_drained for seat in self.admitted]
             if drained and all(drained):
                 self._state_ends_at = now
             elif any(drained):
-                # The first member is now waiting for the feed, so the others get only a little more time.
+                # The first receiver is now waiting for the feed, so the others get only a little more time.
                 self._state_ends_at = min(self._state_ends_at, now + tuning.DRAIN_GRACE)
         if now >= self._state_ends_at:
-            self._enter(State.SENDING)
-        if self.state is State.SENDING and self._must_move and not self._sockets.current.is_blocked:
+            self._enter(FeedState.SENDING)
+        if self.state is FeedState.SENDING and self._must_move and not self._sockets.current.is_blocked:
             self._must_move = False
             with suppress(ResourceError):
                 self._sockets.move(_random_id())
                 for seat in [*self.seats.values()]:
                     self._send_join(seat)
-                self._enter(State.MOVING, tuning.JOIN_TIME)
+                self._enter(FeedState.MOVING, tuning.JOIN_TIME)
 
     # -- the timer
 
@@ -441,9 +441,9 @@ class Feed:
         if self._timer is not None:
             return
         is_waiting_to_admit = any(
-            seat.member.is_reached and not seat.is_admitted for seat in self.seats.values()
+            seat.receiver.is_reached and not seat.is_admitted for seat in self.seats.values()
         )
-        if is_waiting_to_admit or (self.state is not State.SENDING and self.cursor is not None):
+        if is_waiting_to_admit or (self.state is not FeedState.SENDING and self.cursor is not None):
             ticks = 1  # No event marks the end of a backlog or of a move, so each tick looks for it.
         elif self.sender.needs_ticks:
             ticks = self.sender.ticks_to_sleep
@@ -453,7 +453,7 @@ class Feed:
         self._timer = self._loop.call_later(ticks * tuning.TICK, self._tick, ticks)
 
     def _tick(self, planned_ticks: int) -> None:
-        """Let time pass for the sender, dismiss the members that have failed, and admit those that have caught up."""
+        """Let time pass for the sender, dismiss the receivers that have failed, and admit those that have caught up."""
         assert self._timer is not None
         # Time in which the event loop was blocked counts only at the next tick, after its reports have been read.
         ticks = planned_ticks + self._late_ticks
@@ -463,25 +463,25 @@ class Feed:
 
         # The sender does no I/O, so it needs the state of the link and the connections to judge those that lag.
         lagging = self.sender.lagging()
-        for member in lagging:
-            seat = self.seats[member]
-            member.shares_port = len(seat.session.patterns) > 1
-            member.awaits_backlog = self.age > tuning.REVIEW_INTERVAL and not seat.is_drained
-        can_send = self.state is State.SENDING and not self._sockets.current.is_blocked
+        for receiver in lagging:
+            seat = self.seats[receiver]
+            receiver.shares_port = len(seat.session.patterns) > 1
+            receiver.awaits_backlog = self.age > tuning.REVIEW_INTERVAL and not seat.is_drained
+        can_send = self.state is FeedState.SENDING and not self._sockets.current.is_blocked
         is_link_busy = bool(lagging) and self._sockets.is_busy
-        for member in self.sender.tick(ticks, can_send=can_send, is_link_busy=is_link_busy):
-            if member in self.seats:
-                self.dismiss(self.seats[member])
-        for seat in [seat for seat in self.seats.values() if seat.member.is_reached]:
+        for receiver in self.sender.tick(ticks, can_send=can_send, is_link_busy=is_link_busy):
+            if receiver in self.seats:
+                self.dismiss(self.seats[receiver])
+        for seat in [seat for seat in self.seats.values() if seat.receiver.is_reached]:
             self.admit(seat)
         self.send()
 
     def stop_sending(self) -> None:
         """Send no more datagrams. `close` must follow."""
-        self._enter(State.CLOSED)
+        self._enter(FeedState.CLOSED)
 
     def close(self) -> None:
-        """Return all members to their connections, and close the socket."""
+        """Return all receivers to their connections, and close the socket."""
         self.stop_sending()
         self._sockets.close()
         if self._timer is not None:

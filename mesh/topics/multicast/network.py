@@ -94,7 +94,7 @@ class SendingSockets:
 
     def _open(self, group: int) -> GroupSender:
         options = StreamOptions(multicast_loop=False, sndbuf=self._buffer_size)
-        # A datagram that the interface's queue dropped silently would have to be repaired for every member.
+        # A datagram that the interface's queue dropped silently would have to be repaired for every receiver.
         sender = GroupSender(_endpoint(self._interface, group), options, self._on_drained, reports_drops=True)
         sender.on_writable = self._adapt_buffer
         return sender
@@ -145,7 +145,8 @@ class SendingSockets:
         self.group = group
         if old.is_blocked:
             # It would later call `_adapt_buffer` and `on_drained`, which concern `current`. Closing it drops the
-            # datagrams that the kernel has not taken, but the members are leaving that group, and get them as repairs.
+            # datagrams that the kernel has not taken, but the receivers are leaving that group, and get them as
+            # repairs.
             old.close()
         elif old.is_busy:
             # The kernel still holds its datagrams, and only an open socket shows that they keep the link busy.
@@ -163,5 +164,5 @@ class SendingSockets:
 def open_receiver(
     interface: Interface, group: int, on_readable: Callable[[socket.socket], None]
 ) -> StripedReceiver:
-    """Open a member's receiver. Raises ResourceError on failure."""
+    """Open a receiver's receiver. Raises ResourceError on failure."""
     return StripedReceiver(_endpoint(interface, group), on_readable, NUMBER)

@@ -1,4 +1,4 @@
-"""A member's end of a feed. It does no I/O.
+"""A receiver's end of a feed. It does no I/O.
 
 The owner passes in datagrams, keys and repairs. Then it calls `take_frames` and `take_report`.
 
@@ -16,7 +16,7 @@ from covey.errors import ProtocolError
 from covey.transports.link import message_size
 from covey.transports.zmtp.frames import FrameDecoder, Message
 
-from ..log.frames import Join, Key, Repair, Report, Status
+from ..log.frames import Join, Key, ReceiverReport, Repair, Status
 from ..wire import MAX_FRAME_BYTES
 from . import wire
 from .wire import ASK, DATAGRAM, EPOCH_SIZE, FIRST, HEARTBEAT, LAST, MAX_AHEAD, MAX_NUMBER, MAX_PIECES, PROBE
@@ -30,9 +30,9 @@ _FLAGS_AT: Final = _HEADER - 1
 _LOW_BYTES: Final = bytes(range(256)) * 2
 """The lowest bytes of consecutive datagram numbers. They are repeated, so that a slice can wrap around."""
 _REPORT_STEP: Final = MAX_AHEAD // 4
-"""A member that catches up reports after this many datagrams, even if it was not asked."""
+"""A receiver that catches up reports after this many datagrams, even if it was not asked."""
 _MAX_EPOCHS: Final = 4096
-"""Maximum number of future epochs whose keys a member stores."""
+"""Maximum number of future epochs whose keys a receiver stores."""
 
 
 class _Epoch(NamedTuple):
@@ -60,7 +60,7 @@ class FeedReceiver:
     def __init__(self, join: Join) -> None:
         if not wire.MIN_DATAGRAM_SIZE <= join.datagram_size <= wire.MAX_DATAGRAM_SIZE:
             raise ProtocolError(f"a feed with datagrams of {join.datagram_size} bytes")
-        self.member = join.member
+        self.receiver_id = join.receiver_id
         self.feed = join.feed
         self.window = 0
         self.status = Status.OK
@@ -104,7 +104,7 @@ class FeedReceiver:
     def is_receiving(self) -> bool:
         """Whether more of a message is on its way, so that `latest` may wait for it.
 
-        A larger message may have to wait for the slowest member, which would thus set this one's pace.
+        A larger message may have to wait for the slowest receiver, which would thus set this one's pace.
         """
         fits = self._split_size <= self.window * self._size
         return self.is_in_record or (fits and not self._decoder.is_between_messages)
@@ -267,7 +267,7 @@ class FeedReceiver:
         if not self._next:
             stored[number] = datagram
             if len(stored) > MAX_AHEAD:
-                stored.clear()  # They may precede this member's start. If not, they are repaired.
+                stored.clear()  # They may precede this receiver's start. If not, they are repaired.
         elif not self._has_room(number):
             return
         elif number > self._next:
@@ -345,7 +345,7 @@ class FeedReceiver:
         has_reached_mark = self._reported < self._ack_mark <= self._received
         return has_reached_mark or self._received - self._reported >= _REPORT_STEP
 
-    def take_report(self) -> Report | None:
+    def take_report(self) -> ReceiverReport | None:
         """Return a report if one is due."""
         if not self.has_report:
             return None
@@ -354,7 +354,7 @@ class FeedReceiver:
         self._gaps = []
         self._report_due = None
         self._reported = self._received
-        return Report(self.member, status, self._received, self._heard, self.window, gaps)
+        return ReceiverReport(self.receiver_id, status, self._received, self._heard, self.window, gaps)
 
 
 def _refuse_command(_body: bytes, _messages: list[Message]) -> None:

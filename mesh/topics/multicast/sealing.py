@@ -5,11 +5,12 @@
     sealed  ciphertext tag(16) proof
     keys    cipher(1) tags(1) slot(1) shared key(32) proof key(32)
 
-All members have the shared key, so any of them could forge the tag. The proof authenticates the publisher. In a small
-feed it is a list of 8-byte MACs, each under a key that only one member has. That is a hundred times faster to check
-than a signature. Short MACs suffice because a member leaves the feed, and discards the key, on the first invalid MAC.
+All receivers have the shared key, so any of them could forge the tag. The proof authenticates the publisher. In a small
+feed it is a list of 8-byte MACs, each under a key that only one receiver has. That is a hundred times faster to check
+than a signature. Short MACs suffice because a receiver leaves the feed, and discards the key, on the first invalid MAC.
 In a larger feed the list would outweigh small messages, so the proof is an Ed25519 signature unless its records are
-large. A signature needs a digest, which without SHA instructions costs each member several times as much as decrypting.
+large. A signature needs a digest, which without SHA instructions costs each receiver several times as much as
+decrypting.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from covey.security.noise.ciphers import aead_by_code, fast_cipher, suite_by_nam
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 
 MAX_MACS: Final = 16
-"""Maximum number of members that get MACs whatever the size of the records."""
+"""Maximum number of receivers that get MACs whatever the size of the records."""
 MAX_MACS_IF_LARGE: Final = 64
 """The same for large records. More MACs would limit the rate at which the publisher can send."""
 _MAC_SHARE_TO_START = 0.05
@@ -54,7 +55,7 @@ class Sealer:
         self._random_bytes = random_bytes
         self._cipher = suite_by_names(fast_cipher(), "SHA256").cipher
         self.overhead = 0
-        self._members = 0
+        self._receivers = 0
         self._record_size = 0.0
         """A moving average."""
         self._signer: Signer | None = None
@@ -67,35 +68,35 @@ class Sealer:
 
     @property
     def _prefers_macs(self) -> bool:
-        if self._members <= MAX_MACS:
+        if self._receivers <= MAX_MACS:
             return True
-        if self._members > MAX_MACS_IF_LARGE:
+        if self._receivers > MAX_MACS_IF_LARGE:
             return False
         share = _MAC_SHARE_TO_STOP if self._signer is None else _MAC_SHARE_TO_START
-        return _MAC_SIZE * self._members <= share * self._record_size
+        return _MAC_SIZE * self._receivers <= share * self._record_size
 
-    def rotate(self, members: int) -> list[bytes]:
-        """Start an epoch with new keys, and return each member's."""
-        self._members = members
+    def rotate(self, receivers: int) -> list[bytes]:
+        """Start an epoch with new keys, and return each receiver's."""
+        self._receivers = receivers
         shared_key = self._random_bytes(_KEY_SIZE)
         self._aead = self._cipher.aead(shared_key)
 
         uses_macs = self._prefers_macs
-        mac_count = members if uses_macs else 0
-        member_keys = [self._random_bytes(_KEY_SIZE) for _ in range(mac_count)]
-        self._mac_keys = [self._cipher.aead(key) for key in member_keys]
+        mac_count = receivers if uses_macs else 0
+        receiver_keys = [self._random_bytes(_KEY_SIZE) for _ in range(mac_count)]
+        self._mac_keys = [self._cipher.aead(key) for key in receiver_keys]
         self._signer = None if uses_macs else Signer(self._random_bytes(_KEY_SIZE))
         proof_size = _MAC_SIZE * mac_count if mac_count else SIGNATURE_SIZE
         self.overhead = _TAG_SIZE + proof_size
 
         code = self._cipher.code
         if self._signer is None:
-            # A member's slot is the index of its MAC in each proof.
+            # A receiver's slot is the index of its MAC in each proof.
             return [
-                _KEYS.pack(code, mac_count, slot, shared_key, key) for slot, key in enumerate(member_keys)
+                _KEYS.pack(code, mac_count, slot, shared_key, key) for slot, key in enumerate(receiver_keys)
             ]
-        # All members check the same signature, so they get the same keys.
-        return [_KEYS.pack(code, mac_count, 0, shared_key, self._signer.public_bytes)] * members
+        # All receivers check the same signature, so they get the same keys.
+        return [_KEYS.pack(code, mac_count, 0, shared_key, self._signer.public_bytes)] * receivers
 
     def seal(self, number: int, content: bytes, prefix: bytes = b"") -> bytes:
         """Seal the content of the record whose first datagram has this number, and put a plain prefix before it."""
@@ -111,7 +112,7 @@ class Sealer:
 
 
 class Opener:
-    """One member's keys for one epoch. Raises ProtocolError or struct.error if they are invalid."""
+    """One receiver's keys for one epoch. Raises ProtocolError or struct.error if they are invalid."""
 
     def __init__(self, keys: bytes) -> None:
         code, macs, self._slot, shared, self._proof_key = _KEYS.unpack(keys)

@@ -1,4 +1,4 @@
-"""Cuts the frames that a feed's cursor has sent into records. It drops nothing that a member needs."""
+"""Cuts the frames that a feed's cursor has sent into records. It drops nothing that a receiver needs."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class SendQueue:
         return iter(self._frames)
 
     def add(self, message: Message, after: int, now: float) -> None:
-        """Append a frame for all admitted members. It continues the position `after`."""
+        """Append a frame for all admitted receivers. It continues the position `after`."""
         frame = FeedFrame(self.added, message, message_size(message), after, now)
         self._frames.append(frame)
         self.added += 1

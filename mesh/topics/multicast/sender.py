@@ -1,10 +1,10 @@
 """The publisher's end of a feed. It does no I/O.
 
-After each call, the owner must write `output` to the members' connections, poll those in `silent`, send what
-`next_datagrams` returns, and `dismiss` the members that have a `failure`. While `needs_ticks`, it calls `tick` after
+After each call, the owner must write `output` to the receivers' connections, poll those in `silent`, send what
+`next_datagrams` returns, and `dismiss` the receivers that have a `failure`. While `needs_ticks`, it calls `tick` after
 `ticks_to_sleep`.
 
-Frames are sealed only when they are sent. So a member that was dismissed cannot read what was still queued, and one
+Frames are sealed only when they are sent. So a receiver that was dismissed cannot read what was still queued, and one
 that was admitted cannot read what was queued before.
 """
 
@@ -16,9 +16,9 @@ from itertools import chain, islice
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..log.frames import Frame, Key, Repair, Report
+from ..log.frames import Frame, Key, ReceiverReport, Repair
 from . import tuning, wire
-from .member import Member
+from .remote_receiver import RemoteReceiver
 from .send_queue import FeedFrame, SendQueue
 from .wire import ASK, DATAGRAM, EPOCH_SIZE, FIRST, HEARTBEAT, LAST, MAX_PIECES, MAX_WINDOW, PROBE
 
@@ -51,7 +51,7 @@ _NUMBER_OF = itemgetter(0)
 
 
 class FeedSender:
-    """Packs frames into datagrams, and holds them until all members have acknowledged them.
+    """Packs frames into datagrams, and holds them until all receivers have acknowledged them.
 
     Args:
         feed: a random number that identifies the feed.
@@ -59,10 +59,10 @@ class FeedSender:
         sealer: None in an open mesh.
 
     Attributes:
-        members: all members, including those that have only received an offer.
+        receivers: all receivers, including those that have only received an offer.
         queue: the frames that have not been sent yet.
-        output: frames for the members' connections, in order.
-        silent: the members that have reported nothing new for so long that they must be polled.
+        output: frames for the receivers' connections, in order.
+        silent: the receivers that have reported nothing new for so long that they must be polled.
         is_current: set by the owner while the queue is young and it reads reports promptly, so that fewer will do.
     """
 
@@ -70,25 +70,25 @@ class FeedSender:
         self.feed = feed
         self.size = size
         self._sealer = sealer
-        self.members: list[Member] = []
+        self.receivers: list[RemoteReceiver] = []
         self.queue = SendQueue()
-        self.output: deque[tuple[Member, Frame]] = deque()
-        self.silent: deque[Member] = deque()
-        self._started: list[Member] = []
-        self._waiting: deque[Member] = deque()
-        """Members that are admitted but not started."""
+        self.output: deque[tuple[RemoteReceiver, Frame]] = deque()
+        self.silent: deque[RemoteReceiver] = deque()
+        self._started: list[RemoteReceiver] = []
+        self._waiting: deque[RemoteReceiver] = deque()
+        """Receivers that are admitted but not started."""
         self._held: list[_Record] = []
         self._fastest: list[tuple[int, int]] = []
-        """The progress of the fastest member: its values of `received`, each with the tick of its report."""
+        """The progress of the fastest receiver: its values of `received`, each with the tick of its report."""
         self._answered = 0
         """The highest `received` in a report. One about a gap may come long before the request that others answer."""
         self._marks = [1]
-        """The datagram numbers up to which reports were requested, from the last that all members have acknowledged.
-        They differ, and no member is more than `MAX_AHEAD` datagrams behind, which bounds their number."""
+        """The datagram numbers up to which reports were requested, from the last that all receivers have acknowledged.
+        They differ, and no receiver is more than `MAX_AHEAD` datagrams behind, which bounds their number."""
         self._asked = 1
         """The last of them that a datagram has carried."""
-        self._full: set[Member] = set()
-        """The members whose reports the next record is waiting for."""
+        self._full: set[RemoteReceiver] = set()
+        """The receivers whose reports the next record is waiting for."""
         self._wanted_end = 0
         """The limit that they must reach."""
         self._epoch = bytes(EPOCH_SIZE)
@@ -99,7 +99,7 @@ class FeedSender:
         self._sent_at_tick = 1
         """Its value at the last tick."""
         self._limit = 0
-        """The datagram number up to which all started members have room."""
+        """The datagram number up to which all started receivers have room."""
         self._window = 0
         self._ask_until = 0
         """The frame number up to which `request_reports` wants reports."""
@@ -115,80 +115,80 @@ class FeedSender:
         self._has_new_reports = False
         self.is_current = False
 
-    # -- members
+    # -- receivers
 
-    def add(self, member: Member) -> None:
+    def add(self, receiver: RemoteReceiver) -> None:
         """Add a subscriber that was asked to join the group. It gets no frames of the feed until `admit`."""
-        self.members.append(member)
+        self.receivers.append(receiver)
 
-    def admit(self, member: Member) -> None:
-        """Admit a member: it receives all frames that are added to `queue` from now on."""
-        member.first_frame = self.queue.added
-        self._waiting.append(member)
+    def admit(self, receiver: RemoteReceiver) -> None:
+        """Admit a receiver: it receives all frames that are added to `queue` from now on."""
+        receiver.first_frame = self.queue.added
+        self._waiting.append(receiver)
 
-    def dismiss(self, member: Member) -> None:
-        """End a membership."""
-        self.members.remove(member)
-        self._full.discard(member)
-        if member.is_started:
-            self._started.remove(member)
+    def dismiss(self, receiver: RemoteReceiver) -> None:
+        """Remove a receiver."""
+        self.receivers.remove(receiver)
+        self._full.discard(receiver)
+        if receiver.is_started:
+            self._started.remove(receiver)
             self._key_end = 0  # Its keys must not open what follows.
-        elif member.first_frame is not None:
-            self._waiting.remove(member)
-        # Members that have not started get only the frames from their own first one on.
+        elif receiver.first_frame is not None:
+            self._waiting.remove(receiver)
+        # Receivers that have not started get only the frames from their own first one on.
         if not self._started:
             self.queue.discard(self._newcomer_frame)
         self._release()
 
     @property
     def _newcomer_frame(self) -> int:
-        """The number of the next frame at which a member starts, or else the end of the queue."""
+        """The number of the next frame at which a receiver starts, or else the end of the queue."""
         first = self._waiting[0].first_frame if self._waiting else None
         return self.queue.added if first is None else first
 
-    def first_unreported(self, member: Member) -> FeedFrame | None:
-        """Return the first frame that an admitted member has not reported, whether it was sent or not."""
-        assert member.first_frame is not None
-        first = member.first_frame
-        held = islice(self._held, bisect_right(self._held, member.received, key=_END_OF), None)
+    def first_unreported(self, receiver: RemoteReceiver) -> FeedFrame | None:
+        """Return the first frame that an admitted receiver has not reported, whether it was sent or not."""
+        assert receiver.first_frame is not None
+        first = receiver.first_frame
+        held = islice(self._held, bisect_right(self._held, receiver.received, key=_END_OF), None)
         frames = chain(chain.from_iterable(record.frames for record in held), self.queue)
         return next((frame for frame in frames if frame.number >= first), None)
 
-    def handle_report(self, member: Member, report: Report) -> bool:
-        """Retransmit what a member is missing, and return whether the next record was waiting only for this report.
+    def handle_report(self, receiver: RemoteReceiver, report: ReceiverReport) -> bool:
+        """Retransmit what a receiver is missing, and return whether the next record was waiting only for this report.
 
         Acknowledged records are released later, once per round of reports.
         """
         self._has_new_reports = True
-        if not member.handle_complete(report, self._next):
-            had_joined = member.has_joined
-            for begin, end in member.handle_report(report, self._next):
-                self._repair(member, begin, end)
-            if not had_joined and not member.is_reached:
+        if not receiver.handle_complete(report, self._next):
+            had_joined = receiver.has_joined
+            for begin, end in receiver.handle_report(report, self._next):
+                self._repair(receiver, begin, end)
+            if not had_joined and not receiver.is_reached:
                 # It is listening now, so a probe can show whether multicast reaches it.
                 self._wants_probe = True
-        is_receiving = member.is_started and member.failure is None
+        is_receiving = receiver.is_started and receiver.failure is None
         if is_receiving and report.received > self._answered:
             self._answered = report.received
             self._fastest.append((report.received, self._ticks))
-        if member not in self._full or member.limit < self._wanted_end:
+        if receiver not in self._full or receiver.limit < self._wanted_end:
             return False
-        self._full.remove(member)
+        self._full.remove(receiver)
         return not self._full
 
-    def _lag_of(self, member: Member) -> int:
-        """Return the ticks since another member first reported more than this one."""
-        if not member.is_started:
+    def _lag_of(self, receiver: RemoteReceiver) -> int:
+        """Return the ticks since another receiver first reported more than this one."""
+        if not receiver.is_started:
             return 0
         # Without its key it cannot verify anything.
-        progress = member.heard if member.awaits_backlog else member.received
+        progress = receiver.heard if receiver.awaits_backlog else receiver.received
         index = bisect_right(self._fastest, progress, key=_NUMBER_OF)
         if index == len(self._fastest):
             return 0
         _, reported_at = self._fastest[index]
         return self._ticks - reported_at
 
-    def _repair(self, member: Member, begin: int, end: int) -> None:
+    def _repair(self, receiver: RemoteReceiver, begin: int, end: int) -> None:
         held = self._held
         size = self.size
         first_index = bisect_right(held, begin, key=_END_OF)
@@ -196,23 +196,23 @@ class FeedSender:
         for record in held[first_index:end_index]:
             skipped = max(0, begin - record.first)
             missing = record.datagrams[skipped * size : (end - record.first) * size]
-            self.output.append((member, Repair(missing)))
+            self.output.append((receiver, Repair(missing)))
 
     def _release(self) -> None:
-        """Drop the records that all members have, and recompute how much more they can take."""
+        """Drop the records that all receivers have, and recompute how much more they can take."""
         started = self._started
         self._has_new_reports = False
-        received = min([member.received for member in started], default=self._next)
+        received = min([receiver.received for receiver in started], default=self._next)
         del self._held[: bisect_right(self._held, received, key=_END_OF)]
         del self._fastest[: bisect_right(self._fastest, received, key=_NUMBER_OF)]
         del self._marks[: bisect_right(self._marks, received) - 1]
-        self._limit = min([member.limit for member in started], default=self._next + MAX_WINDOW)
-        self._window = min([member.window for member in started], default=MAX_WINDOW)
+        self._limit = min([receiver.limit for receiver in started], default=self._next + MAX_WINDOW)
+        self._window = min([receiver.window for receiver in started], default=MAX_WINDOW)
 
     # -- reports
 
     def request_reports(self) -> None:
-        """Have members report the frames queued so far as soon as they get them."""
+        """Have receivers report the frames queued so far as soon as they get them."""
         self._ask_until = self.queue.added
         if not self.queue and self._ack_mark < self._next:
             self._ask_by_heartbeat()
@@ -226,7 +226,7 @@ class FeedSender:
 
     @property
     def is_reported(self) -> bool:
-        """Whether all members have all frames."""
+        """Whether all receivers have all frames."""
         return not (self.queue or self._held)
 
     @property
@@ -262,7 +262,7 @@ class FeedSender:
 
     def _wait_for_room(self, end: int) -> None:
         """Wait for the reports that make room for the datagrams before `end`, and request them if necessary."""
-        self._full = self._members_without_room()
+        self._full = self._receivers_without_room()
         self._wanted_end = end
         has_unasked_datagrams = self._ack_mark < self._next
         will_answers_make_room = self._ack_mark + self._window >= end
@@ -295,12 +295,12 @@ class FeedSender:
         step = min(window * 3 // 4, window - MAX_PIECES) if self.is_current else window // 2
         return unasked >= step or self._ticks >= self._ask_at
 
-    def _members_without_room(self) -> set[Member]:
+    def _receivers_without_room(self) -> set[RemoteReceiver]:
         end = self._record_end
-        return {member for member in self._started if member.limit < end}
+        return {receiver for receiver in self._started if receiver.limit < end}
 
     def _start_epoch(self) -> None:
-        """Start the members whose first frame is next, and rotate the keys."""
+        """Start the receivers whose first frame is next, and rotate the keys."""
         started = self._started
         while self._waiting and self._waiting[0].first_frame == self.queue.taken:
             newcomer = self._waiting.popleft()
@@ -310,8 +310,8 @@ class FeedSender:
         self._key_end = self._next + tuning.KEY_DATAGRAMS
         self._key_ticks = self._ticks + tuning.KEY_TICKS
         keys = [b""] * len(started) if self._sealer is None else self._sealer.rotate(len(started))
-        for member, member_keys in zip(started, keys, strict=True):
-            self.output.append((member, Key(self._epoch, self._next, member_keys)))
+        for receiver, receiver_keys in zip(started, keys, strict=True):
+            self.output.append((receiver, Key(self._epoch, self._next, receiver_keys)))
         self._release()
 
     def _next_record(self, pieces: int) -> bytes:
@@ -358,15 +358,15 @@ class FeedSender:
         """Whether anything is outstanding."""
         if self._held or self.queue:
             return True
-        return any(member.has_joined and not member.is_reached for member in self.members)
+        return any(receiver.has_joined and not receiver.is_reached for receiver in self.receivers)
 
-    def lagging(self) -> list[Member]:
-        """Return the members whose timeouts are running."""
+    def lagging(self) -> list[RemoteReceiver]:
+        """Return the receivers whose timeouts are running."""
         ack_mark = self._ack_mark
         return [
-            member
-            for member in self.members
-            if member.received < ack_mark or member.holding or not member.is_reached
+            receiver
+            for receiver in self.receivers
+            if receiver.received < ack_mark or receiver.holding or not receiver.is_reached
         ]
 
     @property
@@ -374,13 +374,15 @@ class FeedSender:
         """The number of ticks until `tick` must be called again. A steady stream without losses needs few ticks."""
         return 1 if self.queue or self.lagging() else tuning.TAIL_TICKS
 
-    def tick(self, elapsed: int = 1, *, can_send: bool = True, is_link_busy: bool = False) -> list[Member]:
-        """Advance all timeouts, and return the members that have failed.
+    def tick(
+        self, elapsed: int = 1, *, can_send: bool = True, is_link_busy: bool = False
+    ) -> list[RemoteReceiver]:
+        """Advance all timeouts, and return the receivers that have failed.
 
         Args:
             elapsed: the ticks since the last call.
-            can_send: whether the feed would send if all members had room. Otherwise none of them holds it up.
-            is_link_busy: whether datagrams are waiting for the link, so that no member can have heard them.
+            can_send: whether the feed would send if all receivers had room. Otherwise none of them holds it up.
+            is_link_busy: whether datagrams are waiting for the link, so that no receiver can have heard them.
         """
         if self._has_new_reports:
             self._release()
@@ -389,19 +391,19 @@ class FeedSender:
             self._key_end = 0
         holding = self._holding_others(is_link_busy=is_link_busy) if can_send else set()
         lagging = self.lagging()
-        for member in lagging:
+        for receiver in lagging:
             if not self.queue:
-                member.holding = 0
-            lag = self._lag_of(member)
-            held = elapsed if member in holding else 0
-            if member.tick(self._ack_mark, lag=lag, held_others=held, is_link_busy=is_link_busy):
-                self.silent.append(member)
-            if member.needs_probe:
+                receiver.holding = 0
+            lag = self._lag_of(receiver)
+            held = elapsed if receiver in holding else 0
+            if receiver.tick(self._ack_mark, lag=lag, held_others=held, is_link_busy=is_link_busy):
+                self.silent.append(receiver)
+            if receiver.needs_probe:
                 self._wants_probe = True
-            if member.is_overdue and self._ticks % 2 == 0:
+            if receiver.is_overdue and self._ticks % 2 == 0:
                 self._wants_heartbeat = True  # This repeats the request, which may have been lost.
         self._check_idle(elapsed)
-        return [member for member in lagging if member.failure is not None]
+        return [receiver for receiver in lagging if receiver.failure is not None]
 
     def _check_idle(self, elapsed: int) -> None:
         """Send a heartbeat after the last datagrams, and eventually request reports for them."""
@@ -418,20 +420,20 @@ class FeedSender:
         elif self._announced < self._next:
             self._wants_heartbeat = True
 
-    def _holding_others(self, *, is_link_busy: bool) -> set[Member]:
-        """Return the members that have no room for the next record, if any other has.
+    def _holding_others(self, *, is_link_busy: bool) -> set[RemoteReceiver]:
+        """Return the receivers that have no room for the next record, if any other has.
 
         On a busy link, only those count that owe a report which another has sent. They cost the feed its share of it.
         """
-        full = self._members_without_room() if self.queue else set()
+        full = self._receivers_without_room() if self.queue else set()
         if len(full) == len(self._started):
             return set()  # All lack room, so none of them holds up another.
         if not is_link_busy:
             return set(full)
-        # Only reports count. A member that has just started has not heard the datagrams before its first one.
+        # Only reports count. A receiver that has just started has not heard the datagrams before its first one.
         answered = bisect_right(self._marks, self._answered)
         level = self._marks[answered - 1] if answered else 0
-        return {member for member in full if member.heard < level or not member.is_reached}
+        return {receiver for receiver in full if receiver.heard < level or not receiver.is_reached}
 
 
 def _split(feed: int, first: int, record: bytes, piece: int, last_flags: int) -> bytes:

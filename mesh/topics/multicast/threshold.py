@@ -24,12 +24,12 @@ class Threshold:
         """Return the feeds of a log, if this many connections to other machines may be enough for one."""
         if self._host.multicast is False:
             return None
-        min_members = tuning.MIN_REMAINING if self._host.multicast else tuning.MIN_MEMBERS
-        if remote >= min_members:
-            from .choice import Choice
+        min_receivers = tuning.MIN_REMAINING if self._host.multicast else tuning.MIN_RECEIVERS
+        if remote >= min_receivers:
+            from .choice import FeedChoice
 
-            return Choice(log, self._host, min_members)
+            return FeedChoice(log, self._host, min_receivers)
         if remote and not self._has_explained:
             self._has_explained = True
-            _log.info("topics are sent over TCP until %d subscribers share a link", min_members)
+            _log.info("topics are sent over TCP until %d subscribers share a link", min_receivers)
         return None

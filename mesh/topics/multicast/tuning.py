@@ -3,7 +3,7 @@
 Feeds make three promises, which `tests/simulation/fan_out.py` checks:
 
 1. Order holds, and multicast loses nothing that the documented queue would hold.
-2. A member that is slow, stopped or cut off returns to its connection within 2 s, and delays the others no longer.
+2. A receiver that is slow, stopped or cut off returns to its connection within 2 s, and delays the others no longer.
 3. The figures of `benchmarks.fan_out` hold.
 
 A rule belongs here only if a promise fails without it. Its comment names that case; a name in parentheses is
@@ -15,10 +15,10 @@ from __future__ import annotations
 
 # -- which topics and subscribers get a feed (`threshold.py`, `choice.py`)
 
-MIN_MEMBERS = 4
+MIN_RECEIVERS = 4
 """Subscriptions on one link that start a feed. For fewer, the saved copies do not repay the reports and keys."""
 MIN_REMAINING = 2
-"""Members with which a feed continues, and which start one if `multicast=True`. With one, it would save nothing."""
+"""Receivers with which a feed continues, and which start one if `multicast=True`. With one, it would save nothing."""
 MAX_FEEDS = 16
 """Only this many of the heaviest groups get a feed, because each takes a socket and a timer."""
 MAX_AUDIENCES = 64
@@ -37,7 +37,7 @@ HYSTERESIS = 1.1
 """The load of a subscription counts this much more if it is in a feed already. Each regrouping resends frames."""
 FIRST_RETRY = 1.0
 MAX_RETRY = 60.0
-"""A former member gets no offer for a time that doubles between these, because each attempt delays the others."""
+"""A former receiver gets no offer for a time that doubles between these, because each attempt delays the others."""
 
 # -- starting a feed (`choice.py`, `feed.py`)
 
@@ -48,32 +48,33 @@ scenario `slow-link`, the copies of one message would occupy the link for a seco
 SMALL_BACKLOG = 16 << 10
 """A connection with no more undelivered bytes counts as drained."""
 DRAIN_GRACE = 0.5
-"""A new feed leaves the link to its members' backlogs until this long after the first is drained (`full-link`)."""
+"""A new feed leaves the link to its receivers' backlogs until this long after the first is drained (`full-link`)."""
 JOIN_TIME = 0.03
-"""How long a feed pauses for its members to join another group. Without that move, a switch goes on flooding the port
-of a former member (`slow-port`)."""
+"""How long a feed pauses for its receivers to join another group. Without that move, a switch goes on flooding the port
+of a former receiver (`slow-port`)."""
 
-# -- returning a member to its connection: the second promise (`member.py`, `sender.py`, `feed.py`)
+# -- returning a receiver to its connection: the second promise (`remote_receiver.py`, `sender.py`, `feed.py`)
 
 TICK = 0.025
 """The unit of the timeouts below. Ticks stand still while the publisher's event loop does."""
 MAX_HOLDING_TICKS = 12
-"""How long the feed may wait for one member while others have room, minus the time in which it does not (`slow-port`).
-It is well below the second for which a leaving node sends."""
+"""How long the feed may wait for one receiver while others have room, minus the time in which it does not
+(`slow-port`). It is well below the second for which a leaving node sends."""
 MAX_LAG_TICKS = 40
-"""How far a member may be behind the fastest one. A light stream would take long to fill a stopped member's window."""
+"""How far a receiver may be behind the fastest one. A light stream would take long to fill a stopped receiver's
+window."""
 MAX_STALLED_TICKS = 40
 POLL_TICKS = 12
-"""A member that verifies nothing new leaves, even if all others do the same. One that also hears nothing is asked over
-its connection earlier, and leaves if it confirms that (`cut`, `forgotten`)."""
+"""A receiver that verifies nothing new leaves, even if all others do the same. One that also hears nothing is asked
+over its connection earlier, and leaves if it confirms that (`cut`, `forgotten`)."""
 CONGESTED_PATIENCE = 10
 """The factor for these two times while datagrams wait for the link, or a key waits behind a backlog (`full-link`)."""
 MAX_STARVED = 1.0
-"""All members leave if frames have waited this long while the link had room. That happens if all of them are slow, or
+"""All receivers leave if frames have waited this long while the link had room. That happens if all of them are slow, or
 if the publisher computes between large messages and so sends only one window each time."""
 MAX_REPAIR_BYTES = 16 << 20
-"""Repairs and keys that may wait for a member's connection. That is more than `MAX_AHEAD` datagrams, so a member that
-reads its repairs never gets there."""
+"""Repairs and keys that may wait for a receiver's connection. That is more than `MAX_AHEAD` datagrams, so a receiver
+that reads its repairs never gets there."""
 UNREACHED_TICKS = 40
 SLOW_PROBE_TICKS = 8
 MAX_OFFER_TICKS = 1200
@@ -96,13 +97,14 @@ LOOKAHEAD = 1 << 20
 """The bytes that the sender takes from the feed's cursor in advance, so that it can fill records and knows that more
 will follow. They count as sent, like those in a connection's kernel buffer."""
 BLOCKED_DELAY = 0.01
-"""How long a member leaves datagrams in its socket while the application has no room for more messages. Its window
+"""How long a receiver leaves datagrams in its socket while the application has no room for more messages. Its window
 then closes, as a connection's would."""
 
-# -- the cost in bytes and CPU time: the third promise (`sender.py`, `member.py`, `feed.py`, `subscribing/feed.py`)
+# -- the cost in bytes and CPU time: the third promise (`sender.py`, `remote_receiver.py`, `feed.py`,
+# `subscribing/feed.py`)
 
 REPORT_TICKS = 20
-"""The longest time between requests for reports. Each costs the publisher a wake-up per member."""
+"""The longest time between requests for reports. Each costs the publisher a wake-up per receiver."""
 CURRENT_FOR = 0.05
 """While no frame has waited longer, a feed asks for reports less often than would keep the link busy."""
 LONG_FRAME_WINDOWS = 3
@@ -114,11 +116,11 @@ CONGESTION_LOSS = 0.1
 """The window is adjusted after at least this many datagrams, and halves if this part of them was lost. A switch with a
 slower port drops the end of each burst, which would all have to be repaired."""
 LATE_REPORT_TICKS = 2
-"""The window of a member with other subscriptions does not grow after a report that took this long. Its port is
+"""The window of a receiver with other subscriptions does not grow after a report that took this long. Its port is
 busy already, and a larger window would only fill the queue in which those wait too (`test_turns.py`)."""
 MAX_RECORDS_AT_ONCE = 16
 LARGE_RECORD = 48 << 10
-"""Records that leave together wake the members only once (scenario `40`). Only large ones show that the link takes
+"""Records that leave together wake the receivers only once (scenario `40`). Only large ones show that the link takes
 them."""
 MIN_SEND_BUFFER = 16 << 10
 MAX_SEND_BUFFER = 128 << 10
@@ -127,9 +129,9 @@ LONG_BLOCK = 0.01
 """The socket's buffer doubles after it was full for a short time, and halves after a long one. On a slow link, a large
 one overflows the interface's queue, and the repairs take the link from all other traffic (`benchmarks.full_link`)."""
 WIDE_WINDOW = 768
-"""The datagrams for which a member makes room once a message has exceeded its window. A megabyte then needs one round
+"""The datagrams for which a receiver makes room once a message has exceeded its window. A megabyte then needs one round
 of reports instead of four (scenario `40`)."""
 COALESCE_DELAY = 0.003
 MIN_COALESCING_WINDOW = 512
-"""Without receive offload, each datagram of a large message would wake a member. So one with such a window lets them
+"""Without receive offload, each datagram of a large message would wake a receiver. So one with such a window lets them
 accumulate for this long."""

@@ -20,7 +20,7 @@ from struct import Struct
 from typing import Final
 
 PORT: Final = 5668
-"""The UDP port of all feeds. On the beacon's port, every node on a member's machine would receive them."""
+"""The UDP port of all feeds. On the beacon's port, every node on a receiver's machine would receive them."""
 MAX_DATAGRAM_SIZE = 1472
 MIN_DATAGRAM_SIZE = 512
 """A full datagram fills an Ethernet frame. Below the minimum, headers and proofs would outweigh the data."""
@@ -28,11 +28,11 @@ MAX_PIECES: Final = 44
 """Maximum datagrams per record, which Linux sends and receives with one system call."""
 MIN_WINDOW = 2 * MAX_PIECES
 MAX_WINDOW = 2048
-"""Bounds of the window: the datagrams in flight or in a member's socket buffer."""
+"""Bounds of the window: the datagrams in flight or in a receiver's socket buffer."""
 MAX_NUMBER: Final = 1 << 63
 """No feed reaches this datagram number."""
 MAX_AHEAD: Final = 8192
-"""Maximum datagrams that a member buffers while it waits for a repair or a key."""
+"""Maximum datagrams that a receiver buffers while it waits for a repair or a key."""
 
 # Flags of a datagram.
 FIRST = 1  # It begins a record.
@@ -42,7 +42,8 @@ HEARTBEAT = 8  # Like PROBE, it carries no data.
 PROBE = 16
 
 EPOCH_SIZE: Final = 2
-"""An epoch ends whenever the members change, so a former member stops at the first record that is not meant for it."""
+"""An epoch ends whenever the receivers change, so a former receiver stops at the first record that is not meant for
+it."""
 
 DATAGRAM = Struct("!IQB")
 NUMBER: Final = slice(4, 12)

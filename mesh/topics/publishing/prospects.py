@@ -1,11 +1,11 @@
-"""Answers the interests of unconnected subscribers, and invites each as soon as this node has something for it.
+"""Answers the interests of unconnected subscribers, and solicits each as soon as this node has something for it.
 
 A node that has ever stated an interest is in one of these states until it says goodbye:
 
 | state | this node has | and sends |
 | --- | --- | --- |
 | waiting | its patterns | nothing |
-| invited | its patterns, and a cursor for each | the invitation, until the node has connected |
+| solicited | its patterns, and a cursor for each | the solicitation, until the node has connected |
 | connected | a cursor for each subscription | its messages |
 | discarded, after an exit or a closed connection | only the version | a request for its patterns, while it is a peer |
 """
@@ -24,7 +24,7 @@ from covey.errors import OptionError, ProtocolError
 from covey.values import Value
 
 from ..host import TopicHost
-from ..interest import Answer, Interest, RetryTimers, Use, digest_of
+from ..interest import Interest, InterestAnswer, RetryTimers, Use, digest_of
 from ..pattern import PatternIndex, TopicPattern
 from .batching import CountedTopic
 from .content import Content
@@ -35,9 +35,10 @@ if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns
 
 _FIRST_RETRY = 0.1
-"""Seconds until an invitation is first repeated. It is a datagram, and messages wait until it has arrived."""
+"""Seconds until a solicitation is first repeated. It is a datagram, and messages wait until it has arrived."""
 _RETRIES_WITHOUT_MAILBOX = 4
-"""After this many retries, datagrams probably do not arrive, and an invitation is worth a connection to the mailbox."""
+"""After this many retries, datagrams probably do not arrive, and a solicitation is worth a connection to the
+mailbox."""
 _MAX_VERSIONS = 20_000
 """The nodes whose version is remembered. One that dies keeps its entry, so this bounds the memory."""
 _MIN_PRUNED = 1000
@@ -59,7 +60,7 @@ class Prospects:
 
     Args:
         session_of: returns the session of a node, creating it if necessary.
-        release: removes a session if it has neither a connection, nor subscriptions, nor an invitation.
+        release: removes a session if it has neither a connection, nor subscriptions, nor a solicitation.
     """
 
     def __init__(
@@ -81,7 +82,7 @@ class Prospects:
         self._index: PatternIndex[tuple[UUID, int]] = PatternIndex()
         self._versions: BoundedTable[UUID, int] = BoundedTable(_MAX_VERSIONS)
         self._early_interests: dict[UUID, Interest] = {}
-        """The interests that came on connections while their node was unknown, and so could not be invited."""
+        """The interests that came on connections while their node was unknown, and so could not be solicited."""
         self._prune_at = _MIN_PRUNED
         self._retries = RetryTimers(host, _FIRST_RETRY, self._retry)
         recipients.waiting = self._prospects
@@ -89,7 +90,7 @@ class Prospects:
 
     # -- interests
 
-    def answer(self, uuid: UUID, interest: Interest) -> Answer | None:
+    def answer(self, uuid: UUID, interest: Interest) -> InterestAnswer | None:
         """Return the answer to an interest that came without a connection; None if it is outdated.
 
         Raises:
@@ -98,32 +99,32 @@ class Prospects:
         if interest.version < self._versions.get(uuid, 0):
             return None
         if not self._host.knows(uuid):
-            return None  # An invitation could not reach it later.
+            return None  # A solicitation could not reach it later.
         self._versions[uuid] = interest.version
         if interest.patterns and self._is_connected(uuid):
-            # Its messages still go to a connection that it may have given up. The invitation makes it open another.
-            return Answer(interest.version, self._log.now(), is_invitation=True)
+            # Its messages still go to a connection that it may have given up. The solicitation makes it open another.
+            return InterestAnswer(interest.version, self._log.now(), is_solicitation=True)
 
         prospect = self._prospect_for(uuid, interest)
         if prospect.patterns:
             for tombstone in self._content.tombstones.for_late_replica(uuid, prospect.may_receive):
                 self._session_of(uuid).hold_tombstone(tombstone)
         session = self._sessions.get(uuid)
-        # A node that was invited to hold tombstones stays invited for as long as it subscribes to anything.
+        # A node that was asked to hold tombstones stays solicited for as long as it subscribes to anything.
         is_replica = session is not None and bool(session.tombstones and prospect.patterns)
         is_needed = is_replica or self._needs_connection(uuid, interest, prospect)
         self._wait(uuid, prospect)
         if is_needed and prospect.patterns:
-            if not self._is_invited(uuid):
+            if not self._is_solicited(uuid):
                 # This node may have been asking for the patterns that have now arrived.
                 self._retries.stop(uuid)
             self._hold(uuid)
-            return self._invitation_for(uuid)
+            return self._solicitation_for(uuid)
         # Snapshots need no later messages, so nothing is held for them.
         if session is not None and session.pipe is None and not is_needed:
             session.close_all()
         self._withdraw(uuid)
-        return Answer(interest.version, self._log.now(), is_invitation=is_needed)
+        return InterestAnswer(interest.version, self._log.now(), is_solicitation=is_needed)
 
     def dismiss_if_needless(self, session: Session, interest: Interest) -> None:
         """Answer an interest that came on a connection if its subscriber can do without that.
@@ -144,7 +145,9 @@ class Prospects:
         session.close_all()
         self._withdraw(uuid)
         self._wait(uuid, prospect)
-        session.send_control(Answer(interest.version, self._log.now(), is_invitation=False).encode())
+        session.send_control(
+            InterestAnswer(interest.version, self._log.now(), is_solicitation=False).encode()
+        )
 
     def _prospect_for(self, uuid: UUID, interest: Interest) -> _Prospect:
         lasting = [_pattern(text, use) for text, use in interest.patterns if not use & Use.SNAPSHOT]
@@ -182,11 +185,11 @@ class Prospects:
         session = self._sessions.get(uuid)
         return session is not None and session.pipe is not None and bool(session.patterns)
 
-    def _is_invited(self, uuid: UUID) -> bool:
-        return uuid in self._sessions and self._sessions[uuid].invited_at > 0
+    def _is_solicited(self, uuid: UUID) -> bool:
+        return uuid in self._sessions and self._sessions[uuid].solicited_at > 0
 
     def _wait(self, uuid: UUID, prospect: _Prospect) -> None:
-        """Replace a node's patterns, so that it is invited when something comes to match them."""
+        """Replace a node's patterns, so that it is solicited when something comes to match them."""
         self._remove_patterns(uuid)
         self._prospects[uuid] = prospect
         for index, pattern in enumerate(prospect.patterns):
@@ -202,51 +205,51 @@ class Prospects:
             for index in range(len(prospect.patterns)):
                 self._index.remove((uuid, index))
 
-    # -- reasons to invite
+    # -- reasons to solicit
 
     def handle_new_topic(self, topic: CountedTopic) -> None:
-        """Invite the subscribers whose patterns match a topic."""
+        """Solicit the subscribers whose patterns match a topic."""
         if not self._prospects:
             return
         for uuid in dict.fromkeys(uuid for uuid, _ in self._index.find(topic.encoded)):
             if self._prospects[uuid].may_receive(topic.encoded):
-                self._invite(uuid)
+                self._solicit(uuid)
 
     def _handle_keeper(self) -> None:
-        """Invite the subscribers for which a keeper that has started may have messages."""
+        """Solicit the subscribers for which a keeper that has started may have messages."""
         for uuid, prospect in list(self._prospects.items()):
             if any(map(self._content.stored.may_hold, prospect.patterns)):
-                self._invite(uuid)
+                self._solicit(uuid)
 
     def replicate(self, tombstone: bytes, topic: bytes, count: int) -> None:
-        """Invite up to `count` subscribers to hold a tombstone, preferring those that are about to connect anyway."""
+        """Solicit up to `count` subscribers to hold a tombstone, preferring those that are about to connect anyway."""
         replicas = [
             uuid
             for uuid, prospect in self._prospects.items()
             if prospect.patterns and prospect.may_receive(topic) and self._host.is_responsive(uuid)
         ]
-        for uuid in sorted(replicas, key=self._is_invited, reverse=True)[:count]:
-            self._invite(uuid)
+        for uuid in sorted(replicas, key=self._is_solicited, reverse=True)[:count]:
+            self._solicit(uuid)
             self._sessions[uuid].hold_tombstone(tombstone)
 
     def apply_permissions(self) -> None:
-        """Invite the subscribers of topics that have become permitted."""
+        """Solicit the subscribers of topics that have become permitted."""
         for uuid, former in list(self._prospects.items()):
             prospect = replace(former, permitted=self._permitted_to(uuid))
             self._prospects[uuid] = prospect
             if prospect.permitted != former.permitted and any(self._matching(prospect.patterns, prospect)):
-                self._invite(uuid, has_permission_changed=True)
+                self._solicit(uuid, has_permission_changed=True)
 
-    # -- invitations
+    # -- solicitations
 
-    def _invite(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
-        """Invite a node unasked, unless it has an invitation."""
-        if not self._is_invited(uuid):
+    def _solicit(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
+        """Solicit a node unasked, unless it has a solicitation."""
+        if not self._is_solicited(uuid):
             self._hold(uuid, has_permission_changed=has_permission_changed)
-            self._host.send_datagram(uuid, self._invitation_for(uuid).encode())
+            self._host.send_datagram(uuid, self._solicitation_for(uuid).encode())
 
     def _hold(self, uuid: UUID, *, has_permission_changed: bool = False) -> None:
-        """Hold a node's messages, and repeat its invitation. The caller must send that the first time."""
+        """Hold a node's messages, and repeat its solicitation. The caller must send that the first time."""
         prospect = self._prospects[uuid]
         session = self._session_of(uuid)
         if session.permit(prospect.permitted):
@@ -254,21 +257,23 @@ class Prospects:
         session.hold(prospect.patterns, has_permission_changed=has_permission_changed)
         self._retries.start(uuid)
 
-    def _invitation_for(self, uuid: UUID) -> Answer:
+    def _solicitation_for(self, uuid: UUID) -> InterestAnswer:
         if uuid not in self._prospects:
             # Version 0 asks for the patterns, which this node has discarded.
-            return Answer(0, self._log.now(), is_invitation=True)
+            return InterestAnswer(0, self._log.now(), is_solicitation=True)
         owed = self._sessions[uuid].patterns_with_messages() if uuid in self._sessions else []
         digests = tuple(digest_of(text, is_exact=is_exact) for text, is_exact in owed)
-        return Answer(self._versions.get(uuid, 0), self._log.now(), is_invitation=True, owed=digests)
+        return InterestAnswer(
+            self._versions.get(uuid, 0), self._log.now(), is_solicitation=True, owed=digests
+        )
 
     def _retry(self, uuid: UUID, attempt: int) -> None:
-        """Repeat an invitation, or the request for the patterns of a node that was discarded."""
-        has_sent_patterns = not self._is_invited(uuid) and self._is_connected(uuid)
+        """Repeat a solicitation, or the request for the patterns of a node that was discarded."""
+        has_sent_patterns = not self._is_solicited(uuid) and self._is_connected(uuid)
         if has_sent_patterns or not self._host.knows(uuid):
             self._discard(uuid)
             return
-        frame = self._invitation_for(uuid).encode()
+        frame = self._solicitation_for(uuid).encode()
         self._host.send_datagram(uuid, frame)
         may_connect = self._host.is_responsive(uuid) and attempt > _RETRIES_WITHOUT_MAILBOX
         self._host.whisper(uuid, frame, may_connect=may_connect)
@@ -276,7 +281,7 @@ class Prospects:
     def _withdraw(self, uuid: UUID) -> None:
         self._retries.stop(uuid)
         if (session := self._sessions.get(uuid)) is not None:
-            session.end_invitation()
+            session.end_solicitation()
             self._release(session)
 
     def _discard(self, uuid: UUID) -> None:
@@ -310,12 +315,13 @@ class Prospects:
     def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
         """Release what is held for a node. One that returns gets what the log still has."""
         self._discard(uuid)
-        # A node that was wrongly declared dead still waits for an invitation. Its version lets `handle_entered` ask it.
+        # A node that was wrongly declared dead still waits for a solicitation. Its version lets `handle_entered` ask
+        # it.
         if not has_died:
             self._versions.pop(uuid, None)
 
     def close(self) -> None:
-        """Release everything, and stop inviting."""
+        """Release everything, and stop soliciting."""
         for uuid in list(self._prospects):
             self._discard(uuid)
         self._versions.clear()

@@ -7,7 +7,7 @@
 | `session.py` | a subscribing node, with a cursor for each subscription |
 | `adapters.py`, `old_nodes.py` | plain SUB sockets, and nodes of earlier releases |
 | `recipient.py`, `recipients.py`, `content.py` | what those share, and who has yet to connect |
-| `prospects.py` | answers subscribers without a connection, and invites them |
+| `prospects.py` | answers subscribers without a connection, and solicits them |
 | `wills.py`, `will_confirmation.py` | last words |
 | `closing.py` | waits for delivery, and sends the final numbers |
 | `history.py`, `reporter.py` | a keeper's messages, and traffic reports |
@@ -26,7 +26,7 @@ from covey import timeouts, timers
 from covey.errors import ProtocolError
 
 from ..host import AccessPolicy, NodeCounters, TopicHost
-from ..interest import Answer, Interest
+from ..interest import Interest, InterestAnswer
 from ..log.cursor import Cursor
 from ..log.frames import Will
 from ..tombstones import REPLICAS, TombstoneLog
@@ -153,8 +153,8 @@ class Publication:
                 continue
             if self._may_answer(session) and _lacks_messages(session):
                 unconnected.add(uuid)
-            elif session.invited_at:
-                unconnected.discard(uuid)  # It is invited for a tombstone, or for a topic without messages.
+            elif session.solicited_at:
+                unconnected.discard(uuid)  # It is solicited for a tombstone, or for a topic without messages.
         return len(unconnected)
 
     def forget(self, name: str) -> None:
@@ -221,12 +221,12 @@ class Publication:
         """Return the evasive peers that have not connected, although their announced prefixes match a topic."""
         return self._recipients.unheard(self._log.topics)
 
-    def invited(self, *, with_messages: bool = False) -> Collection[UUID]:
-        """Return the invited nodes that have not connected, or only those for which messages are waiting."""
-        invited = self._recipients.invited()
-        return [uuid for uuid, one in invited.items() if not with_messages or one.patterns_with_messages()]
+    def solicited(self, *, with_messages: bool = False) -> Collection[UUID]:
+        """Return the solicited nodes that have not connected, or only those for which messages are waiting."""
+        solicited = self._recipients.solicited()
+        return [uuid for uuid, one in solicited.items() if not with_messages or one.patterns_with_messages()]
 
-    def answer(self, uuid: UUID, interest: Interest) -> Answer | None:
+    def answer(self, uuid: UUID, interest: Interest) -> InterestAnswer | None:
         """See `Prospects.answer`."""
         return self.socket.prospects.answer(uuid, interest)
 
@@ -276,7 +276,7 @@ class Publication:
         self._log.flush()
         if self._log.recent.size and clock() < self._expects_newcomers_until:
             await self.socket.wait_while(expects_newcomer)
-        await self.socket.wait_while(lambda: any(map(self._host.is_responsive, self.invited())))
+        await self.socket.wait_while(lambda: any(map(self._host.is_responsive, self.solicited())))
         if self._published_wills:  # The goodbye makes subscribers discard their copy.
             await self.socket.wait_while(self._lacks_last_words)
 
@@ -312,7 +312,7 @@ class Publication:
 
 def _lacks_messages(session: Session) -> bool:
     return any(
-        one.messages_until > max(one.acknowledged, session.invited_at) for one in session.cursors.values()
+        one.messages_until > max(one.acknowledged, session.solicited_at) for one in session.cursors.values()
     )
 
 

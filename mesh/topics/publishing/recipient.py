@@ -15,7 +15,7 @@ from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 from covey.transports.stream import StreamLink
 
-from ..log.cursor import MAX_QUEUED_BYTES, Cursor, Owner
+from ..log.cursor import MAX_QUEUED_BYTES, Cursor, CursorOwner
 from ..log.frames import Will
 from ..pattern import TopicPattern
 from ..wire import REPORT, Kind
@@ -40,7 +40,7 @@ _DELAY_LIFETIME: Final = 3.0
 """Seconds for which a reported delay holds. Subscribers repeat it every second."""
 
 
-class Recipient(Owner, ABC):
+class Recipient(CursorOwner, ABC):
     """A subscriber with its cursors.
 
     Attributes:

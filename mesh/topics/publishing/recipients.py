@@ -29,11 +29,11 @@ def recipients_of(topic: CountedTopic) -> Iterator[tuple[Recipient, Cursor]]:
 
 
 class Recipients:
-    """Compares what peers announce with the connections and invitations of a publisher.
+    """Compares what peers announce with the connections and solicitations of a publisher.
 
     Attributes:
         subscribers: those with a connection.
-        sessions: the nodes that have cursors or an invitation, with a connection or without.
+        sessions: the nodes that have cursors or a solicitation, with a connection or without.
         waiting: the nodes whose patterns are known to match nothing here.
     """
 
@@ -80,7 +80,7 @@ class Recipients:
         fed = {
             owner
             for owner, cursor in attached
-            if isinstance(owner, Session) and cursor.outlet is not owner.link
+            if isinstance(owner, Session) and cursor.outlet is not owner.multiplexer
         }
         delay = max((owner.delay_of(cursor) for owner, cursor in attached), default=0)
         return Receivers(nodes, len(owners) - len(nodes), len(fed), delay)
@@ -95,17 +95,17 @@ class Recipients:
 
     # -- peers without a connection
 
-    def invited(self) -> dict[UUID, Session]:
-        """Return the nodes that are invited, and have not opened their subscriptions yet."""
-        return {uuid: session for uuid, session in self.sessions.items() if session.invited_at}
+    def solicited(self) -> dict[UUID, Session]:
+        """Return the nodes that are solicited, and have not opened their subscriptions yet."""
+        return {uuid: session for uuid, session in self.sessions.items() if session.solicited_at}
 
     def away(self) -> dict[UUID, Session]:
         """Return the nodes whose connection has broken."""
         return {uuid: one for uuid, one in self.sessions.items() if one.patterns and one.pipe is None}
 
     def peers(self) -> Collection[UUID]:
-        """Return the peers that may subscribe. An invited one may be evasive, or its announcement may be late."""
-        return dict.fromkeys([*self._host.subscribing_peers(), *self.invited()])
+        """Return the peers that may subscribe. A solicited one may be evasive, or its announcement may be late."""
+        return dict.fromkeys([*self._host.subscribing_peers(), *self.solicited()])
 
     def missing(self, *, includes_away: bool = False) -> list[UUID]:
         """Return those of `peers` that are `unconnected`."""
@@ -113,8 +113,8 @@ class Recipients:
 
     def expects_listeners(self) -> bool:
         """Return whether a peer, or a node that is about to enter, has yet to connect."""
-        # A node that vanishes before it enters has no exit, and stays invited for half a minute.
-        peers = [*self._host.subscribing_peers(), *filter(self._host.is_peer, self.invited())]
+        # A node that vanishes before it enters has no exit, and stays solicited for half a minute.
+        peers = [*self._host.subscribing_peers(), *filter(self._host.is_peer, self.solicited())]
         return bool(self.unconnected(peers, includes_away=True))
 
     def unheard(self, topics: Collection[str]) -> list[UUID]:
@@ -132,10 +132,10 @@ class Recipients:
         known = {one.uuid for one in subscribed}
         if not includes_away:
             known.update(uuid for uuid, session in self.sessions.items() if session.patterns)
-        invited = self.invited()
-        known.difference_update(invited)
+        solicited = self.solicited()
+        known.difference_update(solicited)
         missing = [
-            uuid for uuid in peers if uuid not in known and (uuid in invited or uuid not in self.waiting)
+            uuid for uuid in peers if uuid not in known and (uuid in solicited or uuid not in self.waiting)
         ]
         # The oldest nodes do not say who they are, so each anonymous connection stands for any one of them.
         anonymous = sum(one.uuid == ANONYMOUS for one in subscribed)

@@ -29,12 +29,12 @@ from ..log.frames import (
     Memory,
     Open,
     Opened,
-    Report,
+    ReceiverReport,
     Will,
     encode,
     read_request,
 )
-from ..log.link import Link
+from ..log.multiplexer import Multiplexer
 from ..pattern import TopicPattern
 from ..wire import WANTS_BATCHES, WANTS_COUNTERS, WANTS_HISTORY, Kind
 from .content import Content
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 _MAX_TOMBSTONES = 1000
-"""The number of tombstones that an invited node is asked to hold. They wait in memory until it has connected."""
+"""The number of tombstones that a solicited node is asked to hold. They wait in memory until it has connected."""
 
 
 class Seat(Protocol):
@@ -54,8 +54,8 @@ class Seat(Protocol):
 
     cursor: Cursor
 
-    def handle_report(self, report: Report) -> None:
-        """Handle the member's progress."""
+    def handle_report(self, report: ReceiverReport) -> None:
+        """Handle the receiver's progress."""
         ...
 
     def leave(self) -> None:
@@ -64,20 +64,20 @@ class Seat(Protocol):
 
 
 class Session(Recipient):
-    """A node that has cursors here, or is invited to open some.
+    """A node that has cursors here, or is asked to open some.
 
     Args:
         on_interest: called with the content of an INTEREST frame.
         on_subscribed: called when a new connection has opened all its subscriptions.
 
     Attributes:
-        link: sends its cursors; None while it has no connection.
+        multiplexer: sends its cursors; None while it has no connection.
         seat: its place in a multicast feed, if it has been offered one.
         attempt: that of its latest connection; see `Hello`.
         unopened: the subscriptions that this connection has announced, but not opened yet.
         last_sent: by cursor, the position that its last connection had reached when it ended.
-        invited_at: the timestamp of its invitation; 0 if it has none.
-        tombstones: the frames that it is invited to hold.
+        solicited_at: the timestamp of its solicitation; 0 if it has none.
+        tombstones: the frames that it is asked to hold.
         may_resume: whether it keeps its cursors when its connection ends.
         has_ended: whether it has been sent `End`, and has opened nothing since.
         is_dismissed: whether it was notified that it needs no connection, so that further `Open`s are ignored.
@@ -96,13 +96,13 @@ class Session(Recipient):
         on_subscribed: Callable[[Session], None],
     ) -> None:
         super().__init__(uuid)
-        self.link: Link | None = None
+        self.multiplexer: Multiplexer | None = None
         self.seat: Seat | None = None
         self.is_local = False
         self.attempt = 0
         self.unopened: set[int] = set()
         self.last_sent: dict[int, int] = {}
-        self.invited_at = 0
+        self.solicited_at = 0
         self.tombstones: list[bytes] = []
         self.may_resume = True
         self.has_ended = False
@@ -113,7 +113,7 @@ class Session(Recipient):
         self._on_interest = on_interest
         self._on_subscribed = on_subscribed
         self._held: dict[tuple[str, bool], tuple[Cursor, Past]] = {}
-        """While it is invited, a cursor for each of its patterns, and where that has begun."""
+        """While it is solicited, a cursor for each of its patterns, and where that has begun."""
         self._last_held_id = 0
         self._memory: MemoryWriter | None = None
         self._stored_until: dict[int, int] = {}
@@ -125,8 +125,8 @@ class Session(Recipient):
 
     @property
     def is_counted(self) -> bool:
-        """Whether it is connected or invited."""
-        return self.pipe is not None or self.invited_at > 0
+        """Whether it is connected or solicited."""
+        return self.pipe is not None or self.solicited_at > 0
 
     def permit(self, permitted: Patterns | None) -> bool:
         """Implement `Recipient.permit`."""
@@ -141,7 +141,7 @@ class Session(Recipient):
         """Continue on a new connection. The subscriptions that it does not list have ended meanwhile."""
         self.pipe = pipe
         self.is_local = pipe.endpoint.startswith("ipc:")
-        self.link = Link(self, self._log.now, round_trip)
+        self.multiplexer = Multiplexer(self, self._log.now, round_trip)
         self.attempt = hello.attempt
         self.unopened = set(hello.subscriptions)
         self.was_cut_off = False
@@ -170,7 +170,7 @@ class Session(Recipient):
                 self._memory.close()
         self._content.unwatch_all(self)
         self._memory = None
-        self.link = None
+        self.multiplexer = None
         self.unopened = set()
         self.paused.clear()
         self._sent_wills.clear()
@@ -186,7 +186,7 @@ class Session(Recipient):
         """End the cursors that have too many notices of evicted topics. The others may have `wait=True` messages."""
         for cursor in self.overfull_cursors():
             if cursor.id < 0:
-                self.end_invitation()
+                self.end_solicitation()
             else:
                 self._close(cursor.id)
 
@@ -197,23 +197,23 @@ class Session(Recipient):
         for frame in requests:
             if not isinstance(frame, bytes):
                 raise ProtocolError("a request has several parts")
-            if self.link is None:
+            if self.multiplexer is None:
                 return  # A write has revealed that the connection is broken.
             if frame[0] < FIRST_BYTE:
                 self._handle_other(frame)
                 continue
             match request := read_request(frame):
                 case Ack():
-                    self._handle_ack(self.link, request)
+                    self._handle_ack(self.multiplexer, request)
                 case Open() if not self.is_dismissed:
-                    self._open(self.link, request)
+                    self._open(self.multiplexer, request)
                 case Close():
                     self._close(request.id)
                 case Clock():
                     self.write(encode(Clock(request.asked_at, self._log.now())))
                 case Memory():
                     self._use_memory()
-                case Report() if self.seat is not None:
+                case ReceiverReport() if self.seat is not None:
                     self.seat.handle_report(request)
                 case Hello():
                     raise ProtocolError("a subscriber sent a second HELLO on one connection")
@@ -228,31 +228,31 @@ class Session(Recipient):
         if self.seat is not None and cursor in (None, self.seat.cursor):
             self.seat.leave()
 
-    def _handle_ack(self, link: Link, ack: Ack) -> None:
+    def _handle_ack(self, multiplexer: Multiplexer, ack: Ack) -> None:
         self.paused = self.patterns.keys() & ack.paused
         for subscription_id in self.patterns.keys() & ack.delays.keys():
             self.delays[subscription_id] = ack.delays[subscription_id], monotonic()
-        was_often_stalled = link.window.is_often_stalled
-        link.handle_ack(ack, self.cursors)
-        has_begun_to_stall = link.window.is_often_stalled and not was_often_stalled
+        was_often_stalled = multiplexer.window.is_often_stalled
+        multiplexer.handle_ack(ack, self.cursors)
+        has_begun_to_stall = multiplexer.window.is_often_stalled and not was_often_stalled
         if has_begun_to_stall and self.pipe is not None and isinstance(self.pipe.link, StreamLink):
             self.pipe.link.widen_send_buffer()  # Only the kernel sends while an event loop is blocked.
 
-    def _open(self, link: Link, request: Open) -> None:
+    def _open(self, multiplexer: Multiplexer, request: Open) -> None:
         pattern = TopicPattern(request.pattern, exact=request.exact)
         if request.wants & WANTS_COUNTERS:
             self._content.watch(self, request.id, pattern, request.wants)
             self._has_watched = True
             if self._shares_path():
-                link.start_window()
+                multiplexer.start_window()
         else:
-            self._subscribe(link, request, pattern)
+            self._subscribe(multiplexer, request, pattern)
         if request.id in self.unopened:
             self.unopened.remove(request.id)
             if not self.unopened:
                 self._on_subscribed(self)
 
-    def _subscribe(self, link: Link, request: Open, pattern: TopicPattern) -> None:
+    def _subscribe(self, multiplexer: Multiplexer, request: Open, pattern: TopicPattern) -> None:
         """Start or resume a subscription. One that is opened again on its connection only gets the stored values."""
         content = self._content
         _log.debug("subscriber %s subscribes to %r", self.uuid.hex, pattern.text)
@@ -273,7 +273,7 @@ class Session(Recipient):
         if cursor is None:
             cursor = self._new_cursor(request, pattern)
         if not is_repeated:
-            self._resume(link, cursor, request, pattern)
+            self._resume(multiplexer, cursor, request, pattern)
 
         waited_for = self.cursors.values() if request.is_barrier else [cursor]
         positions = {one.id: one.end for one in waited_for if one.id in self.patterns}
@@ -315,7 +315,7 @@ class Session(Recipient):
             log.follow(cursor, pattern)
         return cursor
 
-    def _resume(self, link: Link, cursor: Cursor, request: Open, pattern: TopicPattern) -> None:
+    def _resume(self, multiplexer: Multiplexer, cursor: Cursor, request: Open, pattern: TopicPattern) -> None:
         """Attach a cursor to the connection, after the frames that must precede its messages."""
         content = self._content
         for will in content.wills.changes_for(pattern, request.position):
@@ -329,10 +329,10 @@ class Session(Recipient):
                 cursor.append(batch)
         cursor.acknowledge(request.position)
         if request.latest or request.max_age > 0 or self._shares_path():
-            link.start_window()
-        cursor.attach(link)
-        if sum(batch.size for batch in cursor.unsent) > link.window.size:
-            link.is_paced = True
+            multiplexer.start_window()
+        cursor.attach(multiplexer)
+        if sum(batch.size for batch in cursor.unsent) > multiplexer.window.size:
+            multiplexer.is_paced = True
 
     def _shares_path(self) -> bool:
         """Return whether several subscriptions or traffic watches compete for a path to another machine."""
@@ -350,12 +350,12 @@ class Session(Recipient):
             self.leave_feed(cursor)
             self._log.remove_cursor(cursor)
 
-    # -- invitations
+    # -- solicitations
 
     def hold(self, patterns: Iterable[TopicPattern], *, has_permission_changed: bool = False) -> None:
-        """Invite the node, and give each of its patterns a cursor. Its subscriptions continue from those."""
+        """Solicit the node, and give each of its patterns a cursor. Its subscriptions continue from those."""
         log = self._log
-        self.invited_at = self.invited_at or log.now()
+        self.solicited_at = self.solicited_at or log.now()
         wanted = {(pattern.text, pattern.is_exact): pattern for pattern in patterns}
         for key in self._held.keys() - wanted.keys():
             log.remove_cursor(self._held.pop(key)[0])
@@ -373,21 +373,21 @@ class Session(Recipient):
                 log.start_counting(cursor, topics)
 
     def hold_tombstone(self, frame: bytes) -> None:
-        """Send a tombstone once the invited node has connected."""
+        """Send a tombstone once the solicited node has connected."""
         self.tombstones = [*self.tombstones[1 - _MAX_TOMBSTONES :], frame]
 
-    def end_invitation(self) -> None:
-        """Release what was held for the invited node."""
-        self.invited_at = 0
+    def end_solicitation(self) -> None:
+        """Release what was held for the solicited node."""
+        self.solicited_at = 0
         self.tombstones = []
         while self._held:
             _, (cursor, _) = self._held.popitem()
             self._log.remove_cursor(cursor)
 
     def patterns_with_messages(self) -> list[tuple[str, bool]]:
-        """Return the patterns, each with whether it is exact, that have had a message since the invitation."""
+        """Return the patterns, each with whether it is exact, that have had a message since the solicitation."""
         self._log.flush()
-        return [key for key, (cursor, _) in self._held.items() if cursor.messages_until > self.invited_at]
+        return [key for key, (cursor, _) in self._held.items() if cursor.messages_until > self.solicited_at]
 
     # -- sending
 
@@ -424,12 +424,12 @@ class Session(Recipient):
     @property
     def is_sending(self) -> bool:
         """Implement `Recipient.is_sending`."""
-        return self.link is not None and self.link.is_sending
+        return self.multiplexer is not None and self.multiplexer.is_sending
 
     def send(self) -> None:
         """Implement `Recipient.send`."""
-        if self.link is not None:
-            self.link.send()
+        if self.multiplexer is not None:
+            self.multiplexer.send()
 
     def send_will(self, will: Will) -> None:
         """Implement `Recipient.send_will`."""
@@ -446,9 +446,9 @@ class Session(Recipient):
     def send_stored(self, subscription_id: int, frames: Sequence[bytes]) -> None:
         """Implement `Recipient.send_stored`."""
         cursor = self.cursors.get(subscription_id)
-        if cursor is None or self.link is None:
+        if cursor is None or self.multiplexer is None:
             return
-        self.link.is_paced = True
+        self.multiplexer.is_paced = True
         self.leave_feed(cursor)
         self._stored_until[subscription_id] = self._log.append_frames(cursor, frames)
 
@@ -459,8 +459,8 @@ class Session(Recipient):
 
     def confirm(self, cursors: Iterable[Cursor]) -> None:
         """Poll, unless the previous such poll is unanswered."""
-        if self.link is not None and self.link.answered >= self._confirmation:
-            self._confirmation = self.link.poll(cursors)
+        if self.multiplexer is not None and self.multiplexer.answered >= self._confirmation:
+            self._confirmation = self.multiplexer.poll(cursors)
 
     def has_confirmed(self, cursor: Cursor, position: int) -> bool:
         """Implement `Recipient.has_confirmed`."""
@@ -470,13 +470,13 @@ class Session(Recipient):
         """Implement `Recipient.has_answered`."""
         if not time:
             return True
-        return self.link is not None and not self.unopened and self.link.answered >= time
+        return self.multiplexer is not None and not self.unopened and self.multiplexer.answered >= time
 
     def begin_closing(self) -> None:
         """Implement `Recipient.begin_closing`."""
-        if self.link is not None:
-            self.link.is_closing = True
-            self.link.send()
+        if self.multiplexer is not None:
+            self.multiplexer.is_closing = True
+            self.multiplexer.send()
 
     def finish(self) -> None:
         """Implement `Recipient.finish`."""

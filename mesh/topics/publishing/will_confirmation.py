@@ -13,7 +13,7 @@ from covey import timeouts, timers
 from covey.system.sockets import COUNTS_UNACKNOWLEDGED
 
 from ..host import TopicHost
-from ..log.link import Link
+from ..log.multiplexer import Multiplexer
 from .progress import has_unsent, is_direct
 from .recipients import recipients_of
 from .session import Session
@@ -37,7 +37,7 @@ class WillConfirmation:
         self._unreachable: set[UUID] = set()
         """The subscribers that were waited for without success, and that have not connected since."""
         self._warned: set[UUID] = set()
-        self._oldest_polls: WeakKeyDictionary[Link, int] = WeakKeyDictionary()
+        self._oldest_polls: WeakKeyDictionary[Multiplexer, int] = WeakKeyDictionary()
         """For each connection, the time of the first poll since all earlier ones were answered."""
 
     async def wait_for_all(self, topic: str) -> None:
@@ -55,20 +55,30 @@ class WillConfirmation:
 
     async def wait_for(self, nodes: set[UUID], topic: str) -> list[UUID]:
         """Wait until these nodes hold a topic's last words, and return the connected ones that may lack them."""
-        polls: dict[Link, int] = {}
+        polls: dict[Multiplexer, int] = {}
 
-        def unconfirmed() -> list[tuple[Session, Link]]:
+        def unconfirmed() -> list[tuple[Session, Multiplexer]]:
             sessions = filter(None, map(self._recipients.sessions.get, nodes))
-            links = [
-                (one, one.link) for one in sessions if one.link is not None and _must_confirm(one, topic)
+            multiplexers = [
+                (one, one.multiplexer)
+                for one in sessions
+                if one.multiplexer is not None and _must_confirm(one, topic)
             ]
-            return [(one, link) for one, link in links if link not in polls or link.answered < polls[link]]
+            return [
+                (one, multiplexer)
+                for one, multiplexer in multiplexers
+                if multiplexer not in polls or multiplexer.answered < polls[multiplexer]
+            ]
 
         def is_pending() -> bool:
-            for session, link in unconfirmed():
+            for session, multiplexer in unconfirmed():
                 # The last words may come with a subscription that it has yet to open.
-                if link not in polls and not session.unopened and not self._is_overdue(session, link):
-                    polls[link] = self._poll(link)
+                if (
+                    multiplexer not in polls
+                    and not session.unopened
+                    and not self._is_overdue(session, multiplexer)
+                ):
+                    polls[multiplexer] = self._poll(multiplexer)
             expects_answer = any(self._may_confirm(*pair) for pair in unconfirmed())
             return expects_answer or not nodes.isdisjoint(self._connecting(topic))
 
@@ -81,16 +91,16 @@ class WillConfirmation:
             self._unreachable |= self._connecting(topic)
         return [session.uuid for session, _ in unconfirmed() if _has_undelivered(session)]
 
-    def _poll(self, link: Link) -> int:
-        is_first = not self._unanswered_for(link)
-        polled_at = link.poll()
+    def _poll(self, multiplexer: Multiplexer) -> int:
+        is_first = not self._unanswered_for(multiplexer)
+        polled_at = multiplexer.poll()
         if is_first:
-            self._oldest_polls[link] = polled_at
+            self._oldest_polls[multiplexer] = polled_at
         return polled_at
 
-    def _unanswered_for(self, link: Link) -> float:
-        polled_at = self._oldest_polls.get(link, 0)
-        return 0.0 if link.answered >= polled_at else (self._recipients.now() - polled_at) / 1e9
+    def _unanswered_for(self, multiplexer: Multiplexer) -> float:
+        polled_at = self._oldest_polls.get(multiplexer, 0)
+        return 0.0 if multiplexer.answered >= polled_at else (self._recipients.now() - polled_at) / 1e9
 
     async def _wait_for_neighbours(self) -> None:
         """Let a node that has just started meet its peers, without delaying a lone one for long."""
@@ -126,18 +136,20 @@ class WillConfirmation:
     def _is_alive(self, uuid: UUID) -> bool:
         return self._host.is_responsive(uuid) or self._host.may_be_distant(uuid)
 
-    def _may_confirm(self, session: Session, link: Link) -> bool:
-        if self._is_overdue(session, link):
+    def _may_confirm(self, session: Session, multiplexer: Multiplexer) -> bool:
+        if self._is_overdue(session, multiplexer):
             return False
         if _has_undelivered(session):
             return True
         # A busy or suspended program finds the last words in its kernel's buffer when it resumes.
-        is_late = self._unanswered_for(link) >= timeouts.CONFIRMATION.at(self._host.round_trip(session.uuid))
+        is_late = self._unanswered_for(multiplexer) >= timeouts.CONFIRMATION.at(
+            self._host.round_trip(session.uuid)
+        )
         is_in_kernel = COUNTS_UNACKNOWLEDGED and session.pipe is not None and is_direct(session.pipe)
         return self._is_alive(session.uuid) and not (is_late and is_in_kernel)
 
-    def _is_overdue(self, session: Session, link: Link) -> bool:
-        return self._unanswered_for(link) >= self._timeout_of(session.uuid)
+    def _is_overdue(self, session: Session, multiplexer: Multiplexer) -> bool:
+        return self._unanswered_for(multiplexer) >= self._timeout_of(session.uuid)
 
     def _timeout_of(self, uuid: UUID) -> float:
         return timeouts.SUBSCRIBE.at(self._host.round_trip(uuid))
@@ -169,7 +181,9 @@ class WillConfirmation:
             return False
         session = self._recipients.sessions.get(uuid)
         is_behind = (
-            session is not None and session.link is not None and self._unanswered_for(session.link) > 0
+            session is not None
+            and session.multiplexer is not None
+            and self._unanswered_for(session.multiplexer) > 0
         )
         return is_behind or bool(self._recipients.unconnected([uuid], includes_away=True))
 

@@ -70,7 +70,7 @@ class Multicast(Protocol):
         ...
 
     def check_topic(self, topic: CountedTopic) -> None:
-        """Handle a new topic, which may match only some members of a feed."""
+        """Handle a new topic, which may match only some receivers of a feed."""
         ...
 
     def forget(self, session: Session) -> None:
@@ -86,7 +86,7 @@ class Multicast(Protocol):
         ...
 
     def close(self) -> None:
-        """Return all members to their connections."""
+        """Return all receivers to their connections."""
         ...
 
 
@@ -211,7 +211,7 @@ class PublisherSocket(Socket):
         return session
 
     def _release(self, session: Session) -> None:
-        if session.pipe is None and not session.cursors and not session.invited_at:
+        if session.pipe is None and not session.cursors and not session.solicited_at:
             self.recipients.sessions.pop(session.uuid, None)
             self._absent.pop(session.uuid, None)
         else:
@@ -441,13 +441,13 @@ class PublisherSocket(Socket):
             self._check_path(pipe)
         for uuid, session in list(self.recipients.sessions.items()):
             is_unneeded = (
-                session.pipe is None and not session.invited_at and not self._host.may_subscribe(uuid)
+                session.pipe is None and not session.solicited_at and not self._host.may_subscribe(uuid)
             )
             self._absent[uuid] = self._absent[uuid] + 1 if is_unneeded else 0
             if self._absent[uuid] >= _MAX_SILENT_CHECKS:
                 self._end(session)
-            elif session.link is not None:
-                session.link.poll_if_needed()
+            elif session.multiplexer is not None:
+                session.multiplexer.poll_if_needed()
         if self._silent or self.recipients.sessions:
             self._schedule_check()
 
@@ -506,7 +506,7 @@ class PublisherSocket(Socket):
         for uuid, session in self.recipients.sessions.items():
             link = None if session.pipe is None else session.pipe.link
             if session.pipe is None:
-                is_cut_off = session.invited_at > 0 or session.was_cut_off or self._host.may_subscribe(uuid)
+                is_cut_off = session.solicited_at > 0 or session.was_cut_off or self._host.may_subscribe(uuid)
             else:
                 is_silent = isinstance(link, StreamLink) and _is_silent(link)
                 is_cut_off = is_silent or session.pipe.unsent > 0  # The final numbers have not left then.
@@ -514,14 +514,14 @@ class PublisherSocket(Socket):
                 continue
             dropped_before = self._connections.dropped
             for cursor in session.cursors.values():
-                # The cursors of an invitation begin with recent batches, which the node may never have wanted.
-                cursor.acknowledge(session.invited_at if cursor.id < 0 else 0)
+                # The cursors of a solicitation begin with recent batches, which the node may never have wanted.
+                cursor.acknowledge(session.solicited_at if cursor.id < 0 else 0)
                 if session.pipe is None and not session.was_cut_off:
                     # It has closed the connection itself, usually because it is leaving too, and has what was sent.
                     cursor.acknowledge(session.last_sent.get(cursor.id, 0))
                 cursor.attach(None)
                 cursor.compact(Reason.MISSED, cursor.end, is_final=True)
-            if (lost := self._connections.dropped - dropped_before) and not session.invited_at:
+            if (lost := self._connections.dropped - dropped_before) and not session.solicited_at:
                 _log.warning(
                     "leaving: subscriber %s is cut off, and has not received %d messages", uuid.hex, lost
                 )

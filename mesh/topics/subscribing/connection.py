@@ -42,7 +42,7 @@ from .native import NativeProtocol
 from .progress import Progress
 from .protocol import Protocol
 from .sinks import Subscriptions
-from .state import State
+from .state import StreamState
 
 _log = logging.getLogger(__name__)
 
@@ -298,7 +298,7 @@ class Connection(Socket):
             return
         if not self._expects_end:
             return
-        streams = [stream for stream in progress.streams.values() if stream.state is not State.STARTING]
+        streams = [stream for stream in progress.streams.values() if stream.state is not StreamState.STARTING]
         truncated = [stream for stream in streams if stream.reader.is_receiving]
         if self.has_partial_frame and len(progress.streams) == 1:
             truncated = streams

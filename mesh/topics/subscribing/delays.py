@@ -18,7 +18,7 @@ _MIN_STEP = 0.05
 """Seconds by which the system clock must jump to be compared with the publisher's again."""
 
 
-class Requests(Protocol):
+class DelayReporter(Protocol):
     """The connection to a publisher."""
 
     def request_clock(self) -> None:
@@ -37,7 +37,7 @@ class DelayMonitor:
         late_before: messages with an earlier timestamp are late; 0 while the publisher's clock is unknown.
     """
 
-    def __init__(self, clock: PublisherClock, requests: Requests) -> None:
+    def __init__(self, clock: PublisherClock, requests: DelayReporter) -> None:
         self._clock = clock
         self._requests = requests
         self.late_before = 0

@@ -22,7 +22,7 @@ from .backpressure import Backpressure
 from .delays import DelayMonitor
 from .progress import Progress, Stream
 from .sinks import Subscriptions
-from .state import State
+from .state import StreamState
 from .wills import WillFilter
 
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ class Delivery:
             self._progress.has_received = True
         if messages[-1].published < self._delays.late_before:
             self._note_delay(stream, messages[-1], waits=waits)
-        if stream.state is State.LIVE:
+        if stream.state is StreamState.LIVE:
             if has_kept and (kept := {message.topic: message for message in messages if message.keep}):
                 subscription.ledger.note_all_kept([*kept.values()])
             subscription.put_many(messages, at_once=at_once, waits=waits)
@@ -132,7 +132,7 @@ class Delivery:
     def _note_delay(self, stream: Stream, message: TopicMessage[Any], *, waits: bool) -> None:
         """Report a late message. A short replay is not reported, however old its messages are."""
         is_short_replay = (
-            stream.state is not State.LIVE and time.monotonic() < stream.requested_at + MAX_DELAY
+            stream.state is not StreamState.LIVE and time.monotonic() < stream.requested_at + MAX_DELAY
         )
         if not message.kept and not is_short_replay:
             self._delays.note([stream.subscription], message.topic, message.published, waits=waits)

@@ -87,7 +87,7 @@ class FeedListener:
         if isinstance(frame, Join):
             self._join(frame)
         elif self._receiver is None:
-            raise ProtocolError("a frame for multicast came outside a membership")
+            raise ProtocolError("a frame for multicast came without a feed")
         elif isinstance(frame, Key):
             self._receiver.handle_key(frame)
         elif isinstance(frame, Repair):
@@ -114,7 +114,7 @@ class FeedListener:
             self._foreign.clear()
             self._receiver = FeedReceiver(join)
             self._subscription = join.id
-        elif self._receiver.member != join.member:
+        elif self._receiver.receiver_id != join.receiver_id:
             raise ProtocolError("a feed was offered before the previous one had ended")
         self._read_socket()  # Closing the socket would discard the datagrams of the former group.
         if self._receiver.is_listening:

@@ -1,4 +1,4 @@
-"""Tells publishers which patterns this node subscribes to, so that it connects only to those that invite it."""
+"""Tells publishers which patterns this node subscribes to, so that it connects only to those that solicit it."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Interests:
         self._patterns[pattern] += 1
 
     def remove(self, subscription: Inbox[Any], publishers: Iterable[UUID]) -> None:
-        """Remove a subscription, and tell the unconnected `publishers` if they would invite this node for it."""
+        """Remove a subscription, and tell the unconnected `publishers` if they would solicit this node for it."""
         pattern, _ = self._added.pop(subscription)
         self._next_version()
         if _needs_all_publishers(subscription):
@@ -92,7 +92,7 @@ class Interests:
         self._size -= _size_of(pattern)
         _, use = pattern
         if use & Use.SNAPSHOT:
-            return  # Publishers do not invite it for later topics anyway.
+            return  # Publishers do not solicit it for later topics anyway.
         for uuid in publishers:
             self.ask(uuid, delay=_REMOVAL_DELAY)
 
@@ -101,7 +101,7 @@ class Interests:
         self._frame = None
 
     def may_ask(self, uuid: UUID) -> bool:
-        """Return whether this node may wait for a publisher's invitation, instead of connecting at once."""
+        """Return whether this node may wait for a publisher's solicitation, instead of connecting at once."""
         host = self._host
         if not (self._is_expressible() and host.answers_interests(uuid)):
             return False

@@ -4,7 +4,7 @@ A `Progress` is what this node has received from one peer, and a `Connection` is
 progress of each known peer is in one of three tables:
 
 - `_connections`: the peer is present, and has a socket;
-- `_waiting`: the peer is present, and sends an invitation when it has something for this node;
+- `_waiting`: the peer is present, and sends a solicitation when it has something for this node;
 - `_departed`: the peer is gone, or this node has no subscription.
 """
 
@@ -24,12 +24,12 @@ from covey.timers import EarliestTimer
 
 from ...peer import Peer
 from ..host import UNRESTRICTED, AccessPolicy, TopicHost
-from ..interest import Answer, digest_of
+from ..interest import InterestAnswer, digest_of
 from ..message import TopicMessage
 from ..tombstones import TombstoneLog
 from .interests import Interests
 from .registry import Registry
-from .state import State
+from .state import StreamState
 
 if TYPE_CHECKING:
     from ..inbox import Inbox
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from .traffic import TrafficWatch
 
 _log = logging.getLogger(__name__)
-_ESTABLISHED = State.LIVE, State.INTERRUPTED
+_ESTABLISHED = StreamState.LIVE, StreamState.INTERRUPTED
 _MAX_DEPARTED = 1000
 """Maximum number of departed peers whose progress is kept. It covers a partition of a mesh of a thousand nodes."""
 _MAX_COUNTS = 100_000
@@ -85,12 +85,12 @@ class SubscriptionManager(Registry):
         self._standbys: dict[UUID, Connection] = {}
         """The sockets that are connecting by a new route, while the current ones go on reading."""
         self._waiting: dict[UUID, Progress] = {}
-        """The progress at the peers that get a connection only when they invite this node."""
+        """The progress at the peers that get a connection only when they solicit this node."""
         self.interests = Interests(self.host, self._connect_if_subscribed)
-        self._early_answers: BoundedTable[UUID, Answer] = BoundedTable(_MAX_DEPARTED)
+        self._early_answers: BoundedTable[UUID, InterestAnswer] = BoundedTable(_MAX_DEPARTED)
         """The answers of nodes that have been met, but have not entered yet."""
         self._owed: BoundedTable[UUID, dict[int, int]] = BoundedTable(_MAX_DEPARTED)
-        """For each publisher, the subscriptions that its invitations have named, and the timestamp of the first."""
+        """For each publisher, the subscriptions that its solicitations have named, and the timestamp of the first."""
         self._unreviewed: set[UUID] = set()
         """The peers whose connection may not be needed."""
         self._review_timer = EarliestTimer(self._review)
@@ -227,7 +227,7 @@ class SubscriptionManager(Registry):
         progress = self._departed.get(publisher) if connection is None else connection.progress
         if progress is None:
             return -1
-        is_live = progress.state(subscription) is State.LIVE
+        is_live = progress.state(subscription) is StreamState.LIVE
         if is_live and any(running.is_draining for running in self._running_with(progress)):
             return inf  # It has said goodbye, and its last messages are still arriving.
         return progress.delivered_until(subscription)
@@ -384,7 +384,7 @@ class SubscriptionManager(Registry):
         """Ask keepers for the values that a peer had not sent when it died or left."""
         for subscription in self.subscriptions:
             wants_values = not (subscription.since or subscription.is_watch)
-            if wants_values and progress.state(subscription) is not State.LIVE:
+            if wants_values and progress.state(subscription) is not StreamState.LIVE:
                 for other in self._connections.values():
                     other.refetch_stored(subscription)
 
@@ -457,8 +457,8 @@ class SubscriptionManager(Registry):
         self._waiting[uuid] = self._take_progress(uuid)
         self.interests.ask(uuid)
 
-    def handle_answer(self, uuid: UUID, answer: Answer) -> None:
-        """Handle a publisher's answer or invitation that came without a connection."""
+    def handle_answer(self, uuid: UUID, answer: InterestAnswer) -> None:
+        """Handle a publisher's answer or solicitation that came without a connection."""
         if answer.owed:
             self._note_owed(uuid, answer)
         if uuid in self._connections or self._closed:
@@ -466,9 +466,9 @@ class SubscriptionManager(Registry):
         if answer.version and uuid not in self._peers:
             self._early_answers[uuid] = answer
             self.interests.handle_answer(uuid, answer.version)
-            if answer.is_invitation:
+            if answer.is_solicitation:
                 self.host.mark_publishing(uuid)
-        elif not answer.is_invitation:
+        elif not answer.is_solicitation:
             self.interests.handle_answer(uuid, answer.version)
             self._skip_catch_ups(uuid, answer)
         elif answer.version and self.by_id:
@@ -476,20 +476,20 @@ class SubscriptionManager(Registry):
         else:
             self.interests.ask(uuid)  # It lacks our patterns, or has outdated ones.
 
-    def _note_owed(self, uuid: UUID, invitation: Answer) -> None:
+    def _note_owed(self, uuid: UUID, solicitation: InterestAnswer) -> None:
         """Remember the subscriptions for which a publisher has said that it has messages."""
         owed = self._owed.get(uuid, {})
-        for subscription in self.interests.covered_by(invitation.version):
+        for subscription in self.interests.covered_by(solicitation.version):
             digest = digest_of(subscription.pattern, is_exact=subscription.matcher.is_exact)
-            if digest in invitation.owed and not subscription.is_snapshot:
-                owed.setdefault(subscription.id, invitation.time)
+            if digest in solicitation.owed and not subscription.is_snapshot:
+                owed.setdefault(subscription.id, solicitation.time)
         self._owed[uuid] = owed
 
     def _report_unserved(self, connection: Connection) -> None:
-        """Report the messages of a peer that has invited this node, and has exited before it could send them."""
-        for subscription_id, invited_at in self._owed.pop(connection.peer.uuid, {}).items():
+        """Report the messages of a peer that has solicited this node, and has exited before it could send them."""
+        for subscription_id, solicited_at in self._owed.pop(connection.peer.uuid, {}).items():
             subscription = self.by_id.get(subscription_id)
-            if subscription is None or connection.progress.position(subscription) >= invited_at:
+            if subscription is None or connection.progress.position(subscription) >= solicited_at:
                 continue
             if connection.said_goodbye:
                 # One that was only taken for dead counts them exactly when it returns.
@@ -501,7 +501,7 @@ class SubscriptionManager(Registry):
                 subscription.pattern,
             )
 
-    def handle_dismissal(self, publisher: UUID, answer: Answer) -> None:
+    def handle_dismissal(self, publisher: UUID, answer: InterestAnswer) -> None:
         """End the connection to a publisher that has nothing for this node."""
         connection = self._connections.pop(publisher)
         self._unreviewed.discard(publisher)
@@ -511,7 +511,7 @@ class SubscriptionManager(Registry):
         if answer.version != self.interests.version or not self.interests.may_ask(publisher):
             self._follow(publisher)
 
-    def _skip_catch_ups(self, uuid: UUID, answer: Answer) -> None:
+    def _skip_catch_ups(self, uuid: UUID, answer: InterestAnswer) -> None:
         if (progress := self._waiting.get(uuid)) is not None:
             for subscription in self.interests.covered_by(answer.version):
                 progress.skip_catch_up(subscription, answer.time)

@@ -229,7 +229,7 @@ class NativeProtocol(Protocol):
     def _handle_other(self, frame: bytes) -> None:
         if frame[0] == Kind.ANSWER:
             answer = read_answer(frame)
-            if not (answer.is_invitation or self.is_retired):
+            if not (answer.is_solicitation or self.is_retired):
                 self._manager.handle_dismissal(self._peer.uuid, answer)
         else:
             self._handle_shared(frame)

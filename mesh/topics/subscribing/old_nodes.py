@@ -30,7 +30,7 @@ from ..wire import HEAD, REPORT, WITH_LONG_NUMBER, WITH_NUMBER, Kind
 from .progress import Progress, Stream
 from .protocol import Protocol
 from .sinks import Subscriptions, lose_skipped
-from .state import State
+from .state import StreamState
 
 _MARGIN = 10 + int(2000 * MONOTONIC_STEP)
 """Milliseconds that are added to an age, for rounding, coarse clocks and the time that the request takes."""
@@ -134,10 +134,10 @@ class OldProtocol(_Unaddressed):
         flags = subscription.wants
         since = subscription.since
         age = 0
-        if stream.state is State.LIVE:
+        if stream.state is StreamState.LIVE:
             flags |= HAS_ALL_KEPT
             since = (1 << 63) - 1  # The catch-up is then empty, so that only keepers answer.
-        elif stream.state is not State.STARTING and not since:
+        elif stream.state is not StreamState.STARTING and not since:
             flags |= 0 if stream.needs_kept else HAS_ALL_KEPT
             since = stream.reader.position
             age = _UNLIMITED_AGE
@@ -243,7 +243,7 @@ class OldProtocol(_Unaddressed):
         streams = (
             self._streams_of(topic)
             if topic
-            else [one for one in self._streams.values() if one.state is State.LIVE]
+            else [one for one in self._streams.values() if one.state is StreamState.LIVE]
         )
         for stream in streams:
             self._delivery.count(stream, Gap(Reason.MISSED, topic, size))

@@ -10,7 +10,7 @@ from ..log.reader import Reader
 from ..message import TopicMessage
 from ..wire import MAX_WILLS
 from .clock import PublisherClock
-from .state import State
+from .state import StreamState
 
 _MAX_MESSAGE_RATE = 10_000_000
 """No node publishes more messages per second, which bounds the losses that it can plausibly report."""
@@ -41,7 +41,7 @@ class Stream:
     def __init__(self, subscription: Inbox[Any]) -> None:
         self.subscription = subscription
         self.reader = Reader()
-        self.state = State.STARTING
+        self.state = StreamState.STARTING
         self.resumed_at = 0
         self.requested_at = 0.0
         self.is_complete = False
@@ -98,10 +98,10 @@ class Progress:
         """Forget a subscription that was closed."""
         self.streams.pop(subscription.id, None)
 
-    def state(self, subscription: Inbox[Any]) -> State:
+    def state(self, subscription: Inbox[Any]) -> StreamState:
         """Return the state of a subscription."""
         stream = self.streams.get(subscription.id)
-        return State.STARTING if stream is None else stream.state
+        return StreamState.STARTING if stream is None else stream.state
 
     def position(self, subscription: Inbox[Any]) -> int:
         """Return the timestamp up to which a subscription has the publisher's messages; 0 for none."""
@@ -119,28 +119,28 @@ class Progress:
         """
         stream = self.stream(subscription)
         stream.is_complete = True
-        if stream.state is State.STARTING:
+        if stream.state is StreamState.STARTING:
             stream.reader.position = max(stream.reader.position, until)
             stream.reader.has_numbers = True
             stream.needs_kept = False
-            stream.state = State.INTERRUPTED
+            stream.state = StreamState.INTERRUPTED
 
     def interrupt(self) -> None:
         """Record that the connection is gone."""
         for stream in self.streams.values():
             stream.is_overtaken = False
             stream.plain_topics = set()
-            if stream.state is State.LIVE:
-                stream.state = State.INTERRUPTED
+            if stream.state is StreamState.LIVE:
+                stream.state = StreamState.INTERRUPTED
 
     def rejoin(self) -> None:
         """Record that the publisher has entered again after it was declared gone."""
         self.interrupt()
         for stream in self.streams.values():
             stream.needs_kept = True
-            if stream.state is State.INTERRUPTED:
+            if stream.state is StreamState.INTERRUPTED:
                 stream.is_complete = False
-                stream.state = State.REJOINING
+                stream.state = StreamState.REJOINING
 
     def stop_counting(self) -> None:
         """Discard the numbers of all subscriptions."""

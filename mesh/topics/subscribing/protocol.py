@@ -20,7 +20,7 @@ from .delays import DelayMonitor
 from .delivery import Delivery
 from .progress import Progress, Stream
 from .sinks import Subscriptions
-from .state import State
+from .state import StreamState
 
 
 class Protocol(ABC):
@@ -123,16 +123,16 @@ class Protocol(ABC):
 
     def _start_request(self, subscription: Inbox[Any]) -> Stream:
         stream = self._progress.stream(subscription)
-        if stream.state is not State.LIVE:
+        if stream.state is not StreamState.LIVE:
             stream.resumed_at = stream.reader.position
             stream.requested_at = time.monotonic()
         return stream
 
     def _go_live(self, stream: Stream, *, is_complete: bool) -> None:
         """End the catch-up of a subscription."""
-        if stream.state is not State.LIVE and not self._progress.leaving_at:
+        if stream.state is not StreamState.LIVE and not self._progress.leaving_at:
             stream.last_words.clear()  # The publisher is back for good, so its next exit is a new one.
-        stream.state = State.LIVE
+        stream.state = StreamState.LIVE
         stream.needs_kept = False
         stream.is_complete |= is_complete
         self.refetch_if_due(stream)
@@ -142,7 +142,7 @@ class Protocol(ABC):
 
     def refetch_if_due(self, stream: Stream) -> None:
         """Ask for stored values again if that is needed, and would not cut short the first ones."""
-        if stream.needs_refetch and stream.state is State.LIVE and stream.is_complete:
+        if stream.needs_refetch and stream.state is StreamState.LIVE and stream.is_complete:
             stream.needs_refetch = False
             if self.has_keeper:
                 stream.is_complete = False
@@ -152,7 +152,9 @@ class Protocol(ABC):
         """Tell subscriptions whether others may overtake them. After an interruption, each has its own replay."""
         for stream in [*streams]:
             if (changed := stream.subscription.behind_changed) is not None:
-                awaits_replay = stream.state in (State.INTERRUPTED, State.REJOINING) and not self.is_retired
+                awaits_replay = (
+                    stream.state in (StreamState.INTERRUPTED, StreamState.REJOINING) and not self.is_retired
+                )
                 changed(self._peer.uuid, stream.is_overtaken or awaits_replay)
 
     def _note_answer(self, subscription: Inbox[Any]) -> None:

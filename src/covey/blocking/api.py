@@ -27,7 +27,7 @@ from covey.native import check_not_eventlet
 from covey.system import greenlets
 from covey.transports.authentication import with_authenticator
 
-from .iterators import Reader
+from .iterators import IteratorReader
 from .messages import FAST_PATHS, as_dict
 from .program import Program, in_application_loop, in_threads, is_node, program
 from .reruns import Run, current_run
@@ -69,7 +69,7 @@ class Blocking:
     """Identifies the object when a notebook cell is re-run: the call that created it, and its name."""
     _fast: BlockingSocket[Any] | None = None
     """The fast path around asyncio, if this is a socket."""
-    _reader: Reader | None = None
+    _reader: IteratorReader | None = None
     """The source of items, if this is any other iterator."""
 
     __class_getitem__ = classmethod(GenericAlias)  # type: ignore[var-annotated]
@@ -85,7 +85,7 @@ class Blocking:
             self._received = self._fast.received
             self._program.opened(inner, self._fast)
         if hasattr(inner, "__anext__"):
-            self._reader = Reader(self._program, inner)
+            self._reader = IteratorReader(self._program, inner)
         return self
 
     def _call(self, name: str, arguments: Iterable[Any], options: dict[str, Any]) -> Any:
@@ -684,7 +684,7 @@ def _next(self: Blocking, *, timeout: float | None = None) -> Any:
         TimeoutError: no item arrived in time.
         StopIteration: there are no more items.
     """
-    reader: Reader = self._reader  # type: ignore[assignment]
+    reader: IteratorReader = self._reader  # type: ignore[assignment]
     if reader.finished:
         try:
             return reader.finished.popleft()  # This saves a call for nearly every message of a stream.
@@ -699,7 +699,7 @@ def _next_many(self: Blocking, *, timeout: float | None = None) -> list[Any]:
     Raises:
         TimeoutError: no message arrived in time.
     """
-    reader: Reader = self._reader  # type: ignore[assignment]
+    reader: IteratorReader = self._reader  # type: ignore[assignment]
     return reader.read_many(timeout)
 
 
@@ -716,7 +716,7 @@ def _on_message(
         TypeError: `callback` is not callable.
         StateError: the subscription already has a callback.
     """
-    reader: Reader = self._reader  # type: ignore[assignment]
+    reader: IteratorReader = self._reader  # type: ignore[assignment]
     label = self._label, getattr(callback, "__qualname__", type(callback).__qualname__)
     run = current_run()
 

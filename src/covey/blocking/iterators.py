@@ -32,7 +32,7 @@ def _deadline_after(timeout: float) -> float:
     return monotonic() + timeout
 
 
-class Reader:
+class IteratorReader:
     """Passes the items of an async iterator to the threads that read it.
 
     Items move into `buffer` inside the event loop, and threads pop them without a lock. That keeps the order across all

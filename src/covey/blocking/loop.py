@@ -332,7 +332,7 @@ class Loop(NativeLoop):
         A greenlet never leads, because the others share its thread, and thereby its lock. The helper runs the loop.
         """
         while True:
-            with greenlets.Gate() as gate:
+            with greenlets.GreenletWaiter() as gate:
                 try:
                     with self.lock:
                         self.run_pending()
@@ -567,7 +567,7 @@ class Loop(NativeLoop):
         """Hand the loop to the next follower, or to the helper. The lock is held."""
         if self._followers and not self._leader:
             for gate in self._followers:
-                if not isinstance(gate, greenlets.Gate):  # A greenlet cannot lead.
+                if not isinstance(gate, greenlets.GreenletWaiter):  # A greenlet cannot lead.
                     self._wake(gate)
                     return
         if not self.is_check_pending:

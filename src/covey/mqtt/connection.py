@@ -451,7 +451,7 @@ class ClientConnection(asyncio.Protocol):
 
     async def _replay_deferred(self) -> None:
         session = self._deferred[0].session
-        await self._broker.exchange.feed.wait_for_kept()
+        await self._broker.exchange.ingress.wait_for_kept()
         turn_ends = time.monotonic() + _MAX_TURN
         while self._deferred:
             with contained("retained messages for an MQTT client"):

@@ -76,15 +76,15 @@ class MqttServer:
                 start(self._file.run, "store of retained MQTT messages")
             # The stack unwinds in reverse: calls drain and clients are disconnected while the tasks still run, so that
             # their wills reach the mesh, the other brokers and the store.
-            stack.push_async_callback(exchange.feed.close)
+            stack.push_async_callback(exchange.ingress.close)
             stack.push_async_callback(exchange.services.close)
             stack.push_async_callback(exchange.mesh.outbox.finish)
             start(exchange.mesh.outbox.run, "MQTT messages")
-            start(exchange.feed.run, "kept values for MQTT clients")
+            start(exchange.ingress.run, "kept values for MQTT clients")
             start(broker.watch, "MQTT clients")
             start(broker.status.run, "status for MQTT clients")
             # The file may hold what was deleted while this broker was away, or lack the wills of its last clients.
-            await exchange.feed.look_up_topics(
+            await exchange.ingress.look_up_topics(
                 [message.batch.topic for message in exchange.retention.messages.all()]
             )
             self._holders.append(self)
@@ -109,7 +109,7 @@ class MqttServer:
 
     async def confirm(self, topic: str, publisher: UUID, published: int) -> bool:
         """Apply a node's deletion, and return True once it is stored. A broker holds no other values for programs."""
-        is_deleted = await self.broker.exchange.feed.fetch_deletion(topic, publisher)
+        is_deleted = await self.broker.exchange.ingress.fetch_deletion(topic, publisher)
         if is_deleted and self._file is not None:
             await self._file.wait_written(topic)
         return is_deleted

@@ -73,7 +73,7 @@ class _GreenletQueue:
         return int(self._items.qsize())
 
 
-class Gate:
+class GreenletWaiter:
     """Suspends a greenlet of the main thread until any thread releases it."""
 
     def __enter__(self) -> Self:

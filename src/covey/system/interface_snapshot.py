@@ -116,7 +116,7 @@ class _PolledTable:
         return iter(())
 
 
-class Subscription:
+class ChangeListener:
     """Calls a function in the running loop's thread after each burst of changes, until it is closed.
 
     Raises:
@@ -210,7 +210,7 @@ class _Follower:
     """Keeps a snapshot current from one event loop, and notifies the subscribers in that loop."""
 
     def __init__(self, snapshot: _Snapshot, loop: asyncio.AbstractEventLoop) -> None:
-        self.subscriptions: list[Subscription] = []
+        self.subscriptions: list[ChangeListener] = []
         self._snapshot = snapshot
         self._loop = loop
         self._context = copy_context()

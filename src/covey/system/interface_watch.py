@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Self
 
-from .interface_snapshot import Subscription
+from .interface_snapshot import ChangeListener
 
 
 class InterfaceWatch:
@@ -14,7 +14,7 @@ class InterfaceWatch:
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
-        self._subscription: Subscription | None = None
+        self._subscription: ChangeListener | None = None
         self._repeat: asyncio.TimerHandle | None = None
 
     async def __aenter__(self) -> Self:
@@ -27,7 +27,7 @@ class InterfaceWatch:
     def start(self) -> None:
         """Start watching in the running loop, unless it has started. Raises OSError if that is impossible."""
         if self._subscription is None:
-            self._subscription = Subscription(self._report)
+            self._subscription = ChangeListener(self._report)
 
     def stop(self) -> None:
         """Stop watching; `on_change` is no longer called."""

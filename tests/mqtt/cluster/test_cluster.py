@@ -229,7 +229,7 @@ async def test_a_session_moves_with_the_messages_of_a_publisher_that_hears_of_it
 
         monkeypatch.setattr(Session, "receive", stalled)
         if is_too_late:
-            monkeypatch.setattr("covey.mqtt.exchange.feed._SYNC_TIMEOUT", 0.05)
+            monkeypatch.setattr("covey.mqtt.exchange.ingress._SYNC_TIMEOUT", 0.05)
         moving = asyncio.create_task(connect(second, "mover", clean=False))
         await mover.ended()
         await asyncio.wait([moving], timeout=None if is_too_late else 0.3)
@@ -250,7 +250,7 @@ async def test_a_broker_warns_if_a_session_arrives_while_a_publisher_does_not_an
     brokers, connect, loopback, monkeypatch, caplog
 ):
     first, second, *nodes = brokers
-    monkeypatch.setattr("covey.mqtt.exchange.feed._SYNC_TIMEOUT", 0.05)
+    monkeypatch.setattr("covey.mqtt.exchange.ingress._SYNC_TIMEOUT", 0.05)
     await (await connect(first, "mover", clean=False)).subscribe("orders", qos=1)
     async with covey.Node("program", interface=loopback) as program:
         await program.wait_subscribed("orders")
@@ -267,7 +267,7 @@ async def test_a_lagging_broker_does_not_repeat_a_qos_2_message_that_was_complet
     await watcher.subscribe("orders")
     await mover.subscribe("orders", qos=2)
     await one.wait_subscribed("orders")
-    for cover in serve.brokers[other].exchange.feed._open:
+    for cover in serve.brokers[other].exchange.ingress._open:
         cover.task.cancel()  # Messages now stay in its queue.
     boss.publish("orders", b"once", qos=2)
     await mover.message()

@@ -266,7 +266,7 @@ class Drills:
         alarms = reader.streams[0]
         self._expect("the alarms", alarms.received[publisher, alarm], 20)
         # The port's own queue holds 0.13 s, and TCP takes some round trips to repair what overflows it.
-        # The first alarm also waits for its invitation.
+        # The first alarm also waits for its solicitation.
         limit = 0.75 + 2 * self._invariants.slack + self._scenario.layout.round_trip
         self._expect_at_most("the alarms' delay", alarms.longest_delay, limit)
 

@@ -203,7 +203,7 @@ def flush_needs_no_acknowledgement():
 
 @_bug("turns", "--drills turns")
 def subscriptions_take_no_turns():
-    _disable("covey.mesh.topics.log.link:Link._has_room", True)
+    _disable("covey.mesh.topics.log.multiplexer:Multiplexer._has_room", True)
 
 
 @_bug("age", "--drills max-age")

@@ -425,7 +425,7 @@ async def test_a_new_subscription_gets_no_earlier_messages_after_its_clock_was_s
 async def test_a_subscriber_that_never_acknowledges_cannot_fill_the_memory_of_its_publisher(
     world, monkeypatch
 ):
-    monkeypatch.setattr("covey.mesh.topics.log.link._MAX_IN_FLIGHT_BYTES", 2 << 20)
+    monkeypatch.setattr("covey.mesh.topics.log.multiplexer._MAX_IN_FLIGHT_BYTES", 2 << 20)
     publisher, subscriber = await start_pair(world)
     _, received = await listen(subscriber, "t")
     await publisher.run(publisher.node.wait_subscribed("t"))

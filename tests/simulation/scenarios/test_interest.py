@@ -1,4 +1,4 @@
-"""In a large mesh, subscribers connect only to the publishers that invite them, and no promise pays for that.
+"""In a large mesh, subscribers connect only to the publishers that solicit them, and no promise pays for that.
 
 Most tests force that mode on two or three nodes, which are named n0, n1 and so on. Each keeps `status/NAME` and
 subscribes to `to/NAME/`, so no node needs a connection at first.
@@ -215,7 +215,7 @@ async def test_an_unneeded_connection_ends_once_datagrams_pass(world):
 
 
 @simulated
-async def test_unsubscribing_ends_connections_and_invitations(world):
+async def test_unsubscribing_ends_connections_and_solicitations(world):
     a, b = await mesh(world)
     connected, _ = await listen(b, "status/n0")
     waiting, _ = await listen(b, "later")
@@ -247,7 +247,7 @@ async def test_interests_that_do_not_fit_into_a_datagram_connect_to_all_publishe
 
 @pytest.mark.parametrize("old", [0, 1])
 @simulated
-async def test_a_node_that_knows_no_invitations_connects_and_is_connected_to(world, monkeypatch, old):
+async def test_a_node_that_knows_no_solicitations_connects_and_is_connected_to(world, monkeypatch, old):
     update = Announcer.update
 
     def update_as_before(announcer, advertisement):
@@ -266,7 +266,7 @@ async def test_a_node_that_knows_no_invitations_connects_and_is_connected_to(wor
 
 
 @simulated
-async def test_after_evicting_topics_a_publisher_invites_only_for_what_it_still_has(world, monkeypatch):
+async def test_after_evicting_topics_a_publisher_solicits_only_for_what_it_still_has(world, monkeypatch):
     monkeypatch.setattr("covey.mesh.topics.log.log._MAX_TOPICS", 5)
     a, b, c = await mesh(world, 3)
     await a.run(a.node.last_words("will", "gone"))
@@ -290,7 +290,7 @@ async def test_after_evicting_topics_a_publisher_invites_only_for_what_it_still_
 
 @pytest.mark.parametrize(("seconds", "count"), [(12, 8), (40, 1)])
 @simulated
-async def test_a_publisher_that_computes_does_not_take_its_invited_subscriber_for_unreachable(
+async def test_a_publisher_that_computes_does_not_take_its_solicited_subscriber_for_unreachable(
     world, seconds, count
 ):
     a, b = await mesh(world)
@@ -441,7 +441,7 @@ async def test_a_suspended_subscriber_of_other_topics_delays_nothing(world, capl
 
 
 @simulated
-async def test_a_leaving_publisher_counts_what_an_invited_subscriber_never_got(world, caplog):
+async def test_a_leaving_publisher_counts_what_a_solicited_subscriber_never_got(world, caplog):
     a, b = await mesh(world)
     world.cut(a.host, b.host, protocol=TCP)
     await publish(a, "to/n1/x")
@@ -452,7 +452,7 @@ async def test_a_leaving_publisher_counts_what_an_invited_subscriber_never_got(w
 
 @pytest.mark.parametrize("seconds", [2, 10])
 @simulated
-async def test_a_leaving_publisher_waits_for_a_busy_invited_subscriber_or_warns(world, caplog, seconds):
+async def test_a_leaving_publisher_waits_for_a_busy_solicited_subscriber_or_warns(world, caplog, seconds):
     a, b = await mesh(world)
     b.stop()
     await publish(a, "to/n1/x")
@@ -465,7 +465,9 @@ async def test_a_leaving_publisher_waits_for_a_busy_invited_subscriber_or_warns(
 
 
 @simulated
-async def test_a_leaving_publisher_warns_if_the_invited_subscriber_of_a_reliable_message_dies(world, caplog):
+async def test_a_leaving_publisher_warns_if_the_solicited_subscriber_of_a_reliable_message_dies(
+    world, caplog
+):
     a, b = await mesh(world)
     b.host.crash()
     await publish(a, "to/n1/x", wait=True)
@@ -475,7 +477,7 @@ async def test_a_leaving_publisher_warns_if_the_invited_subscriber_of_a_reliable
 
 @pytest.mark.parametrize("way", ["flush", "last words"])
 @simulated
-async def test_a_plain_socket_does_not_stand_for_an_invited_subscriber(world, way):
+async def test_a_plain_socket_does_not_stand_for_a_solicited_subscriber(world, way):
     a, b = await mesh(world, trust="open")
     (peer,) = b.node.peers()
     outsider = neighbour(world, a, "outsider").process("plain")
@@ -527,7 +529,7 @@ async def test_new_subscriptions_and_topics_meet_after_datagrams_have_stopped_fo
 
 @pytest.mark.parametrize("seed", further_seeds_repeat(range(4)))
 @simulated
-async def test_lost_interests_and_invitations_are_repeated(world, seed):
+async def test_lost_interests_and_solicitations_are_repeated(world, seed):
     a, b = await mesh(world)
     world.drop(lambda packet, _: packet.protocol is UDP and world.random.random() < 0.4)
     for number in range(5):
@@ -558,7 +560,7 @@ async def test_a_publisher_that_has_dropped_a_waiting_subscriber_asks_for_its_pa
 
 @pytest.mark.parametrize("restarted", [0, 1])
 @simulated
-async def test_a_restarted_node_is_invited_and_invites(world, restarted):
+async def test_a_restarted_node_is_solicited_and_solicits(world, restarted):
     members = await mesh(world)
     members[restarted].kill()
     members[restarted] = await work(await start(members[restarted].host, f"n{restarted}"))
@@ -571,7 +573,7 @@ async def test_a_restarted_node_is_invited_and_invites(world, restarted):
 
 @pytest.mark.parametrize("nat", [None, "cone", "symmetric"])
 @simulated
-async def test_invitations_pass_seeds_and_relays(world, nat):
+async def test_solicitations_pass_seeds_and_relays(world, nat):
     await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
     hosts = [world.host(f"n{number}", world.link(routed=True, nat=nat)) for number in range(2)]
     a, b = [await work(await start(host, gossip_connect="seed")) for host in hosts]
@@ -612,7 +614,7 @@ async def test_a_value_that_is_only_kept_reaches_later_subscriptions_but_not_cur
 
 
 @simulated
-async def test_wait_subscribed_invites_the_subscribers_of_its_topic(world):
+async def test_wait_subscribed_solicits_the_subscribers_of_its_topic(world):
     a, *_ = await mesh(world, 3)
     await a.run(a.node.wait_for_listeners(timeout=0.1))
     assert connections(world) == 0
@@ -672,7 +674,7 @@ async def test_a_keeper_stands_in_for_a_publisher_that_left_before_its_subscribe
 
 @pytest.mark.parametrize("flood", [0, 30_000])
 @simulated
-async def test_a_large_batch_with_wait_reaches_an_invited_subscriber_completely(world, flood):
+async def test_a_large_batch_with_wait_reaches_a_solicited_subscriber_completely(world, flood):
     a, b = await mesh(world)
     lines = [f"line {number} " + "x" * (number % 7) for number in range(40_000)]
 
@@ -687,7 +689,7 @@ async def test_a_large_batch_with_wait_reaches_an_invited_subscriber_completely(
 
 
 @simulated
-async def test_a_keeper_invites_only_for_its_patterns_unless_its_file_has_other_topics(world, tmp_path):
+async def test_a_keeper_solicits_only_for_its_patterns_unless_its_file_has_other_topics(world, tmp_path):
     a, b = await mesh(world)
     host = neighbour(world, a, "store")
     keeper = await start_keeper(host, tmp_path / "values", "status/n0")
@@ -725,7 +727,7 @@ async def test_an_open_mesh_broadcasts_neither_topics_nor_patterns(world):
 
 
 @simulated
-async def test_an_invitation_reveals_no_forbidden_topic_until_that_is_permitted(world, tmp_path):
+async def test_a_solicitation_reveals_no_forbidden_topic_until_that_is_permitted(world, tmp_path):
     authority = CertificateAuthority(tmp_path)
     authority.member("n0")
     authority.member("n1", Permissions(subscribe=Patterns(("to/n1/open",))))
@@ -840,7 +842,7 @@ async def test_a_subscriber_that_vanishes_before_it_enters_is_not_waited_for_lon
     await listen(newcomer, "status/")
     await asyncio.sleep(0.1)
     newcomer.host.interface.loss = 1
-    assert publisher.node._running.topics.publication.invited()
+    assert publisher.node._running.topics.publication.solicited()
 
     await publisher.run(publisher.node.wait_for_listeners(timeout=4))
 
@@ -897,7 +899,7 @@ async def test_connections_close_again_after_an_eager_subscription(world):
 
 
 @simulated
-async def test_a_subscription_that_was_invited_but_never_served_reports_its_loss(world, caplog):
+async def test_a_subscription_that_was_solicited_but_never_served_reports_its_loss(world, caplog):
     job, reader = await mesh(world)
     subscription, values = await listen(reader, "results/")
     await finish_job_while_blocked(world, job, reader)
@@ -906,7 +908,7 @@ async def test_a_subscription_that_was_invited_but_never_served_reports_its_loss
 
 
 @simulated
-async def test_an_invitation_that_is_served_late_causes_no_loss(world, caplog):
+async def test_a_solicitation_that_is_served_late_causes_no_loss(world, caplog):
     job, reader = await mesh(world)
     subscription, values = await listen(reader, "results/")
     await asyncio.sleep(10)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from covey.mesh.topics.log.frames import Report, Status
+from covey.mesh.topics.log.frames import ReceiverReport, Status
 from covey.mesh.topics.multicast.feed import Seat
 from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.topics.wire import NODE_PROPERTY
@@ -384,13 +384,13 @@ async def test_repairs_that_a_member_does_not_read_end_its_membership(world, mon
     studio = await Studio().start(world)
     viewer = studio.viewers[0]
     session = studio.socket.recipients.sessions[viewer.node.uuid]
-    member = session.seat.member
+    member = session.seat.receiver
     viewer.stop()
     await studio.burst(1, 100_000)
     await asyncio.sleep(0.01)
     monkeypatch.setattr(session, "flush", lambda: None)  # Its kernel takes nothing more.
     for _ in range(2):
-        report = Report(member.id, Status.OK, gaps=[(member.received, 1000)])
+        report = ReceiverReport(member.id, Status.OK, gaps=[(member.received, 1000)])
         studio.publisher.call(session.seat.handle_report, report)
     assert "by TCP: it loses too many datagrams" in log.text
     monkeypatch.undo()

@@ -181,7 +181,7 @@ async def test_a_waiting_call_moves_to_a_provider_that_joins(world, way, count):
 
 
 @simulated
-async def test_a_call_that_was_invited_is_returned_if_the_calls_before_it_turn_out_long(world):
+async def test_a_prefetched_call_is_returned_if_the_calls_before_it_turn_out_long(world):
     cluster, other, caller = await start(world, 2, 2)
     for _ in range(200):
         await cluster.ask(caller)

@@ -16,9 +16,9 @@ from covey.endpoint import TcpAddress
 from covey.mesh import Node
 from covey.mesh.peer import Peer
 from covey.security.secret import Secret
-from covey.tools.web.feed import PageFeed
 from covey.tools.web.server import StatusPage
 from covey.tools.web.status import Status
+from covey.tools.web.updates import PageUpdates
 from tests.conftest import missing
 from tests.tools.fakes import peer
 from tests.tools.web.browser import Browser, Page, running_chromium
@@ -123,14 +123,14 @@ async def test_a_new_busy_link_is_drawn_by_the_next_updates(
     browser: Browser, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
     updates = 0
-    notify = PageFeed._notify_pages
+    notify = PageUpdates._notify_pages
 
-    def count_update(feed: PageFeed) -> None:
+    def count_update(page_updates: PageUpdates) -> None:
         nonlocal updates
         updates += 1
-        notify(feed)
+        notify(page_updates)
 
-    monkeypatch.setattr(PageFeed, "_notify_pages", count_update)
+    monkeypatch.setattr(PageUpdates, "_notify_pages", count_update)
     peers = [Peer(UUID(int=at), f"node-{at}", f"tcp://10.0.0.{at}:1") for at in range(1, count + 3)]
     *talking, sender, receiver = peers
     topics = [published(node.name, node, "x", *talking[at + 1 :]) for at, node in enumerate(talking)]
@@ -151,11 +151,14 @@ async def test_a_new_busy_link_is_drawn_by_the_next_updates(
 async def test_a_row_that_the_page_cannot_show_leaves_the_others(
     browser: Browser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    whole = PageFeed._topic_row
+    whole = PageUpdates._topic_row
     monkeypatch.setattr(
-        PageFeed,
+        PageUpdates,
         "_topic_row",
-        lambda feed, row: {**whole(feed, row), **({"rate": {}, "volume": []} if row.topic == "b" else {})},
+        lambda page_updates, row: {
+            **whole(page_updates, row),
+            **({"rate": {}, "volume": []} if row.topic == "b" else {}),
+        },
     )
     one, other = peer("one", 1), peer("other", 2)
     async with serve(WatchingNode([one, other], [published(name, one, 21, other) for name in "abc"])) as url:

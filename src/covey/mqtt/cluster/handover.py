@@ -139,9 +139,9 @@ class Handover:
         try:
             if any(options.qos == 2 for options in found[newest].wants.values()):
                 # The client may have received messages that are still in flight to this broker.
-                await self._exchange.feed.synchronize()
+                await self._exchange.ingress.synchronize()
             self._subscribe(session, found[newest])
-            stalled = await self._exchange.feed.synchronize()
+            stalled = await self._exchange.ingress.synchronize()
             if stalled:
                 self._exchange.accounts.warn_of_unknown_loss(
                     "a publisher did not answer while a session moved here", repr(session.client[:80])
@@ -221,12 +221,12 @@ class Handover:
         session = self._suspend(call)
         if session is not None:
             # What was published before the new broker subscribed reaches only this one, and may still be in flight.
-            stalled = await self._exchange.feed.synchronize()
+            stalled = await self._exchange.ingress.synchronize()
         # During that wait, the session may have ended, or its client may have returned.
         session = self._suspend(call)
         if session is None:
             return encode(None)
-        self._exchange.feed.release(session)
+        self._exchange.ingress.release(session)
         state = SessionState.of(session, with_messages=True)
         discarded = session.discard()
         # Only the messages that do not move with the session are lost.
@@ -256,7 +256,7 @@ class Handover:
             moved = self._moved
             self._moved = []
             try:
-                await self._exchange.feed.synchronize(_MAX_STALL)
+                await self._exchange.ingress.synchronize(_MAX_STALL)
             finally:
                 for session in moved:
                     self._sessions.end(session)

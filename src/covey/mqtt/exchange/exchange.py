@@ -13,7 +13,7 @@ from ..sessions.accounting import Accounts
 from ..sessions.gate import Gate
 from ..sessions.router import Router
 from ..sessions.session import ClientSession, Subscription
-from .feed import BrokerFeed
+from .ingress import Ingress
 from .mesh import MeshLink
 from .retention import Brokers, Retention
 from .services import Services
@@ -55,7 +55,7 @@ class Exchange:
         self.retention = Retention(
             node.uuid, brokers, router, self.mesh, accounts, lifetime=retain_for, write=write
         )
-        self.feed = BrokerFeed(node, router, self.retention, brokers, accounts, write)
+        self.ingress = Ingress(node, router, self.retention, brokers, accounts, write)
         self.services = Services(node, router, drain, write)
         self._brokers = brokers
         self._gate = gate
@@ -77,25 +77,25 @@ class Exchange:
         wants_retained = request.asks_for_retained(is_new=is_new) and not options.group
         subscription = Subscription(session, topic_filter, options, wants_retained=wants_retained)
         is_new_filter = self.router.add(request.name, subscription)
-        self.feed.subscriptions_changed(session)
+        self.ingress.subscriptions_changed(session)
         if options.group and is_new:
             self._brokers.groups_changed()
         if topic_filter.startswith(RESERVED):
-            # Reserved topics never come from the mesh, so the feed does not follow them.
+            # Reserved topics never come from the mesh, so the ingress does not follow them.
             self.services.subscribers_changed(topic_filter)
         else:
             gets_kept_values = False
             if is_new_filter:
-                gets_kept_values = self.feed.add(topic_filter)
+                gets_kept_values = self.ingress.add(topic_filter)
             # A node subscription gets the kept values only once, so later subscribers need a lookup. So does one whose
             # retained messages may be outdated, because only a lookup tells when the keepers have answered.
             if wants_retained and (not gets_kept_values or self.may_be_superseded(subscription)):
-                self.feed.look_up(topic_filter)
+                self.ingress.look_up(topic_filter)
         return subscription if wants_retained else None
 
     def may_be_superseded(self, subscription: Subscription) -> bool:
-        """Whether programs may keep newer values than the retained ones; `feed.wait_for_kept` delivers those."""
-        return self.retention.messages.has_any_within(subscription.filter) and self.feed.has_programs()
+        """Whether programs may keep newer values than the retained ones; `ingress.wait_for_kept` delivers those."""
+        return self.retention.messages.has_any_within(subscription.filter) and self.ingress.has_programs()
 
     def unsubscribe(self, session: ClientSession, name: str) -> bool:
         """Remove a subscription; return whether it existed."""
@@ -103,11 +103,11 @@ class Exchange:
         if subscription is None:
             return False
         was_last = self.router.remove(name, subscription)
-        self.feed.subscriptions_changed(session)
+        self.ingress.subscriptions_changed(session)
         if subscription.filter.startswith(RESERVED):
             self.services.subscribers_changed(subscription.filter)
         elif was_last:
-            self.feed.remove(subscription.filter)
+            self.ingress.remove(subscription.filter)
         if subscription.options.group:
             self._brokers.groups_changed()
         return True

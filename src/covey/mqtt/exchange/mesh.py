@@ -1,4 +1,4 @@
-"""Forwards clients' messages to the mesh; `feed.py` is the other direction."""
+"""Forwards clients' messages to the mesh; `ingress.py` is the other direction."""
 
 from __future__ import annotations
 

@@ -314,7 +314,7 @@ class Retention:
         Args:
             change: an acceptable statement.
             broker: its sender, which keeps the message in the mesh.
-            published: subscriptions older than this, by `time.perf_counter`, get the message through the feed. It is
+            published: subscriptions older than this, by `time.perf_counter`, get the message through the ingress. It is
                 minus infinity if none do.
             dating: the dates of the change.
         """
@@ -364,8 +364,8 @@ class Retention:
             return True
 
         refutes_will = was_presumed and not is_presumed
-        comes_through_feed = published != -math.inf
-        if refutes_will and not comes_through_feed:
+        comes_through_ingress = published != -math.inf
+        if refutes_will and not comes_through_ingress:
             # Subscribers have received a false will, and nothing else will tell them.
             self._correct(batch, change.at)
         elif change.payload:
@@ -392,7 +392,7 @@ class Retention:
                     self._presume_will(will.batch(), broker, last_seen)
             elif known is None or known.keeper == broker:
                 self._presume_will(will.batch(), broker, last_seen)
-            else:  # Without a tag, the feed cannot hold the last words back.
+            else:  # Without a tag, the ingress cannot hold the last words back.
                 asyncio.get_running_loop().call_later(_LAST_WORDS_DELAY, self._route_again, will.topic)
         self.expect_orphans()
 

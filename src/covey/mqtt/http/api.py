@@ -29,7 +29,7 @@ from covey.mesh.values.codec import EncodingName
 from covey.mesh.values.json_values import to_payload, value_payload
 from covey.security.sodium import AeadKey
 
-from ..exchange.feed import NO_TOPIC
+from ..exchange.ingress import NO_TOPIC
 from ..exchange.services import CALL_TIMEOUT
 from ..protocol.content_types import decode_content
 from ..protocol.filters import explicit_prefix

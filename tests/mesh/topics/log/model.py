@@ -1,4 +1,4 @@
-"""Runs a log, its links and their readers under random faults, and compares them with what was published."""
+"""Runs a log, its multiplexers and their readers under random faults, and compares them with what was published."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from covey.mesh.topics.log import log as log_module
 from covey.mesh.topics.log import recent
 from covey.mesh.topics.log.batch import EARLIER, FORGET, Reason, Retention, read_columns
 from covey.mesh.topics.log.catch_up import Start
-from covey.mesh.topics.log.cursor import Owner
+from covey.mesh.topics.log.cursor import CursorOwner
 from covey.mesh.topics.log.frames import Ack, Data, Poll
-from covey.mesh.topics.log.link import Link
 from covey.mesh.topics.log.log import Log
+from covey.mesh.topics.log.multiplexer import Multiplexer
 from covey.mesh.topics.log.reader import Gap, Reader, read_reply
 from covey.mesh.topics.log.topic import Topic
 from covey.mesh.topics.pattern import TopicPattern
@@ -64,8 +64,8 @@ class Wire:
         self.attempt = next(run.attempts)
         self.down = deque()
         self.up = deque()
-        self.link = Link(self, run.log.now)
-        self.link.has_window = run.random.random() < 0.7
+        self.multiplexer = Multiplexer(self, run.log.now)
+        self.multiplexer.has_window = run.random.random() < 0.7
         for program in node.programs.values():
             program.reader.discard_pieces()
             self.open(program)
@@ -91,7 +91,7 @@ class Wire:
             self.receive(self.down.popleft())
         for _ in range(min(up, len(self.up))):
             self.answer(self.up.popleft())
-        self.link.send()
+        self.multiplexer.send()
 
     def receive(self, message):
         first, *large = [message] if isinstance(message, bytes) else message
@@ -119,7 +119,7 @@ class Wire:
             return
         node.attempt = self.attempt
         if isinstance(request, Ack):
-            self.link.handle_ack(request, node.owner.cursors)
+            self.multiplexer.handle_ack(request, node.owner.cursors)
             return
         program, start = request
         log = self.run.log
@@ -134,12 +134,12 @@ class Wire:
             if not start.has_numbers:
                 program.floor = log.recent.floor
         cursor.acknowledge(start.position)
-        cursor.attach(self.link)
+        cursor.attach(self.multiplexer)
 
 
 class Node:
     def __init__(self, run):
-        self.owner = Owner()
+        self.owner = CursorOwner()
         self.programs = {}
         self.attempt = 0
         self.wires = [Wire(run, self)]
@@ -258,7 +258,7 @@ class Run:
             for _ in range(5000):
                 if not any(cursor.sent or cursor.unsent for cursor in node.owner.cursors.values()):
                     break
-                wire.link.poll(node.owner.cursors.values())
+                wire.multiplexer.poll(node.owner.cursors.values())
                 wire.carry(100, 100)
             else:
                 raise AssertionError("a flush never ends")

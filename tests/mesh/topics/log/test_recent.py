@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from covey.mesh.topics.log.cursor import Owner
+from covey.mesh.topics.log.cursor import CursorOwner
 from covey.mesh.topics.log.log import Log
 from covey.mesh.topics.log.topic import Topic
 from covey.mesh.topics.pattern import TopicPattern
@@ -18,7 +18,7 @@ def test_it_finds_the_messages_of_some_topics_after_any_position(seed):
     rng = random.Random(seed)
     log = Log(count(1).__next__, Topic)
     log.recent.max_size = 8000
-    log.follow(log.add_cursor(Owner(), 1), TopicPattern("a/"))  # This divides the flushes.
+    log.follow(log.add_cursor(CursorOwner(), 1), TopicPattern("a/"))  # This divides the flushes.
     flushes = []
     for _ in range(200):
         names = rng.choices(NAMES, k=rng.randint(1, 6))

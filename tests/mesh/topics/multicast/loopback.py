@@ -11,5 +11,10 @@ def multicast_on_loopback(monkeypatch):
     be_patient(monkeypatch.setattr)
     link = next(interface for interface in interface_addresses() if interface.address == "127.0.0.1")
     monkeypatch.setattr("covey.mesh.topics.multicast.network.shared_link", lambda *_: link)
-    for name, value in (("MIN_MEMBERS", 1), ("MIN_REMAINING", 1), ("BUSY_LOAD", 0), ("MAX_FIRST_COPIES", 0)):
+    for name, value in (
+        ("MIN_RECEIVERS", 1),
+        ("MIN_REMAINING", 1),
+        ("BUSY_LOAD", 0),
+        ("MAX_FIRST_COPIES", 0),
+    ):
         monkeypatch.setattr(f"covey.mesh.topics.multicast.tuning.{name}", value)

@@ -7,8 +7,8 @@ from collections import deque
 from itertools import count
 
 from covey.mesh.topics.log.frames import Join, Key, Leave, Poll, Repair, encode
-from covey.mesh.topics.multicast.member import Member
 from covey.mesh.topics.multicast.receiver import FeedReceiver
+from covey.mesh.topics.multicast.remote_receiver import RemoteReceiver
 from covey.mesh.topics.multicast.sealing import Sealer
 from covey.mesh.topics.multicast.sender import FeedSender
 from covey.mesh.topics.multicast.tuning import TICK
@@ -111,7 +111,7 @@ class Simulation:
         ]
 
     def offer(self, subscriber, *, admit=False):
-        subscriber.member = Member(next(self._numbers))
+        subscriber.member = RemoteReceiver(next(self._numbers))
         self.sender.add(subscriber.member)
         self._write(subscriber, Join(subscriber.member.id, 1, 7, 7, MAX_DATAGRAM_SIZE))
         if admit:
@@ -192,7 +192,7 @@ class Simulation:
 
     def _handle_report(self, subscriber, report):
         member = subscriber.member
-        if member is not None and member.id == report.member:
+        if member is not None and member.id == report.receiver_id:
             self.sender.handle_report(member, report)
             if member.is_reached and member.first_frame is None and member.failure is None:
                 self.sender.admit(member)

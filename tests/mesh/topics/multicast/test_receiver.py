@@ -12,13 +12,13 @@ from covey.errors import ProtocolError
 from covey.mesh.topics.log.frames import Join, Key, Repair, encode
 from covey.mesh.topics.log.reader import read_reply
 from covey.mesh.topics.multicast import wire
-from covey.mesh.topics.multicast.member import Failure
 from covey.mesh.topics.multicast.receiver import FeedReceiver
+from covey.mesh.topics.multicast.remote_receiver import FallbackReason
 from covey.mesh.topics.multicast.wire import DATAGRAM, FIRST, HEARTBEAT, LAST, MAX_AHEAD, PROBE
 from tests.mesh.topics.multicast.simulation import Simulation, split
 
 INVALID = (ProtocolError, struct.error, IndexError, ValueError)
-JOIN = Join(member=1, id=1, feed=7, group=7, datagram_size=1472)
+JOIN = Join(receiver_id=1, id=1, feed=7, group=7, datagram_size=1472)
 
 
 def probed_receiver():
@@ -79,8 +79,8 @@ def test_forged_datagrams_neither_arrive_nor_cost_a_message(members, seed):
     feed.stream(6)
     assert feed.finish() < 2
     assert {failure for subscriber in feed.subscribers for failure in subscriber.failures} <= {
-        Failure.FORGED,
-        Failure.STUCK,
+        FallbackReason.FORGED,
+        FallbackReason.STUCK,
     }
     assert not feed.admitted
 

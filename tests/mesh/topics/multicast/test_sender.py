@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from covey.mesh.topics.log.frames import Report, Status
+from covey.mesh.topics.log.frames import ReceiverReport, Status
 from covey.mesh.topics.multicast import tuning
-from covey.mesh.topics.multicast.member import Failure, Member
+from covey.mesh.topics.multicast.remote_receiver import FallbackReason, RemoteReceiver
 from covey.mesh.topics.multicast.sender import _split
 from covey.mesh.topics.multicast.wire import ASK, DATAGRAM, FIRST, HEARTBEAT, MAX_AHEAD, MIN_WINDOW
 from tests.mesh.topics.multicast.simulation import Simulation, split
@@ -128,7 +128,7 @@ def test_a_cut_delays_messages_by_little_more_than_a_second(victims, moment):
     for member in cut:
         member.loss = 1
     feed.stream(125)
-    assert [member.failures for member in cut] == [[Failure.CUT]] * victims
+    assert [member.failures for member in cut] == [[FallbackReason.CUT]] * victims
     assert feed.finish() < 0.02
     assert len(feed.admitted) == 4 - victims
 
@@ -143,7 +143,7 @@ def test_a_subscriber_that_hears_no_probe_stays_on_its_connection(admit):
     feed.publish()
     assert feed.finish() < (0.5 if admit else 0.02)
     feed.run_until(lambda: deaf.failures, seconds=35)
-    assert (deaf.failures, feed.admitted) == ([Failure.UNREACHED], [other])
+    assert (deaf.failures, feed.admitted) == ([FallbackReason.UNREACHED], [other])
 
 
 def test_an_offer_stays_open_at_little_cost_until_multicast_works():
@@ -166,7 +166,7 @@ def test_stalled_members_hold_up_the_others_only_briefly(stalled):
     feed.stream(10, 100_000)
     assert feed.finish(feed.subscribers[stalled:]) < 0.6
     for subscriber in feed.subscribers[:stalled]:
-        assert subscriber.failures == [Failure.SLOW]
+        assert subscriber.failures == [FallbackReason.SLOW]
         subscriber.is_stalled = False
     feed.finish()
 
@@ -228,13 +228,13 @@ def test_a_current_feed_asks_for_few_reports_with_small_socket_buffers(size, cou
 
 @pytest.mark.parametrize("window", [MIN_WINDOW, 178, 400])
 def test_the_fast_path_for_reports_has_the_effect_of_the_general_one(window):
-    member, choose, sent, applied = Member(1), Random(window).choice, 1, 0
+    member, choose, sent, applied = RemoteReceiver(1), Random(window).choice, 1, 0
     member.start(sent)
     for _ in range(1000):
         sent += choose((0, 1, 44, 176))
         member.tick(sent, lag=0, held_others=0, is_link_busy=False)
         gaps = choose([[], [], [], [(sent - 1, 1)]])
-        report = Report(1, Status.OK, sent - choose((0, 0, 1)), sent, window, gaps)
+        report = ReceiverReport(1, Status.OK, sent - choose((0, 0, 1)), sent, window, gaps)
         fast = copy(member)
         member.handle_report(report, sent)
         if fast.handle_complete(report, sent):
@@ -259,7 +259,7 @@ def test_a_member_cannot_have_a_datagram_repaired_twice():
     feed = Simulation(1).start()
     feed.publish(50_000)
     member = feed.subscribers[0].member
-    greedy = Report(member.id, Status.OK, 1, 1, 2048, [(0, 60_000)] * 100)
+    greedy = ReceiverReport(member.id, Status.OK, 1, 1, 2048, [(0, 60_000)] * 100)
     for _ in range(3):
         feed.sender.handle_report(member, greedy)
     assert 50_000 < sum(len(repair.datagrams) for _, repair in feed.sender.output) < 52_000

@@ -13,7 +13,7 @@ from covey.errors import MessageTooLarge
 from covey.mesh.headers import MAX_FRAME_SIZE
 from covey.mesh.topics.log import log
 from covey.mesh.topics.log.batch import MAX_BATCH_BYTES
-from covey.mesh.topics.log.cursor import Owner
+from covey.mesh.topics.log.cursor import CursorOwner
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing import batching
 from covey.mesh.topics.wire import LARGE, PREVIEW_BYTES
@@ -151,7 +151,9 @@ async def test_a_long_burst_that_fits_can_be_replayed(message, steady_clock):
 
 
 def recent_rows(publisher):
-    return [row for entry in publisher.log.past(Owner(), TopicPattern("")).batches for row in entry.rows()]
+    return [
+        row for entry in publisher.log.past(CursorOwner(), TopicPattern("")).batches for row in entry.rows()
+    ]
 
 
 async def test_long_topic_names_keep_to_the_size_of_the_recent_entries(steady_clock):

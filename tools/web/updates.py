@@ -48,7 +48,7 @@ Table: TypeAlias = "Mapping[str, Row]"
 """Rows by identifier."""
 
 
-class PageFeed:
+class PageUpdates:
     """Collects the data while a page is open.
 
     Args:

@@ -9,7 +9,7 @@ from itertools import product
 import pytest
 
 import covey
-from covey.mqtt.exchange import feed
+from covey.mqtt.exchange import ingress
 from covey.mqtt.protocol.filters import matches
 from covey.mqtt.protocol.packets import field, packet
 from tests.waiting import until
@@ -43,14 +43,14 @@ async def test_more_filters_than_a_publisher_accepts_share_a_few_subscriptions(s
 async def test_nothing_is_lost_repeated_or_reordered_while_filters_are_merged(
     serve, connect, program, monkeypatch
 ):
-    monkeypatch.setattr(feed, "MAX_COVERS", 3)
+    monkeypatch.setattr(ingress, "MAX_COVERS", 3)
     port, node = await serve()
     steady, restless, rng = await connect(port, "steady"), await connect(port, "restless"), random.Random(3)
     topics = ["a/1/x", "b/2/x", "a/2/y"]
     await steady.subscribe("a/1/x", "b/+/x", "a/2/#")
     for topic in topics:
         await program.wait_subscribed(topic)
-    covers = serve.brokers[node].exchange.feed
+    covers = serve.brokers[node].exchange.ingress
     for step in range(20):
         await restless.subscribe(f"{rng.choice('abc')}/{rng.choice('12+')}/{step}")
         for _ in range(2):
@@ -65,7 +65,7 @@ async def test_nothing_is_lost_repeated_or_reordered_while_filters_are_merged(
 
 @pytest.mark.parametrize("seed", range(6))
 async def test_each_message_arrives_once_whatever_the_filters_are(serve, connect, program, monkeypatch, seed):
-    monkeypatch.setattr(feed, "MAX_COVERS", (3, 32)[seed % 2])
+    monkeypatch.setattr(ingress, "MAX_COVERS", (3, 32)[seed % 2])
     port, node = await serve()
     client, rng = await connect(port, "c"), random.Random(seed)
     levels = ["a", "b", "", "*", "$a"]
@@ -96,7 +96,7 @@ async def test_each_message_arrives_once_whatever_the_filters_are(serve, connect
 
 
 async def test_a_wide_filter_does_not_outlive_its_client(serve, connect, program, monkeypatch):
-    monkeypatch.setattr(feed, "_OVERLAP", 0.05)
+    monkeypatch.setattr(ingress, "_OVERLAP", 0.05)
     port, _ = await serve()
     curious, device = await connect(port, "curious"), await connect(port, "device")
     await curious.subscribe("#")

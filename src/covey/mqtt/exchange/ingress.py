@@ -4,7 +4,7 @@ Any number of client filters share a few node subscriptions, called *covers*. Ea
 has its own turn on a busy link. When there are too many, it joins one that includes it, or the two most similar ones
 are replaced by a wider one. The router discards what no client asked for.
 
-The feed drains all covers in one step and merges their messages by publication time, so their order holds across
+The ingress drains all covers in one step and merges their messages by publication time, so their order holds across
 topics; `order.py` keeps it while covers take turns. Where covers overlap, the first copy of a message is routed. A
 replaced cover stays open until it has everything from before its successor. So nothing is lost or repeated.
 """
@@ -117,7 +117,7 @@ class _Cover:
         self.retirement: asyncio.Task[None] | None = None
 
 
-class BrokerFeed:
+class Ingress:
     """Subscribes to what clients want, and routes what other members publish and keep.
 
     Args:
@@ -249,7 +249,7 @@ class BrokerFeed:
                 subscription.behind_changed = partial(self._behind_changed, cover)
                 cover.subscription = aiter(subscription)
         if cover.subscription is not None:
-            cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT feed")
+            cover.task = asyncio.create_task(self._follow(cover, cover.subscription), name="MQTT ingress")
             self._track(cover.task)
         self._open.append(cover)
         self._active.append(cover)
@@ -269,7 +269,7 @@ class BrokerFeed:
 
     def _replace(self, cover: _Cover) -> None:
         self._active.remove(cover)
-        cover.retirement = asyncio.create_task(self._retire(cover), name="replaced MQTT feed")
+        cover.retirement = asyncio.create_task(self._retire(cover), name="replaced MQTT ingress")
         self._track(cover.retirement)
         if len(self._open) > len(self._active) + _MAX_REPLACED:
             oldest_replaced = next(candidate for candidate in self._open if candidate not in self._active)
@@ -305,7 +305,7 @@ class BrokerFeed:
             cover.retirement.cancel()
         if cover.task is not None and cover.subscription is not None:
             cover.task.cancel()
-            self._track(asyncio.create_task(cover.subscription.aclose(), name="end of an MQTT feed"))
+            self._track(asyncio.create_task(cover.subscription.aclose(), name="end of an MQTT ingress"))
 
     def _track(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)

@@ -28,7 +28,7 @@ _MAX_IN_FLIGHT_BYTES = 256 << 20
 """Without a window, nothing is sent while this many bytes are unacknowledged, because the cursors cannot drop what was
 sent. That is far more than any path holds."""
 _FLUSH_BYTES: Final = 128 << 10
-"""After this many bytes, the link finds out whether the kernel takes more. Frames that it has written beyond
+"""After this many bytes, the multiplexer finds out whether the kernel takes more. Frames that it has written beyond
 that could not be overtaken or dropped."""
 _FRAME_OVERHEAD: Final = 60
 """The bytes that a frame takes on the path besides its piece."""
@@ -43,7 +43,7 @@ _WHOLE: Final = 1 << 62
 
 
 class Carrier(Protocol):
-    """The connection below a link."""
+    """The connection below a multiplexer."""
 
     is_local: bool
     """Whether it stays on this machine, where there is no slow path to share."""
@@ -70,7 +70,7 @@ class Carrier(Protocol):
         ...
 
 
-class Link:
+class Multiplexer:
     """Sends the batches of the cursors that are attached to it.
 
     Args:

@@ -1,11 +1,11 @@
-"""The publisher's state for one member of a feed: its progress, its window, and whether multicast works for it.
+"""The publisher's state for one receiver of a feed: its progress, its window, and whether multicast works for it.
 
 ::
 
     offered ── reports a probe ──► admitted ── the sender reaches its first frame ──► started
 
-A member gets all frames that are queued after it was admitted. It may also be admitted before it has reported a
-probe; the feed then waits for that. Timeouts count ticks, so a publisher that stalls does not blame its members.
+A receiver gets all frames that are queued after it was admitted. It may also be admitted before it has reported a
+probe; the feed then waits for that. Timeouts count ticks, so a publisher that stalls does not blame its receivers.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from ..log.frames import Report, Status
+from ..log.frames import ReceiverReport, Status
 from . import tuning
 from .wire import MAX_AHEAD, MAX_WINDOW, MIN_WINDOW
 
 
-class Failure(enum.Enum):
-    """Why a member must fall back to its connection, worded for the log."""
+class FallbackReason(enum.Enum):
+    """Why a receiver must fall back to its connection, worded for the log."""
 
     UNREACHED = "multicast does not reach it; check that switches and firewalls pass UDP port 5668"
     CUT = "multicast no longer reaches it"
@@ -35,32 +35,32 @@ class Failure(enum.Enum):
 
 
 _REQUESTED: Final = {
-    Status.CANNOT_JOIN: Failure.CANNOT_JOIN,
-    Status.FORGED: Failure.FORGED,
+    Status.CANNOT_JOIN: FallbackReason.CANNOT_JOIN,
+    Status.FORGED: FallbackReason.FORGED,
 }
 
 
-def _max_window_in(report: Report) -> int:
+def _max_window_in(report: ReceiverReport) -> int:
     return max(MIN_WINDOW, min(report.window, MAX_WINDOW))
 
 
-class Member:
+class RemoteReceiver:
     """The state of one subscriber in a feed.
 
     Attributes:
-        id: identifies this membership in frames.
+        id: identifies it in frames; each offer has a new one.
         has_joined, is_reached: whether it has answered the offer, and reported a probe.
         first_frame: the number of its first frame; None until it is admitted.
         is_started: whether it has been sent the number of the datagram in which that frame begins.
         received, heard: the values from its latest report.
         holding: ticks during which it held up the others, minus ticks during which it did not.
-        awaits_backlog: set by the owner while the feed is behind, and the member's key waits behind a backlog.
+        awaits_backlog: set by the owner while the feed is behind, and the receiver's key waits behind a backlog.
         shares_port: set by the owner if its node has other subscriptions, which the feed can delay.
         failure: set when it must leave the feed.
     """
 
-    def __init__(self, member_id: int) -> None:
-        self.id = member_id
+    def __init__(self, receiver_id: int) -> None:
+        self.id = receiver_id
         self.has_joined = False
         self.is_reached = False
         self.is_started = False
@@ -71,7 +71,7 @@ class Member:
         self.heard = 0
         self.window = 0
         self.holding = 0
-        self.failure: Failure | None = None
+        self.failure: FallbackReason | None = None
         self._repaired_until = 0
         self._sample_start = 0
         """The datagram number at which the window was last adjusted."""
@@ -117,17 +117,17 @@ class Member:
         self._repaired_until = number
         self._sample_start = number
 
-    def fail(self, failure: Failure) -> None:
+    def fail(self, failure: FallbackReason) -> None:
         """Record why it must leave, unless there is a reason already."""
         self.failure = self.failure or failure
 
-    def handle_report(self, report: Report, sent: int) -> list[tuple[int, int]]:
+    def handle_report(self, report: ReceiverReport, sent: int) -> list[tuple[int, int]]:
         """Record a report, and return the ranges to repair. `sent` is the number of the next datagram."""
         if report.status in _REQUESTED:
             self.failure = _REQUESTED[report.status]
             return []
         if report.heard > sent or report.received > sent:  # It has datagrams that this node never sent.
-            self.failure = Failure.FORGED
+            self.failure = FallbackReason.FORGED
             return []
         self.has_joined = True
         delays_others = self.shares_port and self._unheard_ticks >= tuning.LATE_REPORT_TICKS
@@ -136,7 +136,7 @@ class Member:
             self._handle_progress(report)
         elif report.status is Status.POLLED and self._is_polled:
             # It has read its socket before this answer, and has still heard nothing new.
-            self.failure = Failure.CUT if self.is_reached else Failure.UNREACHED
+            self.failure = FallbackReason.CUT if self.is_reached else FallbackReason.UNREACHED
         if not self.is_started:
             return []
         if report.received > self.received:
@@ -154,7 +154,7 @@ class Member:
         self._adjust_window(_max_window_in(report), may_grow=not delays_others)
         return ranges
 
-    def handle_complete(self, report: Report, sent: int) -> bool:
+    def handle_complete(self, report: ReceiverReport, sent: int) -> bool:
         """Fast path of `handle_report`: it has everything, and its window cannot change. Return whether it applied."""
         if report.status or report.gaps or self._lost:
             return False
@@ -175,7 +175,7 @@ class Member:
             self._sample_start = sent
         return True
 
-    def _handle_progress(self, report: Report) -> None:
+    def _handle_progress(self, report: ReceiverReport) -> None:
         if not self.is_reached:
             self.is_reached = True
             self._stalled_ticks = 0
@@ -202,13 +202,13 @@ class Member:
         """Advance the timeouts, and return whether to poll it over its connection.
 
         Args:
-            ack_mark: all members were asked to acknowledge the datagrams before this number.
-            lag: the ticks since another member first reported more than it has.
+            ack_mark: all receivers were asked to acknowledge the datagrams before this number.
+            lag: the ticks since another receiver first reported more than it has.
             held_others: the ticks since the last call, if the feed waits for it although others have room; else 0.
             is_link_busy: whether datagrams are waiting for the link.
         """
         is_admitted = self.first_frame is not None
-        # A member cannot report datagrams that wait for the link, or verify them while its key is delayed.
+        # A receiver cannot report datagrams that wait for the link, or verify them while its key is delayed.
         is_congested = is_link_busy or self.awaits_backlog
         patience = tuning.CONGESTED_PATIENCE if is_congested else 1
         if not self.is_reached:
@@ -229,7 +229,7 @@ class Member:
         # An open offer delays nobody, so only its expiry applies.
         if not is_admitted:
             if self._unheard_ticks > tuning.MAX_OFFER_TICKS:
-                self.fail(Failure.UNREACHED)
+                self.fail(FallbackReason.UNREACHED)
             return False
 
         if held_others:
@@ -238,9 +238,9 @@ class Member:
         else:
             self.holding = max(0, self.holding - 1)
         if self._stalled_ticks > tuning.MAX_STALLED_TICKS:
-            self.fail(Failure.STUCK)
+            self.fail(FallbackReason.STUCK)
         elif self.holding > tuning.MAX_HOLDING_TICKS or lag > tuning.MAX_LAG_TICKS:
-            self.fail(Failure.SLOW)
+            self.fail(FallbackReason.SLOW)
 
         if self._is_polled or self._unheard_ticks < patience * tuning.POLL_TICKS:
             return False

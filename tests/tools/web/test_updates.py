@@ -16,8 +16,8 @@ from covey.errors import PermissionDenied
 from covey.mesh.events import Entered, Exited
 from covey.mesh.topics.subscribing.traffic import TrafficWatch
 from covey.security.trust.permissions import Permissions
-from covey.tools.web.feed import PageFeed, changes
 from covey.tools.web.status import Status
+from covey.tools.web.updates import PageUpdates, changes
 from tests.tools.fakes import peer
 from tests.tools.web.fakes import WatchingNode, fake_mesh, published
 
@@ -27,9 +27,9 @@ async def open_page(node: Any, *, show_values: bool = True) -> AsyncIterator[dic
     """Open a page, and yield its first update."""
     status = Status(node, "secret", ())
     await status.follow()
-    feed = PageFeed(node, status, show_values=show_values)
-    running = asyncio.create_task(feed.run())
-    async with asyncio.timeout(60), aclosing(feed.changes()) as messages:
+    page_updates = PageUpdates(node, status, show_values=show_values)
+    running = asyncio.create_task(page_updates.run())
+    async with asyncio.timeout(60), aclosing(page_updates.changes()) as messages:
         about = await anext(messages)
         yield {**about, **await anext(messages)}
     running.cancel()
@@ -80,9 +80,9 @@ async def test_the_total_is_unknown_while_only_this_node_reports() -> None:
 async def test_the_first_links_are_shown_at_once() -> None:
     one, other = peer("one", 1), peer("other", 2)
     node = WatchingNode([one, other])
-    feed = PageFeed(node, Status(node, "secret", ()), show_values=False, every=0.05)
-    running = asyncio.create_task(feed.run())
-    async with asyncio.timeout(60), aclosing(feed.changes()) as messages:
+    page_updates = PageUpdates(node, Status(node, "secret", ()), show_values=False, every=0.05)
+    running = asyncio.create_task(page_updates.run())
+    async with asyncio.timeout(60), aclosing(page_updates.changes()) as messages:
         await anext(messages)
         assert "links" not in await anext(messages)
         node._topics = [published("t", one, "x", other)]
@@ -105,9 +105,9 @@ async def test_the_topics_of_a_lost_node_stay_with_it() -> None:
     lost, other = peer("lost", 1), peer("other", 2)
     node = WatchingNode([lost, other], [published("t", lost, "x", other)])
     status = Status(node, "secret", ())
-    feed = PageFeed(node, status, show_values=False, every=0.05)
-    running = asyncio.create_task(feed.run())
-    async with asyncio.timeout(60), aclosing(feed.changes()) as messages:
+    page_updates = PageUpdates(node, status, show_values=False, every=0.05)
+    running = asyncio.create_task(page_updates.run())
+    async with asyncio.timeout(60), aclosing(page_updates.changes()) as messages:
         await anext(messages)
         (topic,) = (await anext(messages))["topics"]
         node._peers, node._topics, node._events = [other], [], [Exited(lost, "link lost")]
@@ -151,11 +151,11 @@ async def test_the_page_works_where_the_certificate_permits_no_topics(
 @pytest.mark.integration
 async def test_the_mesh_is_watched_only_while_a_page_is_open() -> None:
     node = fake_mesh(5, 12)
-    feed = PageFeed(node, Status(node, "secret", ()), show_values=True, linger=0)
-    running = asyncio.create_task(feed.run())
+    page_updates = PageUpdates(node, Status(node, "secret", ()), show_values=True, linger=0)
+    running = asyncio.create_task(page_updates.run())
     async with asyncio.timeout(60):
         assert not node.is_watched
-        async with aclosing(feed.changes()) as messages:
+        async with aclosing(page_updates.changes()) as messages:
             await anext(messages)
             await anext(messages)
             assert node.is_watched
@@ -166,19 +166,19 @@ async def test_the_mesh_is_watched_only_while_a_page_is_open() -> None:
 @pytest.mark.integration
 @pytest.mark.unexpected_errors
 async def test_an_error_in_one_row_leaves_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    whole = {name: getattr(PageFeed, name) for name in ("_node_row", "_topic_row", "_service_row")}
+    whole = {name: getattr(PageUpdates, name) for name in ("_node_row", "_topic_row", "_service_row")}
 
     def failing(name: str) -> object:
-        def row(feed: PageFeed, *rest: Any) -> object:
+        def row(page_updates: PageUpdates, *rest: Any) -> object:
             about = str(getattr(rest[0], "topic", getattr(rest[0], "name", rest[0])))
             if about.endswith("bad"):
                 raise ZeroDivisionError
-            return whole[name](feed, *rest)
+            return whole[name](page_updates, *rest)
 
         return row
 
     for name in whole:
-        monkeypatch.setattr(PageFeed, name, failing(name))
+        monkeypatch.setattr(PageUpdates, name, failing(name))
     peers = [peer(name, number) for number, name in enumerate(("good", "bad"), 1)]
     peers = [replace(peer, services=frozenset({f"for {peer.name}"})) for peer in peers]
     async with open_page(WatchingNode(peers, [published(peer.name, peers[0], 1) for peer in peers])) as page:
