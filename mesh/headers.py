@@ -33,7 +33,8 @@ HEADER_SILENCE = "X-COVEY-SILENCE"
 """Announcement and HELLO header: the milliseconds of silence before the sender may be reported as evasive, and dead."""
 
 MAX_SILENCE = 600.0
-"""Maximum seconds of announced silence that a node grants to a peer."""
+"""Maximum seconds of announced silence that a node grants to a peer. A peer that announces more could keep itself
+listed long after its death."""
 
 MAX_FRAME_SIZE = 256 << 20
 """Maximum frame size in bytes. A node closes a connection that sends a larger frame."""
@@ -47,7 +48,7 @@ MAX_GROUPS = 1024
 MAX_HEADERS = 256
 """Maximum headers per peer; a HELLO with more is malformed."""
 MAX_DETAILS = 60_000
-"""Maximum bytes in a node's details for the catalog."""
+"""Maximum bytes in a node's details for the catalog. They must fit into a field with a length of two bytes."""
 
 IDENTITY_PREFIX = b"\x01"
 """Precedes the 16-byte UUID in a DEALER's routing ID, because libzmq reserves IDs that start with zero."""

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _INITIAL_KEYS_TIMEOUT = 2.0
-"""Maximum seconds to wait for the current members' keys when joining."""
+"""Maximum seconds to wait for the current members' keys when joining. Without them, their first messages could not be
+read, but one stopped member must not block the join."""
 
 
 class Member(Protocol):

@@ -13,7 +13,8 @@ from math import inf
 from covey.values import Value
 
 _TARGET_DELAY = 0.02
-"""Seconds that the pieces in flight may add to the round-trip time."""
+"""Seconds that the pieces in flight may add to the round-trip time. Every other message on the path waits that long.
+With less, ordinary delays in scheduling would look like a queue, and the window would leave the link idle."""
 _TARGET_SHARE = 0.5
 """On a long path they may add this fraction of it instead. With less, the window would grow far slower than TCP's."""
 _JITTER_FACTOR = 5
@@ -23,22 +24,29 @@ window would take jitter for a queue, and leave the link idle."""
 _JITTER_SAMPLES = 32
 """The jitter is averaged over about this many round trips, so that a single late one hardly counts."""
 _BURST_SHARE = 0.1
-"""Acknowledgements form a burst if they all arrive within this fraction of the silence before them."""
+"""Acknowledgements form a burst if they all arrive within this fraction of the silence before them. A slow link spaces
+them evenly, whereas a loop that resumes handles them all at once."""
 _BURSTS_PER_WINDOW = 4
 """A loop that is blocked again and again reads an acknowledgement up to three iterations after its piece."""
 _MIN_STALL = 0.06
-"""Seconds of silence before a burst from which an event loop counts as blocked."""
+"""Seconds of silence before a burst from which an event loop counts as blocked. Jitter, as on Wi-Fi, causes shorter
+ones, and growing the window for those would only lengthen the queue. With a higher value, a program that blocks for
+less would leave its link idle."""
 _STALL_INTERVAL = 1.5
 """The window grows only for a stall that ends within this multiple of its length after the last one.
 After a single stall, a larger window would only delay other messages."""
 _MIN_WINDOW = 32 << 10
-"""The window shrinks no further, so that other traffic on the path cannot starve the transfer."""
+"""The window shrinks no further, so that other traffic on the path cannot starve the transfer. It takes 26 ms at
+10 Mbit/s, so on slower links, other messages wait longer than `_TARGET_DELAY`."""
 _FIRST_WINDOW = 64 << 10
-"""The size before the path is measured."""
+"""The size before the path is measured. It takes about `_TARGET_DELAY` at 25 Mbit/s. More would delay other messages on
+a slow link before the first acknowledgement, and each halving would cost a fast one another round trip."""
 _MAX_WINDOW = 16 << 20
 """The size at which growth ends. It fills a gigabit link with a round trip of 130 ms."""
 _MAX_UNMEASURED_BYTES = 2 << 20
-"""Until the path has proved slow, a sender may exceed the window up to this many bytes in flight."""
+"""Until the path has proved slow, a sender may exceed the window up to this many bytes in flight. Only the kernel sends
+while a program blocks its loop, so a fast path needs a whole burst at once. On a slow one, other messages wait behind
+these bytes once."""
 _LONG_PATH = 0.005
 _FIRST_UNMEASURED_BYTES = 128 << 10
 """From this round trip on, in seconds, that limit starts at this size and grows like TCP's slow start. A larger
@@ -138,6 +146,7 @@ class Window:
         """Record that all pieces up to one have arrived, and adapt the size."""
         while self._sent and self._sent[0].serial <= serial:
             piece = self._sent.popleft()
+            # The state before each possible burst is saved, so that `_cover_burst` can undo what its delay has caused.
             if now - self._burst.time > _BURST_SHARE * self._burst.silence:
                 silence = now - max(self._acknowledged_at, piece.time)
                 self._burst = _Burst(
@@ -189,6 +198,7 @@ class Window:
         self._base_rtt = min(self._base_rtt, rtt)
         target_rtt = self._target_rtt
         flight = self.delivered - piece.delivered
+        # The path has delivered `flight` bytes in `rtt`, so this many would take the target time.
         ideal_size = int(flight * target_rtt / rtt)
         self.has_seen_queue |= rtt > target_rtt
         if rtt <= target_rtt:

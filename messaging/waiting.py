@@ -11,6 +11,8 @@ from typing import Any, ClassVar
 from covey.internals import ResumingFuture
 
 _YIELD_INTERVAL = 256
+"""One in this many calls yields although it need not wait. A tight loop would otherwise starve other tasks, and
+yielding each time would cost more than the call."""
 
 
 def yield_points() -> Iterator[bool]:

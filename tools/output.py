@@ -25,9 +25,11 @@ from covey.system.terminal import is_in_foreground, unbuffered
 from .advice import printable
 
 _MAX_BUFFERED = 1 << 20
-"""Maximum bytes buffered for a slow reader before the command blocks."""
+"""Maximum bytes buffered for a slow reader before the command blocks. It absorbs a burst, and beyond it the
+subscription's own queue counts what is lost."""
 _FLUSH_TIMEOUT = 0.3
-"""Seconds that an interrupted command may spend flushing its output."""
+"""Seconds that an interrupted command may spend flushing its output. A reader such as a pager may never read again, and
+Ctrl-C must seem prompt."""
 _RETRY_DELAY = 0.01
 """Seconds before retrying a write that would block."""
 _progress = 0

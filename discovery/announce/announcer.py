@@ -32,22 +32,32 @@ from .round_trips import RoundTripTimer
 from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, PathFlag, Suspicion
 
 _MAX_CHALLENGES = 1024
+"""The nodes that are being queried at once. Anybody can announce nodes, and this covers a thousand that start
+together."""
 _MAX_KNOWN = 20_000
+"""The nodes that a table remembers, including departed ones. That is far more than a mesh has, and only bounds the
+memory."""
 _MOVED = 1.0
-"""Seconds of silence at a node's address before another of its addresses is considered."""
+"""Seconds of silence at a node's address before another of its addresses is considered. A node on two links is heard
+from both addresses, and would otherwise seem to move with each datagram."""
 _FORWARDED_DELAY = 4.0
 """Extra seconds before a forwarded query is retried. It travels over TCP, so it is far more often late than lost."""
 _UNANSWERED = 10.0
-"""Seconds during which an unresponsive node is queried again only if it announces itself."""
+"""Seconds during which an unresponsive node is queried again only if it announces itself. Repeated reports of a dead
+node would otherwise cause a steady stream of queries."""
 _FOREIGN = 30.0
-"""Seconds for which a node of another open mesh is ignored."""
+"""Seconds for which a node of another open mesh is ignored. It keeps announcing itself, and each announcement would
+otherwise cost a query."""
 _HANDSHAKE_TIME = 5.0
+"""Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us. That
+outlasts all its `RETRIES`."""
 _HUB_HANDSHAKE_TIME = 30.0
-"""Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us."""
+"""The same through a hub, where retries are further apart and may wait in a queue."""
 _LARGE_MESH_TIME = 1.5
 """Seconds for which a member's word that the mesh is large holds. By then, this node has counted for itself."""
 _REJOIN_LIMIT = (0.1, 1.0)
-"""Rate per second and burst of `AnnouncementListener.rejoined`."""
+"""Rate per second and burst of `AnnouncementListener.rejoined`. Each call pings all peers, and once is enough for one
+outage."""
 _PATH_PROBE_LIMIT = (2000.0, 2000.0)
 """Rate per second and burst of path probes and their answers. A new cable can thus be tried with 500 peers at once."""
 

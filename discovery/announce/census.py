@@ -19,8 +19,9 @@ from ..sighting import Place
 from .wire import USES_SEVERAL_LINKS, WANTS_CENSUS, WANTS_SUBSCRIBERS, Census, Notice
 
 _MAX_NODES = 1024
-"""Maximum number of nodes whose request or census is remembered."""
+"""Maximum number of nodes whose request or census is remembered. It covers a thousand that start together."""
 _LARGE_MESH = 16
+"""From this many members on, their list is reused. A shorter one is cheap to build, and then always current."""
 _REUSE_TIME = 0.1
 """Seconds for which a large mesh's list of members is reused. Otherwise its start would have cubic cost."""
 

@@ -33,17 +33,22 @@ _BEACON_UUID_AT = slice(0, 16)
 _BEACON_PORT_AT = slice(56, 58)
 """Positions in the content of a `SealedBeacon`."""
 _REDUNDANT_FOR = 3.0
-"""Seconds after a neighbour's datagram in which its unchanged broadcasts are dropped unchecked during an overload."""
+"""Seconds after a neighbour's datagram in which its unchanged broadcasts are dropped unchecked during an overload.
+Checking them costs CPU time that handshakes need, but after this long, one is needed as a heartbeat."""
 _SLOW_ANSWER = 0.1
-"""An answer that takes more seconds than this indicates an overload."""
+"""An answer that takes more seconds than this indicates an overload. A LAN and the cryptography of a handshake take a
+few milliseconds."""
 _PROGRESS_TIME = 2.0
-"""Seconds after a slow answer in which queries are not retried."""
+"""Seconds after a slow answer in which queries are not retried. Answers are still arriving, so the others are queued
+rather than lost, and retries would lengthen the queue."""
 _MAX_QUEUE_TIME = 20.0
-"""Age in seconds at which a query is retried even during an overload."""
+"""Age in seconds at which a query is retried even during an overload. It may have been lost after all, and its token
+expires after 30 s."""
 _MANY_QUERIES = 6
 """With fewer outstanding queries, a slow answer more likely means a lost datagram than an overload."""
 _SETTLED_AFTER = 1.0
-"""Seconds after meeting a node in which a brief query may be a late one, from before it knew this member."""
+"""Seconds after meeting a node in which a brief query may be a late one, from before it knew this member. A later one
+suggests that the node no longer trusts this one, which takes a connection to find out."""
 _MAX_KEYS = 8192
 """Maximum nodes whose keys are kept; the least recently heard is evicted first."""
 

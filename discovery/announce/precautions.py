@@ -12,25 +12,32 @@ from ..sighting import Place
 from .wire import NO_TOKEN, PARTIAL, TOKEN_SIZE, Advertisement, Notice, decode_advertisement
 
 RETRIES = (0.25, 0.5, 0.75, 1.0, 1.25)
-"""Timeout in seconds for each successive query; after the last one, covey connects to the node."""
+"""Timeout in seconds for each successive query; after the last one, covey connects to the node. The first is short
+because loss is the usual cause, and they grow in case the node is busy."""
 _REFERRED = 3
-"""Queries sent to an off-link node that has never replied, before covey connects to it."""
+"""Queries sent to an off-link node that has never replied, before covey connects to it. Beyond the link, a firewall
+often drops all datagrams, so further ones would only add delay."""
 _ANNOUNCED = 12
 """Queries sent to a node whose own datagram arrived. Its next announcement may be a minute away."""
 _PROMPT_TRIES = 2
-"""Timeouts after which a queried node is no longer expected to become a peer soon."""
+"""Timeouts after which a queried node is no longer expected to become a peer soon. One loss is common, but a new node
+should not wait for all retries of a dead one."""
 _CROSSING_TIME = 0.04
-"""Seconds within which a node's query may have crossed ours in transit, and so does not imply a loss."""
+"""Seconds within which a node's query may have crossed ours in transit, and so does not imply a loss. That exceeds a
+round trip on a LAN, even with delayed reads."""
 _REORDER_TIME = 5.0
-"""Seconds by which datagrams may be reordered, across interfaces or in our receive buffer."""
+"""Seconds by which datagrams may be reordered, across interfaces or in our receive buffer. A shorter time would take
+late ones for replays, and a longer one would recognize real replays later."""
 _QUORUM = 3
 _QUORUM_WINDOW = 10.0
-"""The number of nodes that make a `Quorum`, and the seconds within which they must be counted."""
+"""The number of nodes that make a `Quorum`, and the seconds within which they must be counted. One or two nodes may
+have a fault of their own, whereas three at once point to this node."""
 _TOKEN_INTERVAL = 5.0
-"""Seconds after which a new token is generated."""
+"""Seconds after which a new token is generated. Many queries share one, so that few have to be remembered."""
 _TOKEN_LIFETIME = 30.0
 """Seconds for which a token is valid. An echo can take 25 seconds when hundreds of nodes start on one core."""
 _MAX_TOKENS = 1024
+"""The tokens that are valid at once. Age alone leaves only a few, so this merely bounds the memory."""
 
 
 class Tokens:

@@ -13,11 +13,16 @@ from covey.bounded import BoundedTable
 from covey.rate_limits import TokenBucket
 
 _MAX_NODES = 20_000
+"""The nodes for which attempts of one kind are planned. That is far more than a mesh has, and only bounds the
+memory."""
 _SCAN_INTERVAL = 0.25
-"""Minimum seconds between scans for due attempts."""
+"""Minimum seconds between scans for due attempts. A scan visits all entries, so attempts that are due close together
+share one."""
 _URGENT_SCAN_INTERVAL = 0.05
+"""The same for attempts whose punctuality is worth more wake-ups."""
 _SPREAD = 2.0
-"""Seconds in which `retry_all` makes all attempts of a kind."""
+"""Seconds in which `retry_all` makes all attempts of a kind. All members start them at the same moment when a partition
+heals, and the peers must still be back within 10 s."""
 _BATCHES = 4
 """It makes them in so many batches, because a wake-up costs more than an attempt."""
 

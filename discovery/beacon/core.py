@@ -21,19 +21,22 @@ from .replay import ReplayGuard
 from .routes import BeaconRoute, Mode
 
 _MAX_REORDERING = 16
-"""The number of a sender's beacons that may be overtaken by a newer one that arrives on another interface."""
+"""The number of a sender's beacons that may be overtaken by a newer one that arrives on another interface. One that is
+older still is reported as a replay."""
 _UNKNOWN_NODE_BURST = 500.0
 _MAX_TRACKED_ADDRESSES = 256
-"""The burst limit for unknown nodes from one address, and the number of addresses tracked."""
+"""The burst limit for unknown nodes from one address, and the number of addresses tracked. The burst is large because
+one machine may start hundreds of nodes at once."""
 _GLOBAL_UNKNOWN_NODE_LIMIT = (200.0, 2000.0)
-"""Rate per second and burst of unknown nodes that all addresses together may report."""
+"""Rate per second and burst of unknown nodes that all addresses together may report. Source addresses can be forged, so
+a limit for each is not enough."""
 _DUE_FRACTION = 0.9
 """Fraction of an interval after which the next beacon counts as due, since timers are inexact."""
 _FILLERS = 3
 """How often per unstretched interval one node on each link repeats its announcement. On a slow link, the answers to a
 new node come too late to tell it from an empty one, but this steady stream reaches it within `settle`."""
 _FILLER_SUCCESSION = 2.5
-"""Intervals of silence after which the next node takes that over."""
+"""Intervals of silence after which the next node takes that over. One lost announcement thus causes no change."""
 
 
 class BeaconStatistics(Value):

@@ -53,24 +53,28 @@ if TYPE_CHECKING:
     from ..sleep import SleepDetector
 
 _SUSPEND_CHECK_INTERVAL = 2.0
-"""Interval in seconds between checks of whether the machine was suspended."""
+"""Interval in seconds between checks of whether the machine was suspended. Peers may have dropped this node meanwhile,
+so it must not wait for its next announcement, which in a large mesh is far off."""
 _WATCH_DELAY = 1.0
 """Delay in seconds before interface changes are watched, so that discovery goes first. It is also the retry delay."""
 _ERROR_RETRY_DELAY = 0.25
-"""Delay in seconds before the next beacons if the timer callback failed."""
+"""Delay in seconds before the next beacons if the timer callback failed. A lasting error must not make the loop spin,
+and peers must not miss a beacon."""
 _MAX_READ_DELAY = 0.1
 _MAX_READ_DELAY_FRACTION = 1 / 40
-"""Maximum time in seconds that reads are delayed in a stable mesh, and its maximum fraction of our interval."""
+"""Maximum time in seconds that reads are delayed in a stable mesh, and its maximum fraction of our interval. One
+wake-up then reads several datagrams, but a ping is still answered before it is repeated."""
 _LARGE_MESH = 8
 """Starting at this many nodes, reads are always delayed, because nodes that start together send several datagrams."""
 _LARGE_MESH_READ_DELAY = 0.02
-"""Seconds of that delay."""
+"""Seconds of that delay. It is short, because each step of a handshake waits for it."""
 _MIN_BATCHED_RATE = 10.0
 """Announcements per second below which delaying reads would cause more wake-ups than it saves."""
 _BRIDGE_QUERY_INTERVAL = 0.1
 """Seconds between the two announcements of a new node on container bridges. Then it only listens."""
 _CHANGE_DEBOUNCE = 0.01
-"""Seconds after an announcement for which further changes to the advertisement are collected."""
+"""Seconds after an announcement for which further changes to the advertisement are collected. A program often joins
+several groups in a row, and every node has to decode each announcement."""
 
 _logger = logging.getLogger(__name__)
 

@@ -30,14 +30,17 @@ if TYPE_CHECKING:
     from .flood_filter import FloodFilter
 
 _DATAGRAMS_PER_WAKEUP = 64
-"""Maximum number of datagrams read before yielding to other tasks."""
+"""Maximum number of datagrams read before yielding to other tasks. A flood would otherwise keep the event loop from
+everything else."""
 _FULL_WAKEUPS = (20.0, 50.0)
 """Rate per second and burst of full wake-ups (those that hit the read limit) allowed without a pause. The burst drains
 a backlog quickly, before it goes stale.
 """
 _MAX_UNANSWERED = 2
-"""Maximum datagrams sent to a silent host while the send buffer is congested."""
+"""Maximum datagrams sent to a silent host while the send buffer is congested. Those to an absent host stay in the
+buffer until ARP gives up, and would crowd out the ones to live peers."""
 _MAX_HOSTS = 4096
+"""The hosts that each table remembers. Source addresses can be forged, so they need a limit."""
 _IPV6_HEAD_START = 3.0
 """Seconds in which a neighbour that has IPv6 is met by it. That covers a beacon in each of the three modes."""
 

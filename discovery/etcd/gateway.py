@@ -110,7 +110,8 @@ _NOT_VALID_NOW = (9, 10)
 _RTT_SAMPLES = 4
 """Calls of which the fastest counts as the round trip, because a new connection or a login prolongs a single one."""
 SLOW_ROUND_TRIP = 2.0
-"""Seconds of the longest round trip that has to work."""
+"""Seconds of the longest round trip that has to work. The first connection is made before any is measured, so its
+timeout assumes this one."""
 _UNAUTHENTICATED = 16
 _EXHAUSTED = 8
 _DENIED = 7

@@ -44,11 +44,11 @@ from .wire import (
 
 _MIN_RETRY_DELAY = 0.2
 _MAX_RETRY_DELAY = 10.0
-"""Maximum delay in seconds between attempts to reach the store. The delay doubles each time, with jitter."""
+"""Maximum delay in seconds between attempts to reach the store. The delay doubles each time, with jitter. All nodes
+lose the store together, and must not overload it as it returns."""
 _MAX_REGISTER_DELAY = 300.0
 """Maximum delay in seconds between attempts to register if the store refuses because it is full or the role is
-read-only.
-"""
+read-only. Only an administrator can change that, so frequent attempts would be wasted."""
 _REPEAT_CHECK_INTERVAL = 5.0
 """Maximum seconds between checks for sightings that are due to be repeated."""
 _LOOKUP_TIMEOUT = 1.0

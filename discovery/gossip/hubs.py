@@ -65,6 +65,7 @@ FORWARDS = "X-covey-forwards"
 ECHO = b"CVE\x01"
 """A hub echoes one frame with this prefix per connection, so that a client can test full-size packets."""
 MAX_ECHO = 8192
+"""The longest message that a hub echoes, in bytes. Any host can send one, so it does that only once for each client."""
 _PING = encode(ControlMessage.PING)
 _PONG = encode(ControlMessage.PONG)
 _CLIENT_OPTIONS: dict[str, Any] = {
@@ -77,18 +78,22 @@ _CLIENT_OPTIONS: dict[str, Any] = {
 _LOOKUP_INTERVAL = 30.0
 """Seconds between DNS lookups; while no hub responds, it is 0.5 to 10 seconds instead."""
 _MIN_LOOKUP_INTERVAL = 0.1
+"""The fewest seconds between passes, so that a retry that is overdue cannot make the loop spin."""
 _FIRST_VISIT = 5.0
 _MAX_VISIT_INTERVAL = 600.0
-"""First and longest delay in seconds between visits to a name's other addresses."""
+"""First and longest delay in seconds between visits to a name's other addresses. A visit finds hubs that do not know
+each other, which is likeliest after a start, and costs a connection."""
 _VISIT_TIME = 5.0
-"""Seconds that a visit lasts."""
+"""Seconds that a visit lasts. That is enough to connect and exchange the tuples."""
 _FULL_QUEUE = 2.0
 """The round trip in seconds that a long connection attempt assumes. Its timeout outlasts a queue of several seconds."""
 _LONG_ATTEMPT_EVERY = 4
 """The others are short, because the kernel repeats a SYN ever more rarely, which delays the return after an outage."""
 _TIMING_DELAYS = (5.0, 60.0)
-"""The first and the longest delay in seconds before a slow round trip is measured again."""
+"""The first and the longest delay in seconds before a slow round trip is measured again. It may have been a passing
+queue, and all timeouts through this hub depend on it."""
 _MAX_PINGS = 256
+"""The unanswered PINGs whose times are remembered. A stopped hub answers none, so they need a limit."""
 _ADDRESS_TTL = 300.0
 """Seconds that an address stays valid after DNS omits it, because some servers return only part of the list."""
 _TARGET_HUBS = 2
@@ -98,7 +103,8 @@ _MAX_TRIES = 1024
 """Addresses tried concurrently; the number doubles up to the maximum until enough hubs respond."""
 _RETRY_DELAYS = (1.0, 60.0)
 """First and longest delay in seconds before a registration is repeated, or a skipped address is tried again. A load
-balancer may later route it to another machine."""
+balancer may later route it to another machine. The backoff keeps an address that never works from costing a connection
+every second."""
 
 _logger = logging.getLogger(__name__)
 

@@ -38,15 +38,20 @@ if TYPE_CHECKING:
     from ..relay.hub import RelayHub
 
 _TTL = 60.0
-"""Seconds that covey's hubs keep our tuple after we are gone; czmq's keep it forever."""
+"""Seconds that covey's hubs keep our tuple after we are gone; czmq's keep it forever. A longer time would need fewer
+refreshes, but newcomers would try dead nodes for longer."""
 _TAKE_OVER_AT = 25.0
 """Seconds of life left at which a tuple has missed its refresh, which is due at 40."""
 _BACKLOG = 4096
 """Connections that the kernel queues for a busy hub. All of its clients reconnect at once after a partition."""
 _MAX_TUPLES = 20_000
+"""The tuples that a hub holds. Any client can publish some, so they need a limit, which is far above a mesh's size."""
 _MAX_SHARED = 4096
+"""The peers whose tuples this node publishes for them. It is a small part of `_MAX_TUPLES`, so that one node cannot
+fill a hub."""
 _BIND_RETRY_INTERVAL = 10.0
-"""Seconds between attempts to bind the hub's port while another program uses it."""
+"""Seconds between attempts to bind the hub's port while another program uses it. That is often another node, which
+serves as the hub until it ends."""
 _MAX_ADDRESSES = 64
 """Maximum number of client addresses stored; they determine which of our addresses to announce."""
 _NOTIFY_DISCONNECT = 2

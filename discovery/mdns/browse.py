@@ -33,9 +33,11 @@ _MAX_SERVICES = 4096
 _MAX_CONCURRENT_RESOLVES = 256
 """Maximum number of instances resolved concurrently; further ones wait."""
 _RESOLVE_TIMEOUT_MS = 3000
-"""Milliseconds to wait for the port and addresses of an instance."""
+"""Milliseconds to wait for the port and addresses of an instance. That allows for a repeated query, which responders
+may delay by a second."""
 _IPV4_TIMEOUT_MS = 700
-"""Milliseconds to wait for an IPv4 address if there is an IPv6 one."""
+"""Milliseconds to wait for an IPv4 address if there is an IPv6 one. The two may come in separate packets, but a host
+without IPv4 is delayed this long."""
 _RECHECK_DELAYS = 1.1, 2.5
 """Seconds after a change at which an instance is resolved again: its old addresses stay valid for a second after each
 announcement of the new ones (RFC 6762, section 10.2).

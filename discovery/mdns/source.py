@@ -96,11 +96,16 @@ MdnsCodec = OpenText | SealedText
 
 SERVICE_TYPE = "_covey._tcp"
 _MAX_SIGHTINGS = 4
-"""Maximum number of addresses reported for one record."""
+"""Maximum number of addresses reported for one record. Each costs an attempt to connect, and a record may list any
+number."""
 _MAX_SENDERS = 4096
+"""The nodes whose sequence numbers are remembered, against replays. It only bounds the memory."""
 _INTERFACE_RETRY = 5.0
-"""Seconds between checks of whether our interfaces are back."""
+"""Seconds between checks of whether our interfaces are back. mDNS is only the fallback, so a late return costs less
+than frequent scans."""
 _MAX_NAME_LENGTH = 50
+"""Bytes of a node's name in its instance name. A DNS label has 63, and the rest is for the UUID's digits and a
+suffix."""
 _UUID_DIGITS = 6
 _RANDOM_NAME_BYTES = 6
 

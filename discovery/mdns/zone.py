@@ -37,8 +37,10 @@ _PROBE_TIMEOUT_MS = 1200
 _HOST_PREFIX = "covey-"
 """Prefix of the host names of our services."""
 _MAX_NAME_ATTEMPTS = 100
+"""The names that are tried. A host that claims every name must not keep this one probing for ever."""
 _CONFLICT_WINDOW = 0.4
-"""Seconds to wait for announcements from programs that probed the same name simultaneously."""
+"""Seconds to wait for announcements from programs that probed the same name simultaneously. Neither has seen the
+other's probe succeed, so only the announcements reveal the conflict."""
 _CACHE_FLUSH_DELAY = 1.1
 """Seconds after which an announcement flushes other hosts' records from caches (RFC 6762, section 10.2)."""
 _START_TIMEOUT = 300.0

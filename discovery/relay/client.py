@@ -28,12 +28,15 @@ from .wire import Notification, Seen
 
 _log = logging.getLogger(__name__)
 _NEXT_HUB_DELAY = 0.25
-"""Seconds before the next hub is tried as well, unless the previous one fails sooner."""
+"""Seconds before the next hub is tried as well, unless the previous one fails sooner. As between addresses in RFC 8305,
+a dead hub then costs little time, and a healthy one no second connection."""
 _REFUSAL_TIME = 0.1
 _MAX_REFUSAL_TIME = 1.0
 """Seconds, plus two round trips, in which a running hub refuses a call. A lost SYN makes the round trip seem long."""
 _MAX_ANSWERS = 64
+"""The calls that this node answers at once. Each takes a socket, and other nodes decide how many there are."""
 _MAX_HUBS = 1024
+"""The hubs whose sequence numbers are remembered, against replays. It only bounds the memory."""
 _RoundTrip = Callable[[], float]
 
 

@@ -24,8 +24,10 @@ _RELEASE = Forward(NOBODY, 1, b"")
 _FORWARD_LIMIT = (2000.0, 20_000.0)
 """Rate per second and burst of one member's datagrams. A newcomer sends a few to every other member."""
 _MAX_MEMBERS = 20_000
+"""The recipients that are remembered, as many as a hub forwards for."""
 _MAX_ATTEMPTS = 8
-"""Maximum number of hubs that are tried for one datagram."""
+"""Maximum number of hubs that are tried for one datagram. A datagram to a dead node is returned by each of them, so
+this bounds its cost."""
 _COPY = 255
 """The attempt of a copy, which is not retried if it is returned, and makes no hub monitor its ends."""
 _GOODBYE = 128

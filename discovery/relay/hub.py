@@ -32,14 +32,17 @@ from .switchboard import MAX_PAIRS, MAX_PENDING_CALLS, Invitations, Switchboard
 from .wire import CallMember, HubSealing, Invite, Wait, decode, encode
 
 _INVITATION_TIMEOUT = 600.0
-"""Seconds for which a member can wait for a new machine."""
+"""Seconds for which a member can wait for a new machine. A person has to carry the code there, and a forgotten
+invitation must not stay open."""
 _JOINING_TIMEOUT = 60.0
 _MAX_JOINING_BYTES = 5 << 20
-"""Limits for a pair with a machine that is not a member yet."""
+"""Limits for a pair with a machine that is not a member yet. They suffice for a membership, but not for using the hub
+as a tunnel."""
 _MAX_BACKLOG = 4096
 """Unsent messages for a client beyond which datagrams are dropped, which leaves room for gossip and calls."""
 _CHECK_INTERVAL = 1.0
-"""Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh."""
+"""Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh. A revoked
+member keeps its relayed connections for this long, and each check costs a decryption."""
 _ACK_POLL_INTERVAL = 0.05
 """Seconds between checks whether a NOTIFY or probe was acknowledged; the kernel has no event for that."""
 Adopt = Callable[[socket.socket, Target, str], None]

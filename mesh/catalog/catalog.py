@@ -36,7 +36,8 @@ from .paths import Paths
 
 _log = logging.getLogger(__name__)
 _PATIENCE = 10.0
-"""Seconds after which `find` without a timeout stops waiting for a seed or etcd, and the log says why."""
+"""Seconds after which `find` without a timeout stops waiting for a seed or etcd, and the log says why. A slow server
+answers sooner, and one that is down must not hide the offers on the link for ever."""
 _PROBE_WAIT = 4.0
 """Seconds for which a query waits for first probes. A node can cause new ones for ever."""
 _ROUTE_INTERVAL = 1.0

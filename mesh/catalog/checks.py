@@ -26,12 +26,16 @@ Check: TypeAlias = "str | tuple[str, ...]"
 """The name of a check, an HTTP path, or a program with its arguments."""
 _NAMED = ("listens", "tcp", "none")
 _MAX_OUTPUT = 64 << 10
-"""Maximum bytes kept from a program's output, or read from an HTTP response."""
+"""Maximum bytes kept from a program's output, or read from an HTTP response. Only the start explains a failure, and the
+output may be endless."""
 _BODY_TIMEOUT = 0.1
-"""Seconds for which the rest of an HTTP response is read after its status line."""
+"""Seconds for which the rest of an HTTP response is read after its status line. The status has decided the check, so
+this only spares the server a reset."""
 _SNAPSHOT_AGE = 0.05
-"""Seconds for which checks share one list of the listening ports."""
+"""Seconds for which checks share one list of the listening ports. Checks that are due together then read it once, and
+it is shorter than the shortest interval."""
 _MAX_WEB_SERVERS = 4096
+"""The addresses whose protocol is remembered. Forgetting one costs only another attempt."""
 _BAD_REQUEST = 400
 _INTERIM = range(100, 200)
 _TLS_ALERT = re.compile(r"(SSL|TLS)V\d+_")

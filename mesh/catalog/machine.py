@@ -28,7 +28,8 @@ from ..services.dispatcher import ServiceDispatcher
 from . import wire
 
 _POLL_INTERVAL = 1.0
-"""Seconds between checks of the host name and of the seeds' view, whose changes cause no events."""
+"""Seconds between checks of the host name and of the seeds' view, whose changes cause no events. Both are cheap to
+read, and the catalog shows a change this much later."""
 _RESCAN_INTERVAL = 30.0
 """Seconds between scans without a notification, which find changes of forwarding and of the preferred route."""
 

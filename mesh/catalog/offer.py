@@ -29,11 +29,13 @@ from .machine import OwnMachine
 
 _log = logging.getLogger(__name__)
 _MIN_INTERVAL = 0.1
+"""The shortest `check_interval`, in seconds. Each check takes a connection or a process."""
 _THRESHOLD = 2
-"""Number of consecutive results needed to change the state. The first success and a conclusive failure count at
-once."""
+"""Number of consecutive results needed to change the state. The first success and a conclusive failure count at once. A
+single timeout thus does not withdraw a healthy port, and a failure takes one more interval to show."""
 _REASON_LIMIT = (1 / 60, 5.0)
-"""Rate per second and burst of new reasons that are logged and announced while a port stays down."""
+"""Rate per second and burst of new reasons that are logged and announced while a port stays down. A reason with a
+timestamp is new every time, and each announcement reaches all nodes."""
 _FAILURE_NOTICE = 1.0
 """Seconds between announcing a failure and leaving, so that a lost announcement is repeated before the goodbye."""
 

@@ -23,20 +23,25 @@ from covey.unexpected import contained
 _TIMEOUT = 1.2
 """Seconds per connection, which allows for one retransmission."""
 _ROUND_TRIP = 0.3
-"""Seconds for which a query waits for a first probe, although it has another address to offer."""
+"""Seconds for which a query waits for a first probe, although it has another address to offer. An address that works
+answers sooner, whereas a filtered one would delay the query by the whole timeout."""
 _INTERVAL = 5.0
-"""Seconds between probes."""
+"""Seconds between probes. Each costs a connection, and an address that has failed is offered for up to this long."""
 _MAX_INTERVAL = 60.0
 """The same for addresses that have never answered, and for offered ports on systems where their programs notice a
 probe."""
 _MAX_DOUBLINGS = 8
 """Caps the exponent of the delay for an address that does not answer. The delay also stops at its interval."""
 _MAX_RATE = 5.0
-"""Repeated probes per second; with more addresses, the interval grows."""
+"""Repeated probes per second; with more addresses, the interval grows. The idle traffic thus stays constant in a large
+mesh."""
 _MAX_CONCURRENT = 64
+"""The probes that run at once. Each takes a file descriptor, of which a process may have only 256 on macOS."""
 _BUDGET = (2.0, 32.0)
-"""Rate per second and burst of the probes for one node, however often it changes what it announces."""
+"""Rate per second and burst of the probes for one node, however often it changes what it announces. A member could
+otherwise make all nodes connect to addresses of its choice without a limit."""
 _MAX_BUDGETS = 4096
+"""The nodes whose budget is remembered. It only bounds the memory."""
 
 
 @dataclass(eq=False, slots=True)

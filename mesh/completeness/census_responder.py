@@ -24,12 +24,15 @@ ESTABLISHED_AFTER = 2.0
 _UNHEARD_ON_WIRE = 0.5
 """Seconds after which a node has heard a neighbour, even on a slow link. This is the default of `settle`."""
 _SUSPENDED_AFTER = 5.0
-"""Seconds of silence after which a stalled member is taken for suspended rather than busy."""
+"""Seconds of silence after which a stalled member is taken for suspended rather than busy. A newcomer waits for a busy
+member, but a suspended one would delay every command."""
 _PROMPT_ROUND_TRIP = 0.1
-"""Seconds within which a neighbour must answer, to be found on a link where no member sends a census."""
+"""Seconds within which a neighbour must answer, to be found on a link where no member sends a census. A slower one
+would answer only after the newcomer has taken that link for empty."""
 _OTHER_LINK_TIME = 10.0
 _OTHER_LINK_INTERVALS = 2.5
-"""A broadcast shows that a node is on a further link for this many seconds, or of its intervals if that is longer."""
+"""A broadcast shows that a node is on a further link for this many seconds, or of its intervals if that is longer. One
+lost announcement thus changes nothing."""
 
 
 class CensusResponder:

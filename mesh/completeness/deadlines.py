@@ -24,9 +24,11 @@ if TYPE_CHECKING:
     from ..peer import Peer
 
 _UNHEARD_ON_WIFI = 2.1
-"""Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there."""
+"""Seconds after which a node on Wi-Fi has heard a neighbour, although broadcasts are delayed and lost there. That spans
+two announcements, so one may be lost."""
 _MAX_ARRIVAL_STEPS = 2
-"""Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced."""
+"""Timeouts after the last server's list at which discovery is complete, even if further nodes keep being announced. A
+mesh in which nodes keep starting would otherwise never count as complete."""
 _STALL_CHECK_INTERVAL = 0.1
 """Seconds between checks for a blocked event loop. A node hears no answers then, so its deadlines are postponed."""
 

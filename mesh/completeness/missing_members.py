@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from .provider_queries import ProviderQueries
 
 _FIRST_QUERY = 0.05
-"""Seconds after the start by which running members have answered on a LAN."""
+"""Seconds after the start by which running members have answered on a LAN. Asking sooner would cost queries about
+members that are about to answer, and every short command waits this long for a silent one."""
 _BULK_QUERY = 0.5
 """The same for a large mesh. From then on, a publisher asks even if more are missing than one query holds."""
 _ALL_HEARD_INTERVALS = 2.5

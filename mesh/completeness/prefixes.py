@@ -33,7 +33,8 @@ if TYPE_CHECKING:
     from ..trust_mode import Trust
 
 MAX_QUERIED = 8
-"""Maximum number of members in one query."""
+"""Maximum number of members in one query. Each gets an answer of its own, so this bounds what one datagram can
+cause."""
 _MAX_DIGESTS = 16
 """Digests in one header, which must fit into a datagram. Beyond that, the header matches further topics."""
 _MAX_TEXT_BYTES = 255

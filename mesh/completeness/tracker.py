@@ -39,14 +39,17 @@ if TYPE_CHECKING:
 _log = logging.getLogger("covey.mesh.diagnosis")  # Commands that print the reasons themselves disable it.
 
 _ESTABLISHED_WITH_SERVER = 1.0
-"""Replaces `ESTABLISHED_AFTER` once a server has sent its list."""
+"""Replaces `ESTABLISHED_AFTER` once a server has sent its list. It can be shorter, because the list names most nodes
+that a lost announcement would hide."""
 _MAX_WAIT = timeouts.CENSUS.seconds
 _QUIET_REDUCTION = 0.3
-"""`settle` minus these seconds is how long after a new peer further ones are expected."""
+"""`settle` minus these seconds is how long after a new peer further ones are expected. Running nodes answer at about
+the same time, so that wait can be shorter than the one for the first."""
 _MDNS_AFTER = 0.35
 """Seconds after the start at which beacons have had their chance, because their initial burst is over."""
 _POLL_INTERVAL = 0.05
-"""Seconds between checks for the changes that cause no event, while callers are delayed."""
+"""Seconds between checks for the changes that cause no event, while callers are delayed. A short command may be delayed
+by this much."""
 _SLOW_POLL_INTERVAL = 0.5
 """The same while the wait has no end in sight, as for a server that does not answer."""
 

@@ -19,8 +19,10 @@ from covey.discovery.sighting import announces
 from covey.timeouts import Timeout
 
 _MAX_NODES = 20_000
+"""The nodes that are expected at once. That is far more than a mesh has, and only bounds the memory."""
 _OVERDUE_MEMORY = 30.0
-"""Seconds after which a node that has never answered is taken for dead."""
+"""Seconds after which a node that has never answered is taken for dead. Until then it counts as missing, so a longer
+time would prolong the warnings after each crash."""
 
 
 class Arrivals:

@@ -36,9 +36,11 @@ _REFUSED_GRACE = 75.0
 _MAX_LOGGED = 256
 """Maximum number of logged explanations, because members may announce any number of nodes."""
 _MAX_NAMED = 3
-"""Maximum number of unreachable nodes that one explanation names."""
+"""Maximum number of unreachable nodes that one explanation names. They usually share one cause, and the message must
+stay readable."""
 _MAX_DATAGRAMS = 256
-"""Number of recent datagrams kept for diagnosis."""
+"""Number of recent datagrams kept for diagnosis. That shows every node of a busy link at least once, and any host can
+send them."""
 _RECENT_WINDOW = 2.5
 """Only nodes heard within this many seconds of the newest datagram count; the others have exited."""
 

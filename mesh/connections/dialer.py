@@ -46,13 +46,17 @@ _PortProbe = Callable[[], Awaitable[Evidence]]
 _Notified = Callable[[], None]
 _Interim = Callable[[Evidence], None]
 _LOOKUP_INTERVAL = 1.0
-"""Seconds between the lookups of an evasive peer that a hub knows, although its port is closed."""
+"""Seconds between the lookups of an evasive peer that a hub knows, although its port is closed. Each costs a
+connection, and the peer's exit may be this much late."""
 _POLL_INTERVAL = 0.3
-"""Seconds until a dial-back is considered again, after it was held back, refused or not answered."""
+"""Seconds until a dial-back is considered again, after it was held back, refused or not answered. A newcomer may
+register at a hub at any moment, and nothing reports that."""
 _SLOW_DIAL = 1.5
-"""Seconds of dialing after which the round trip is measured again."""
+"""Seconds of dialing after which the round trip is measured again. A known path takes less even with one lost SYN, so
+the path has probably become slower."""
 _TIMING_INTERVAL = 4.0
-"""Seconds between further measurements during the same dial."""
+"""Seconds between further measurements during the same dial. That is the longest round trip that counts, so they do not
+pile up on a full link."""
 _QUIET_PATH: dict[str, Any] = {"tcp_keepalive_idle": 3, "tcp_keepalive_cnt": 2}
 """Saves idle packets on the usual kind of connection, a direct one for topics. A dead path shows as soon. Rarer probes
 would need a longer `tcp_maxrt`, which a request just before the verdict would double to more than 10 s."""

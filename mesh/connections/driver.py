@@ -39,7 +39,8 @@ if TYPE_CHECKING:
     from .owner import Owner
 
 _BACKLOG_TIME = 10.0
-"""Seconds allowed for reading the datagrams that piled up while the process was stalled."""
+"""Seconds allowed for reading the datagrams that piled up while the process was stalled. They look like replays, so
+none is reported meanwhile."""
 _MAX_PORT_CHECKS = 128
 """Maximum concurrent port checks, each of which needs a file descriptor; the rest are queued."""
 

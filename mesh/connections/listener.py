@@ -26,7 +26,8 @@ from ..topics.wire import nearby_name
 from .ports import BACKLOG, Ports
 
 _INBOX_LIMIT = 10_000
-"""Maximum messages that the ROUTER queues per peer."""
+"""Maximum messages that the ROUTER queues per peer. Beyond that, it stops reading, so that TCP slows the sender
+down."""
 KEEPALIVE: dict[str, Any] = {
     "tcp_keepalive": 1,
     "tcp_keepalive_idle": 30,

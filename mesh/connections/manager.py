@@ -48,7 +48,8 @@ if TYPE_CHECKING:
     from .zre_io import ZreIo
 
 _ARRIVAL_POLL_INTERVAL = 0.05
-"""Seconds by which `settled_at` stays ahead while nodes are arriving."""
+"""Seconds by which `settled_at` stays ahead while nodes are arriving. Whoever waits for it thus looks again this
+often."""
 _MAX_LOOKUPS = 32
 """Maximum concurrent lookups at hubs; the other nodes wait for their next retry."""
 _MAX_DIAL_BACKS = 64

@@ -34,13 +34,16 @@ QUEUE_LIMIT = 3000
 """Queue length at which whispers to a peer wait and shouts skip it (RFC 36: 100 per second of expiry time).
 Once connected, the DEALER may queue as many again."""
 _MAX_HELD_BYTES = 320 << 20
-"""Bytes of queued and unacknowledged messages at which whispers wait and shouts skip the peer."""
+"""Bytes of queued and unacknowledged messages at which whispers wait and shouts skip the peer. That is the largest
+message and a full DEALER."""
 _MAX_DEALER_BYTES = 64 << 20
-"""Maximum bytes that the DEALER queues."""
+"""Maximum bytes that the DEALER queues. Its limit in messages alone would allow gigabytes."""
 _HARD_LIMIT = 2 * QUEUE_LIMIT
-"""Queue length at which the peer exits as not responding: it requests replies but reads nothing."""
+"""Queue length at which the peer exits as not responding: it requests replies but reads nothing. Whispers stop at half
+of it, so only protocol messages, which cannot wait, get there."""
 _MAX_HELD = 65_000
-"""Number of held messages at which it exits likewise: it requests replies but acknowledges nothing."""
+"""Number of held messages at which it exits likewise: it requests replies but acknowledges nothing. It stays below the
+65,536 sequence numbers, which would become ambiguous."""
 _MAX_HELD_FOR_SHOUTS = 60_000
 """Held messages at which shouts skip the peer. They cannot wait, so a burst may exceed `MAX_IN_FLIGHT`, at the risk of
 a gap if the connection breaks then. Beyond the 65,536 sequence numbers, a duplicate could pass for a new message."""
@@ -49,16 +52,19 @@ _SHORT_SESSION_BYTES = 1 << 18
 """Up to this many messages and bytes, acknowledged ones are retained too. They reach back to HELLO in a short
 session, so a peer that has dropped this node can resume it."""
 _LIGHT_LOAD = 1 << 18
-"""Bytes in flight that do not explain why a PING has no reply."""
+"""Bytes in flight that do not explain why a PING has no reply. They take 2 s at 1 Mbit/s, which is the shortest timeout
+of a PING."""
 _HELLO_ID = b"\1"
 _ID_FIELD = slice(2, 3)
 """The id of HELLO, and its position in the first frame."""
 _BUSY_AFTER = 3.0
-"""Seconds of silence after which a missing connection is attributed to a busy peer rather than a firewall."""
+"""Seconds of silence after which a missing connection is attributed to a busy peer rather than a firewall. A firewall
+that blocks connections usually passes the peer's datagrams, which come every second."""
 _BLOCKED_AFTER = 1.0
 """Seconds of timer lateness which show that this node's event loop was blocked, and had no chance to connect."""
 _LINGER = 0.25
-"""Seconds that closing may take to send the last messages to a peer that exited."""
+"""Seconds that closing may take to send the last messages to a peer that exited. It may still be reading, but is
+probably gone, so this is short."""
 
 _log = logging.getLogger(__name__)
 

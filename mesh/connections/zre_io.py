@@ -32,7 +32,8 @@ if TYPE_CHECKING:
     from .ports import Ports
 
 _RECEIVE_BATCH = 256
-"""Maximum number of messages read from the mailbox before other tasks get a turn."""
+"""Maximum number of messages read from the mailbox before other tasks get a turn. It spreads the cost of an iteration,
+but a flood must not delay pings and timers."""
 
 
 def own_node(

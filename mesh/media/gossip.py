@@ -33,18 +33,23 @@ _log = logging.getLogger(__name__)
 _TAG_SIZE = 8
 """Number of random bytes that replace the UUID in sealed tuples."""
 _REGISTRATION_GRACE = 1.0
-"""Seconds that a peer has to register with a hub itself, before this node does so for it."""
+"""Seconds that a peer has to register with a hub itself, before this node does so for it. Most do, and all their
+neighbours would otherwise publish the same tuple."""
 _RECONCILE_INTERVAL = 5.0
-"""Seconds between checks that each peer has a live tuple with its current address."""
+"""Seconds between checks that each peer has a live tuple with its current address. A tuple that has missed its refresh
+lives for another 25 s, so this notices it in time."""
 _FOUND_LOCALLY = frozenset({"beacon", "mdns", "etcd"})
 """The backends that find peers which may not use gossip themselves."""
 _MAX_PEER_HUBS = 2
 """Number of peers used as hubs at a time; two, because one may leave."""
 _MAX_RELAYS = 16
+"""The hubs that are remembered for having relayed. A node seldom uses more than two at a time."""
 _QUERY_INTERVAL = 2.0
-"""Seconds between member queries."""
+"""Seconds between member queries. Each asks one peer, so this trades idle traffic against the time until a missing
+member is found."""
 _QUERY_ROUNDS = 3
-"""How many of them follow once a hub is connected."""
+"""How many of them follow once a hub is connected. The hub reports most members, and a query may be lost or overlook
+one."""
 
 
 def gossip_media(discover: Discover, context: DiscoveryContext) -> Iterator[Medium]:

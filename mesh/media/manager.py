@@ -36,6 +36,7 @@ _MDNS_DELAY = 5.0
 _MDNS_ROUND = 1.4
 """Seconds for two queries and their answers. The answer to the first is a unicast, which another process may get."""
 _MDNS_GOODBYE_TIME = 0.3
+"""Seconds that a leaving node allows for mDNS to send its goodbyes, which zeroconf repeats after short pauses."""
 _JITTER = 0.05
 _MAX_JITTER = 1800.0
 """mDNS starts after a random delay of up to `_JITTER` seconds times the number of peers squared, because

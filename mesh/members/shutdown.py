@@ -38,9 +38,11 @@ from ..peers.record import ConnectionState
 
 _log = logging.getLogger("covey.mesh.shutdown")  # Programs configure it by this name.
 _QUIET_PERIOD = 0.1
-"""Seconds without a new peer after which a leaving node stops waiting for further subscribers."""
+"""Seconds without a new peer after which a leaving node stops waiting for further subscribers. Running nodes answer a
+newcomer at about the same time, and a short program's exit waits this long."""
 _FLUSH_RESERVE = 0.2
-"""Seconds of `Timings.leaving` that are reserved for sending queued messages."""
+"""Seconds of `Timings.leaving` that are reserved for sending queued messages. Waiting for subscribers could otherwise
+use up the time, and leave none for those that have come."""
 _POLL_INTERVAL = 0.01
 """Seconds between checks of what a leaving node waits for. A program's exit waits for them, so this is short."""
 

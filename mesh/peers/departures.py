@@ -26,16 +26,25 @@ from .ping_schedule import PingSchedule
 from .record import ConnectionState, PeerRecord
 
 _log = logging.getLogger(__name__)
-# fmt: off
-#                          unit         meaning
-_PING_TIMEOUT = 1.0      # seconds      in which a connected peer can refute its goodbye; at most `evasive`
-_TIMEOUT = 0.3           # intervals    in which any other peer can
-_OPEN_PORT_GRACE = 0.7   # intervals    after that at which the goodbye is ignored if the peer's port is still open
-_CLOSING = 0.1           # intervals    until a port that still greeted is probed again; it may be closing
-_MEMORY = 5.0            # intervals    after the goodbye in which the peer's end still confirms it
-_MAX_EARLY = 64          # nodes        whose goodbye came before they entered
-_MAX_IGNORED = 2048      # nodes        that have left, or belong to another mesh
-# fmt: on
+_PING_TIMEOUT = 1.0
+"""Seconds in which a connected peer can refute its goodbye; at most `evasive`. That allows TCP to retransmit the PING
+or its reply. A peer that has really left closes the connection, which ends the wait sooner."""
+_TIMEOUT = 0.3
+"""Intervals in which any other peer can. Several pings fit into that, and an exit is delayed by no more."""
+_OPEN_PORT_GRACE = 0.7
+"""Further intervals after which the goodbye is ignored if the peer's port is still open. A node that leaves closes its
+port within about a second (`Timings.leaving`)."""
+_CLOSING = 0.1
+"""Intervals until a port that still greeted is probed again. It may be closing, and the exit waits for the result."""
+_MEMORY = 5.0
+"""Intervals after a goodbye in which the peer's end still confirms it. That outlasts the detection of a vanished peer.
+A longer time would let one forged goodbye suppress the last words of a later crash."""
+_MAX_EARLY = 64
+"""Nodes that are remembered because their goodbye came before they entered. That race is rare and short, and anybody
+can send goodbyes in an open mesh."""
+_MAX_IGNORED = 2048
+"""Nodes that are remembered because they have left, or belong to another mesh. Forgetting one costs only a needless
+attempt to connect."""
 _FORGEABLE = frozenset({"beacon", "etcd"})
 """Backends whose goodbyes anybody can send in an open mesh."""
 _EXPIRING = frozenset({"mdns", "etcd"})
@@ -325,6 +334,6 @@ def _needs_verifying(record: PeerRecord, via: str, *, is_forgeable: bool) -> boo
     if not record.is_connected:
         return is_forgeable
     if record.is_broken:
-        return record.speaks_covey
+        return record.speaks_covey  # Its last messages may still be unread on its connection to this node.
     may_have_overtaken = via == "beacon" and record.speaks_covey
     return is_forgeable or may_have_overtaken

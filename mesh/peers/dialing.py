@@ -25,9 +25,12 @@ from .record import ConnectionState, PeerRecord, PeerState
 from .table import PeerTable
 
 _SHORT_LIVED = 5.0
-"""Seconds within which a direct connection that ends may have led to another machine with that address."""
+"""Seconds within which a direct connection that ends may have led to another machine with that address. The handshake
+with a wrong node fails within a few round trips. After a connection that has lasted, a hub's head start would only add
+delay."""
 _MAX_HUBS = 4
-"""Maximum number of peers that are used as hubs for one dial-back."""
+"""Maximum number of peers that are used as hubs for one dial-back. Each costs a connection, and one that knows the node
+is enough."""
 
 
 class ProbePlan(Value):

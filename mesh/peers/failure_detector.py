@@ -65,33 +65,69 @@ from .suspicion import Silence, Stage, Step, Verdict
 from .timer_heap import TimerHeap
 
 _log = logging.getLogger(__name__)
-# fmt: off
-#                          unit         meaning
-_SUSPECT_PINGS = 10      # pings        unanswered before a peer is evasive
-_REPORTED_PINGS = 4      # pings        the same, if another member has reported it
-_PROBES = 3              # probes       that must fail, because a lossy link drops probes too
-_PINGS_PER_PROBE = 8     # pings        that must go unanswered for each of these probes
-_MAX_REPORTERS = 2       # members      whose reports each replace a probe
-_BRIEF_PINGS = 3         # pings        that must go unanswered in a brief check
-_BRIEF_CHECK = 1.0       # intervals    after which it becomes a full one, unless a second member has reported the peer
-_NEWER = 0.1             # intervals    by which another member must have heard the peer later than we did
-_AFTER_GREETING = 2.0    # intervals    until a peer that greeted is probed again, if it stays silent
-_BUSY_PROBE = 30.0       # seconds      at most between two probes of a busy peer with pending calls
-_RECONNECT = 4.5         # seconds      at least, if the connection broke and probes are inconclusive
-_MOVE_GRACE = 0.3        # intervals    in which a connected peer that moved must announce its new address
-_OVERTAKING = 0.04       # seconds      by which the end of a dead peer's connection may overtake its last datagram
-_CLOSING_POLL = 0.05     # seconds      between checks whether the connection from a peer with a closed port has ended
-_MIN_TIMER_LEFT = 0.5    # intervals    that must be left on the timer of a peer that was just heard, for it to be kept
-_MAX_TIMER_LEFT = 1.2    # intervals    that may be left on it
-_SWEEP_LIMIT = (0.1, 1)  # rate, burst  of pings to all peers after a failure that nobody has reported
-_REPORT_LIMIT = (4, 256) # rate, burst  of one member's reports; a hub may lose many clients at once
-_UNMET_REPORTS = (.7, 3) # seconds      until an unmet client is reported; others may still be checking its port
-_BATCH_SIZE = 25         # peers        that are pinged together when all have to be
-_BATCH_DELAY = 0.05      # seconds      between those batches
-_PAUSED = 0.5            # seconds      of timer lateness after which this process counts as having been paused
-# fmt: on
-# `_SUSPECT_PINGS` and `_PINGS_PER_PROBE` fit into the times above, so they delay a verdict only if this process was too
-# busy to ping. `_MAX_REPORTERS` is one less than `_PROBES`, so that a full check always needs a probe of its own.
+_SUSPECT_PINGS = 10
+"""Unanswered pings before a peer is evasive. Even a lossy link rarely drops so many in a row. They fit between
+`PING_AFTER` and `SUSPECT_AFTER`, so they delay the step only if this process was too busy to ping."""
+_REPORTED_PINGS = 4
+"""The same for a peer that another member has reported. Fewer suffice, because it has ignored the reporter's too."""
+_PROBES = 3
+"""Probes that must fail, because a lossy link drops probes too. A fourth would break the promise of 4 s."""
+_PINGS_PER_PROBE = 8
+"""Pings that must go unanswered for each of these probes. They fit into `PROBE_TIMEOUT`, so they too delay a verdict
+only if this process was too busy to ping."""
+_MAX_REPORTERS = 2
+"""Members whose reports each replace a probe. It is less than `_PROBES`, so that a full check always needs a probe of
+this node."""
+_BRIEF_PINGS = 3
+"""Pings that must go unanswered in a brief check. More would protect better against loss, but every node sends them to
+every failed peer."""
+_BRIEF_CHECK = 1.0
+"""Intervals after which a brief check becomes a full one, unless a second member has reported the peer. The neighbours
+of a dead peer notice that at about the same time, so a report that is missing by then may never come."""
+_NEWER = 0.1
+"""Intervals by which another member must have heard the peer later than this node. Its time is only estimated, so a
+smaller difference may be the same packet, and would keep a dead peer."""
+_AFTER_GREETING = 2.0
+"""Intervals until a peer that greeted is probed again, if it stays silent. Its pings get the time to succeed first,
+because a second greeting costs a lasting connection."""
+_BUSY_PROBE = 30.0
+"""The most seconds between two probes of a busy peer with pending calls. It is kept as long as its port is open, so
+this bounds how long its callers wait if its machine vanishes."""
+_RECONNECT = 4.5
+"""The fewest seconds that a peer gets if its connection broke and probes are inconclusive. That outlasts `_PROBES`
+probes, so evidence usually decides first, and allows for a new connection that loses a SYN. It is far shorter than
+`expired=`, because the break is a sign of death in itself."""
+_MOVE_GRACE = 0.3
+"""Intervals in which a connected peer with a closed port must announce a new address. A node that moves tells its peers
+at once. A killed one may be kept this much longer, and must still exit within 2 s."""
+_OVERTAKING = 0.04
+"""Seconds by which the end of a dead peer's connection may overtake its last datagram, which has another socket. With
+less, that datagram would end the suspicion; with more, a live peer would stay evasive for longer."""
+_CLOSING_POLL = 0.05
+"""Seconds between checks whether the connection from a peer with a closed port has ended. Its exit may be this much
+late."""
+_MIN_TIMER_LEFT = 0.5
+_MAX_TIMER_LEFT = 1.2
+"""A peer that was just heard keeps its timer if the intervals left on it are between these two, which saves moving it
+for every datagram. An earlier timer would wake the process for nothing, and a later one would delay the first ping well
+beyond `PING_AFTER`."""
+_SWEEP_LIMIT = (0.1, 1)
+"""Rate per second and burst of the pings to all peers after a failure that nobody has reported. One sweep finds all
+that failed together, so another for each of them would only add traffic."""
+_REPORT_LIMIT = (4, 256)
+"""Rate per second and burst of one member's reports, each of which makes every node ping. The burst is large because a
+hub may lose many clients at once."""
+_UNMET_REPORTS = (0.7, 3)
+"""Seconds after which a hub reports a client that it never met. Others may still be checking its port, and ignore
+reports until it is their peer. So the first waits for that check, and the second serves the slower ones."""
+_BATCH_SIZE = 25
+_BATCH_DELAY = 0.05
+"""If all peers have to be pinged, so many are pinged together, this many seconds apart. Their replies would otherwise
+arrive in one burst, which can overflow the receive buffer. At this rate, 500 peers take a second."""
+_PAUSED = 0.5
+"""Seconds of timer lateness after which this process counts as having been paused, and extends its deadlines. A busy
+loop is often a little late, and would otherwise keep postponing them. It is shorter than a probe, so that a pause
+cannot use up one unnoticed."""
 _LOST = ConnectionState.LOST
 _PROBE_STEPS = {
     Evidence.SILENT: Step.NO_ANSWER,
@@ -358,7 +394,7 @@ class FailureDetector:
     def expect_reply(self, record: PeerRecord, now: float) -> None:
         """Monitor a peer like a neighbour until it is heard, because its connection is waiting for a reply."""
         if not record.health.is_on_ring:
-            return
+            return  # Every node monitors it anyway.
         if record.health.awaited_since < inf:
             return  # The earlier wait counts.
         record.health.awaited_since = now
@@ -473,6 +509,7 @@ class FailureDetector:
 
         interval = self.schedule.interval(record)
         record.health.silent_since = max(record.health.silent_since, now - SUSPECT_AFTER * interval)
+        # A peer that this node monitors gets a full check, because the brief checks of others rely on its report.
         is_mass_report = is_excess and not record.is_watched
         silence.take(Step.MASS_REPORT if is_mass_report else Step.REPORT, record.uuid)
         # The probe waits a little, because a healthy peer answers the first ping.
@@ -558,7 +595,7 @@ class FailureDetector:
     def _is_report_due(self, record: PeerRecord, now: float) -> bool:
         """Whether to report a peer after a failed probe, ahead of the verdict."""
         if not record.health.is_neighbour:
-            return False
+            return False  # Otherwise every node would report it to every other.
         if record.silence.failed_probes == _PROBES - 1:
             return True  # All nodes make the last probe together.
         if record.silence.reporters and self._mass_failure.is_ongoing(now):
@@ -592,6 +629,7 @@ class FailureDetector:
             if silence.greetings == 1:
                 record.health.suspected_at = now
         elif record.health.is_neighbour and record.is_evasive:
+            # Only its neighbours ping it often, so other nodes would not notice that it is evasive.
             silence.report_stall_at = now + self._reporter.stall_grace(record)
         if record.is_evasive:
             self._allow_for_stall(record)
@@ -711,6 +749,7 @@ class FailureDetector:
         needed_probes = _PROBES
         if is_verified:
             needed_probes -= len(silence.reporters)
+        # Both kinds must fail, because a firewall may drop only connections or only datagrams.
         if silence.failed_probes < needed_probes:
             return None
         if not self.schedule.was_pinged(record, needed_probes * _PINGS_PER_PROBE):
@@ -767,7 +806,7 @@ class FailureDetector:
     def _report(self, record: PeerRecord, now: float) -> None:
         """Report a failed member of the ring once."""
         if not record.health.is_on_ring:
-            return
+            return  # Every node monitors it for itself.
         if record.silence.was_reported_by_us:
             return
         has_other_monitors = record not in self.ring.hub_clients
@@ -959,13 +998,14 @@ def _may_have_moved(record: PeerRecord, now: float) -> bool:
     health = record.health
     if not record.is_connected or health.interval is None:
         return False
+    # The grace must be over by `SUSPECT_AFTER`, or a killed peer would exit later than promised.
     return now - health.heard_at < (SUSPECT_AFTER - _MOVE_GRACE) * health.interval
 
 
 def _may_have_failed_with_site(record: PeerRecord) -> bool:
     """Whether the neighbours of a dead peer should have reported it. They may have failed too, unnoticed by anyone."""
     if not record.is_off_link:
-        return False
+        return False  # On the link, every node notices missing announcements.
     if record.silence.reporters:
         return False
     if record.is_link_lost:

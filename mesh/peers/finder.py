@@ -44,15 +44,22 @@ if TYPE_CHECKING:
 
     from .forwarding import Forwarding
 
-# fmt: off
-#                            unit        meaning
-_MAX_QUERIES = 5           # queries     through a hub before a node gets a connection instead
-_PROMPT_REPLY = 0.3        # seconds     within which the reply to a repeated query shows that its hub has no queue
-_HUB_RETRIES = (2.0, 4.0)  # rate, burst of the queries through a hub for lost nodes whose port was unreachable
-_UDP_RETRIES = (0.2, 4.0)  # rate, burst of the direct queries to them, which would mostly fail again
-_HUB_LOOKUPS = (10.0, 100) # rate, burst of the whole mesh's lookups of other lost nodes at hubs
-_PEER_LOOKUPS = (0.2, 8.0) # rate, burst of the lookups that also go to peers that run a hub
-# fmt: on
+_MAX_QUERIES = 5
+"""Queries through a hub before a node gets a connection instead. The node may not have reached that hub yet, and a
+connection costs far more than a few datagrams."""
+_PROMPT_REPLY = 0.3
+"""Seconds within which the reply to a repeated query shows that its hub has no queue. A later reply may belong to the
+first query, and repeating all others would then only lengthen the queue."""
+_HUB_RETRIES = (2.0, 4.0)
+"""Rate per second and burst of the queries through a hub for lost nodes whose port was unreachable. Most lost nodes are
+dead, and all members ask the same hub."""
+_UDP_RETRIES = (0.2, 4.0)
+"""The same for direct queries to them. It is lower, because their direct path has failed before."""
+_HUB_LOOKUPS = (10.0, 100)
+"""The same for the whole mesh's lookups of other lost nodes at hubs. Each costs a hub a connection, so their total must
+not grow with the mesh."""
+_PEER_LOOKUPS = (0.2, 8.0)
+"""The same for the lookups that also go to peers that run a hub, each of which costs several connections."""
 
 
 class Finder:
@@ -575,7 +582,7 @@ class Finder:
         if self._forwarding is not None and self._forwarding.is_hub(path.uuid):
             return True  # Between a hub and its client, the client tries.
         if path.is_indirect:
-            return False
+            return False  # Its port cannot be probed, so its hub must go on monitoring it.
         return path.udp_returns > 0  # The node that has moved the datagrams to a hub moves them back.
 
     def look_elsewhere(self, record: PeerRecord, now: float) -> None:

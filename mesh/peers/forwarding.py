@@ -30,15 +30,23 @@ from .record import PeerRecord, PeerState
 from .table import PeerTable
 
 _log = logging.getLogger(__name__)
-# fmt: off
-#                          seconds
-_RECONNECT_TIME = 5.0    # that an evasive peer, or this node, gets to reconnect to a hub
-_RESTART_TIME = 17.5     # for which peers outlast their hub's process: 15 for its restart, and some to reconnect
-_JUST_HEARD = 2.5        # within which a hub was heard if its connection has ended with its process, not by a timeout
-_STALL_TIME = 10.0       # for which a hub may be stalled before its peers move to another one
-_STALL_CHECK = 1.0       # between checks of a stalled hub
-_RELAY_GRACE = 2.0       # for which a hub must stay evasive before the topics that it relays move to another one
-# fmt: on
+_RECONNECT_TIME = 5.0
+"""Seconds that an evasive peer, or this node, gets to reconnect to a hub. With less, a router that drops connections
+would make live peers exit. A dead peer that no hub reports stays this much longer."""
+_RESTART_TIME = 17.5
+"""Seconds for which peers outlast their hub's process: the 15 that `docs/wire/failure-detection.md` allows for its
+restart, and some to reconnect."""
+_JUST_HEARD = 2.5
+"""Seconds within which a hub was heard if its connection has ended with its process. A timeout takes longer than that,
+and means that no restart is to be expected. A peer that is heard later than this after that end has another path."""
+_STALL_TIME = 10.0
+"""Seconds for which a hub may be stalled before its peers move to another one. An overloaded hub usually recovers, and
+a move costs queries for every pair. Meanwhile, their datagrams wait."""
+_STALL_CHECK = 1.0
+"""Seconds between checks of a stalled hub. It is short next to the times above and below, which it may prolong."""
+_RELAY_GRACE = 2.0
+"""Seconds for which a hub must stay evasive before the topics that it relays move to another one. A cable that is
+unplugged for two seconds should cost no reconnection, but messages wait meanwhile."""
 _MAX_HUBS = 1024
 """The exited hubs that are remembered. This only bounds the memory."""
 

@@ -19,14 +19,18 @@ from .record import PeerRecord
 from .table import PeerTable
 
 _log = logging.getLogger(__name__)
-# fmt: off
-#                          unit         meaning
-URGENT_RETRY = 6.0       # seconds      at most between attempts to find a node that may well be alive
-_MEMORY = 300.0          # seconds      after which a lost node is left to the backends, if those work
-_MAX_LINK_QUERIES = 3    # queries      to a node that was lost on the link; its announcements do the rest
-_MAX_LINK_DELAY = 3.0    # seconds      for which an overload may postpone them
-# fmt: on
-# `URGENT_RETRY` leaves time to connect within the 10 s after an outage that `docs/liveness.md` promises.
+URGENT_RETRY = 6.0
+"""The most seconds between attempts to find a node that may well be alive. That leaves time to connect within the 10 s
+after an outage that `docs/liveness.md` promises."""
+_MEMORY = 300.0
+"""Seconds after which a lost node is left to the backends, if those work. Its own attempts bring a node back sooner
+after an outage, but without an end, every crash would add to the traffic for good."""
+_MAX_LINK_QUERIES = 3
+"""Queries to a node that was lost on the link. Its announcements bring it back anyway, so these only save time, and
+allow for a lost datagram or two."""
+_MAX_LINK_DELAY = 3.0
+"""Seconds for which an overload may postpone them. With the 2 s over which they are spread, that stays well within the
+10 s."""
 _REPEATING = frozenset({"beacon", "tipc"})
 """Backends that report a node again when it returns."""
 _LOCAL = _REPEATING | {"hello", "mdns"}

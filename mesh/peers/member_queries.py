@@ -24,16 +24,23 @@ from .suspicion import Stage
 from .table import PeerTable
 
 _log = logging.getLogger(__name__)
-# fmt: off
-#                               unit        meaning
-_BITS_PER_NODE = 32           # bits        of the filter, so that a query overlooks 3 % of the missing nodes
-_MAX_BITS = 3800              # bits        that fit into a datagram with the largest certificate
-_EXTRA_BITS = 128             # bits        by which the size varies, so that the next query overlooks other nodes
-_REPEAT_AFTER = 30.0          # seconds     before a reported node that has not become a peer is asked for again
-_MAX_HINTED = 16              # nodes       for one query
-_HINT_LIMIT = (8.0, 64.0)     # rate, burst of the pairs of hints that are sent, and of the hints that are accepted
-_LOST_PERIOD = 17             # queries     of which one asks for lost nodes behind NAT; a prime, to reach each peer
-# fmt: on
+_BITS_PER_NODE = 32
+"""Bits of the filter for each known node. A node sets one of them, so a query overlooks 3% of the missing nodes."""
+_MAX_BITS = 3800
+"""The bits that fit into a datagram with the largest certificate."""
+_EXTRA_BITS = 128
+"""Bits by which the size varies, so that the next query overlooks other nodes."""
+_REPEAT_AFTER = 30.0
+"""Seconds before a reported node that has not become a peer is asked for again. Until then it is still being tried, and
+hints for unreachable nodes would crowd out the useful ones."""
+_MAX_HINTED = 16
+"""Nodes that are hinted at for one query. Each costs two datagrams, and the next query brings further ones."""
+_HINT_LIMIT = (8.0, 64.0)
+"""Rate per second and burst of the pairs of hints that are sent, and of the hints that are accepted. A hint makes its
+receiver contact an address, so no member may cause any number of them. The burst serves four full queries."""
+_LOST_PERIOD = 17
+"""One in this many queries also asks for lost nodes behind NAT, most of which this node could not reach anyway. It is a
+prime, so that the rotation brings that query to each peer."""
 
 
 class MemberQueries:

@@ -40,13 +40,16 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _MAX_NOTIFIED = 256
-"""Maximum peers notified of a new address; the rest notice it within a minute."""
+"""Maximum peers notified of a new address; the rest notice it within a minute. The pings leave in one burst, and each
+may need an ARP entry, of which Linux has 1024 by default."""
 _TIMING_LIMIT = (0.1, 4.0)
-"""Rate per second and burst of the pings that repeat a single slow round trip."""
+"""Rate per second and burst of the pings that repeat a single slow round trip. A busy start leaves such a sample for
+most peers, and their pings would prolong the overload."""
 _TIMING_PAUSE = 4.0
-"""The longest pause between those pings to a neighbour. For other peers, it is multiplied by the number of peers."""
+"""The most seconds between those pings to a neighbour, whose stale round trip would delay a verdict. For other peers,
+it is multiplied by the number of peers, so that their total rate stays constant."""
 _MAX_TIMING_PAUSE = 32.0
-"""The longest such pause in a mesh of any size."""
+"""The longest such pause in a mesh of any size, because a peer keeps its long timeouts until it is measured again."""
 
 
 class Membership(AnnouncementListener):

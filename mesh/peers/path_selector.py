@@ -38,7 +38,7 @@ _HOLD_TIMES = (8.0, 11.0, 11.0, 11.0, 11.0, 11.0, 30.0, 60.0, 120.0)
 """Seconds for which a path must work before traffic moves, by how many moves in a row have failed soon afterwards.
 Up to five failures let it move within 15 s, because somebody who tries a cable pulls it a few times."""
 _LASTING = 30.0
-"""Seconds after which a move has not failed soon."""
+"""Seconds after which a move has not failed soon. A path that works this long was worth the reconnections."""
 _FORGET_AFTER = 120.0
 """Seconds without an answer after which failed moves no longer count. A link that is away so long does not flap."""
 _FIRST_CHOICE = 3.0
@@ -48,14 +48,17 @@ _PROBE_INTERVAL = 0.5
 _MAX_GAP = 1.25
 """Seconds without an answer after which a path has to prove itself again. This forgives one lost probe."""
 _POLL_INTERVAL = 2.0
-"""Seconds between probes of a silent address, and between checks of a port."""
+"""Seconds between probes of a silent address, and between checks of a port. It trades idle traffic against the time
+until a new cable is noticed, and is short next to the hold time."""
 _ROUTE_INTERVAL = 3.0
-"""Seconds between looks at the route to a peer beyond the link, unless that takes a cable already."""
+"""Seconds between looks at the route to a peer beyond the link, unless that takes a cable already. No event says that
+one peer's route has changed, and each look costs a system call for every such peer."""
 _POLL_TIME = 300.0
 _SLOW_POLL_INTERVAL = 60.0
 """An address that has been silent for this long is probed at this interval. The peer has probably given it up."""
 _PATIENCE = 15.0
-"""Seconds beyond the hold time after which a path that carries only datagrams rests for `_SLOW_POLL_INTERVAL`."""
+"""Seconds beyond the hold time after which a path that carries only datagrams rests for `_SLOW_POLL_INTERVAL`. A
+firewall probably blocks its port, and two probes a second would otherwise go on for ever."""
 _MAX_CANDIDATES = 8
 """Addresses that are tracked for one peer. Few hosts share more links with another, and each address costs probes."""
 

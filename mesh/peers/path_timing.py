@@ -11,7 +11,8 @@ from math import inf
 from covey.timeouts import SLOW_RTT
 
 DISTANT_RTT = 0.1
-"""Seconds of a round trip above which it noticeably delays the verdict on a peer."""
+"""Seconds of a round trip above which it noticeably delays the verdict on a peer. That is a sixth of a probe's timeout.
+A LAN stays far below it, and so is spared the extra measurements."""
 _RTT_SAMPLES = 8
 """Round trips of which the fastest counts, because a loss or a busy peer prolongs a single one."""
 MAX_RTT = 4.0

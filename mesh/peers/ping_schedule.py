@@ -29,24 +29,41 @@ from ..peer import Timings
 from .record import ConnectionState, PeerRecord, PeerState
 from .ring import Ring
 
-# fmt: off
-#                          unit         meaning
-PING_AFTER = 1.15        # intervals    of silence before a peer is pinged; its next packet may be late
-SUSPECT_AFTER = 1.75     # intervals    of silence before a peer is evasive; the pings since PING_AFTER have failed
-RETRY = 0.05             # intervals    between pings, because datagrams get lost
-_LATEST_TICK = 1.1       # intervals    of silence by which the tick must have pinged a neighbour
-_EARLIEST_IN_ROUND = 0.7 # rounds       of silence before an off-link peer is pinged. The two nodes of a pair
-#                                       pick different times up to PING_AFTER, so one ping serves both
-_RELAYED_ROUND = 4       # rounds       between pings through a hub, whose reports arrive over TCP
-_NAT_KEEPALIVE = 20.0    # seconds      at most per round if only pings keep the path through a NAT open
-_STEADY_GAP = 1.35       # intervals    between the pings of a peer that takes this node for its neighbour
-_STEADY = 2              # pings        of these after which the next one is expected
-_MIN_PING_SHARE = 1 / 3  # share        of the usual pings that suffices when slow round trips space them out
-# Peers that do not announce themselves: their interval is estimated.
-_MIN_ESTIMATE = 0.2      # evasive      is the minimum estimate: one second by default
-_SMOOTHING = 0.1         # weight       of the newest sample in the moving average
-_MAX_SAMPLE = 1.6        # averages     at which a sample is capped, so that one outage cannot add minutes
-# fmt: on
+PING_AFTER = 1.15
+"""Intervals of silence before a peer is pinged. Its next packet is due after one, and timers are inexact. Less would
+cause needless pings, and more would leave less time for retries before `SUSPECT_AFTER`."""
+SUSPECT_AFTER = 1.75
+"""Intervals of silence before a peer is evasive and its port is probed. A killed peer must exit within 2 s, which
+leaves a quarter of a second for that probe. Less would let a short burst of loss make a peer evasive."""
+RETRY = 0.05
+"""Intervals between pings to a silent peer. Datagrams get lost, so about ten must fit before `SUSPECT_AFTER`."""
+_LATEST_TICK = 1.1
+"""Intervals of silence by which the tick must have pinged a neighbour. It is less than `PING_AFTER`, at which the
+neighbour would ping too, and more than 1, so that every tick serves."""
+_EARLIEST_IN_ROUND = 0.7
+"""Rounds of silence before an off-link peer is pinged at the earliest. The two nodes of a pair pick different times
+between this and `PING_AFTER`, so one ping serves both. A lower value would cost more pings."""
+_RELAYED_ROUND = 4
+"""Rounds between pings through a hub. They only catch missed reports, and a hub's reports travel over TCP. Each ping
+also loads the hub, which serves all pairs."""
+_NAT_KEEPALIVE = 20.0
+"""The most seconds per round if only pings keep the path through a NAT open. Many NATs, including Linux, may forget an
+idle UDP mapping after 30 s."""
+_STEADY_GAP = 1.35
+"""The most intervals between the pings of a peer that takes this node for its neighbour. It pings by `PING_AFTER` at
+the latest, and the rest allows for jitter."""
+_STEADY = 2
+"""Such pings in a row after which the next one is expected. A single gap of that length may be chance."""
+_MIN_PING_SHARE = 1 / 3
+"""The share of the usual pings that suffices when slow round trips space them out. Requiring all would delay the
+verdict by as much as the overload, and with fewer, one or two losses could decide it."""
+_MIN_ESTIMATE = 0.2
+"""For peers that announce no interval, it is estimated, but never below this share of `evasive`: one second by default.
+A burst of sightings would otherwise shorten their timeouts to almost nothing."""
+_SMOOTHING = 0.1
+"""The weight of the newest sample in that estimate. It is small, so that one late sighting hardly counts."""
+_MAX_SAMPLE = 1.6
+"""The multiple of the estimate at which a sample is capped, so that one outage cannot add minutes."""
 
 
 class OwnIntervals(Struct):
@@ -161,7 +178,7 @@ class PingSchedule:
     def was_pinged(self, record: PeerRecord, times: int) -> bool:
         """Whether a peer has ignored enough pings; one suffices over a connection, which is reliable."""
         if record.path.hub is not None:
-            return record.silence.pings > 0
+            return record.silence.pings > 0  # A hub forwards it over TCP.
         uses_own_connection = not record.is_announcing and record.silence.report is None
         if uses_own_connection:
             return record.silence.pings > 0
@@ -176,7 +193,7 @@ class PingSchedule:
         sample = now - record.health.sighted_at
         estimate = record.health.estimated_interval
         if sample < _SMOOTHING * estimate:
-            return estimate
+            return estimate  # This is another copy of the same sighting, such as one from a second interface.
         estimate += _SMOOTHING * (min(sample, _MAX_SAMPLE * estimate) - estimate)
         return max(estimate, _MIN_ESTIMATE * self._timings.evasive)
 

@@ -12,21 +12,34 @@ from .record import PeerRecord, PeerState
 from .ring import Ring
 from .suspicion import Stage
 
-# fmt: off
-#                          unit         meaning
-PROBE_TIMEOUT = 0.6      # intervals    until a probe fails and is retried
-REPORTED_RETRY = 0.075   # intervals    between pings to a reported peer, which all nodes send at once
-_FIRST_RETRY = 0.15      # intervals    after a routine ping, so that a slow round trip seldom costs a second one
-_BRIEF_RETRY = 0.2       # intervals    between the pings of a brief check
-_RELAYED_RETRY = 0.4     # intervals    between pings through a hub, which travel over TCP
-_MAX_FAST_PINGS = 100    # pings        after which a peer is pinged only once per interval
-_MAX_QUEUED_PINGS = 50   # pings        after which a stalled peer is spared; they fill its connection to the hub
-_QUEUED_RETRY = 15.0     # intervals    between further pings to it
-_EARLY_PROBE_PINGS = 5   # pings        after which a neighbour's port is checked, to leave time for the report
-_EARLY_TIMEOUT = 0.2     # intervals    until that check ends; it only looks for a refusal
-_INDIRECT_PROBES = 3     # members      that are asked whether they heard the peer
-# fmt: on
-# A TCP handshake takes a round trip. An interval is at least 2.5 of those, so `PROBE_TIMEOUT` allows for 1.5.
+PROBE_TIMEOUT = 0.6
+"""Intervals until a probe fails. A TCP handshake takes a round trip, and an interval is at least 2.5 of those, so this
+allows for 1.5. Three probes must also end within the 4 s in which a vanished peer exits."""
+REPORTED_RETRY = 0.075
+"""Intervals between pings to a reported peer. It is longer than `RETRY`, because all nodes send them at once."""
+_FIRST_RETRY = 0.15
+"""Intervals after a routine ping until the next, so that a slow round trip seldom costs a second one."""
+_BRIEF_RETRY = 0.2
+"""Intervals between the pings of a brief check. Its few pings are spread out, so that one burst of loss does not take
+them all."""
+_RELAYED_RETRY = 0.4
+"""Intervals between pings through a hub. They travel over TCP, so they are late rather than lost, and more would only
+queue."""
+_MAX_FAST_PINGS = 100
+"""Pings after which a peer is pinged only once per interval. A usual verdict needs less than half as many, so the peer
+has a grace period, which may last for minutes."""
+_MAX_QUEUED_PINGS = 50
+_QUEUED_RETRY = 15.0
+"""After so many pings through a hub, a stalled peer gets only one in this many intervals. It reads none of them, and
+its connection to the hub breaks once they fill its receive buffer."""
+_EARLY_PROBE_PINGS = 5
+"""Pings after which a neighbour's port is checked, about halfway to `SUSPECT_AFTER`. Other nodes learn of a killed peer
+only from the report, and must verify that within the same 2 s. Earlier, ordinary loss would cause checks."""
+_EARLY_TIMEOUT = 0.2
+"""Intervals until that check ends. It only looks for a refusal, and should be over before the regular probe."""
+_INDIRECT_PROBES = 3
+"""Members that are asked whether they hear the peer. One may share the broken path or lose the datagram, and each
+further one costs two datagrams for every probe."""
 
 
 class Pinger:
@@ -80,6 +93,7 @@ class Pinger:
         """Probe a peer's port; if it is evasive, also probe it indirectly."""
         if record.is_left_to_hub and not needs_port:
             return  # The hub is asked with each ping instead.
+        # A TIPC peer has no TCP port, and the kernel reports its end anyway.
         if not record.is_on_tipc:
             self._actions.append(Probe(record.uuid, record.endpoint, probe_timeout(self._schedule, record)))
         if record.is_evasive:

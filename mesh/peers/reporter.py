@@ -20,12 +20,13 @@ from .ping_schedule import RETRY, SUSPECT_AFTER, PingSchedule
 from .record import PeerRecord, PeerState
 from .ring import Ring
 
-# fmt: off
-#                          unit         meaning
-_REPEAT_AFTER = 3.0      # intervals    after a neighbour's exit at which it is reported again
-_LARGE_RING = 25         # members      above which short stalls are not reported, as all would ping the peer
-_STALL_GRACE = 2.0       # intervals    for which a suspect must then stay stalled
-# fmt: on
+_REPEAT_AFTER = 3.0
+"""Intervals after a neighbour's exit at which it is reported again. By then, the last packets of the peer have arrived,
+and a short outage of a receiver is over."""
+_LARGE_RING = 25
+_STALL_GRACE = 2.0
+"""Among more than so many members, a stall is reported only once it has lasted this many intervals. Every node pings a
+reported peer, which in a large mesh would add to the load of one that is merely busy."""
 
 
 class FailureReporter:

@@ -57,10 +57,12 @@ _log = logging.getLogger(__name__)
 _MAX_PATHS = 20_000
 """The paths that are remembered, as many as `RetrySchedule` has room for. They outlive their peers."""
 _MAX_FORMER = 1024
-"""Maximum sessions of departed peers that are remembered."""
+"""Maximum sessions of departed peers that are remembered. A peer that was wrongly declared dead can resume one, and
+this covers a partition of a thousand nodes."""
 _MAX_EARLY = 10_000
 _MAX_EARLY_BYTES = 16 << 20
-"""Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway."""
+"""Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway, because
+its messages may neither be dropped nor precede `Entered`."""
 _UNKNOWN_SUBSCRIBER_GRACE = 1.0
 """Seconds for which a peer that does not say whether it subscribes is waited for. A subscriber connects by then."""
 _NOBODY = UUID(int=0)

@@ -169,6 +169,7 @@ class Admission:
         """Return how many calls a caller may have open without a reservation; 0 if it must make one."""
         slots = self._runner.slots
         depth = self._depth(uuid)
+        # Prefetched calls would overtake the reservations that wait, and long calls must not queue at all.
         if self._reservations or depth == slots:
             return 0
         return min(depth, slots + MAX_PREFETCH if allow_queue else slots, MAX_CAPACITY)
@@ -176,6 +177,7 @@ class Admission:
     def watch(self, execution: Execution, uuid: UUID, timeout: float, grace: float) -> None:
         """Look at a waiting call again after a few round trips and its `grace`, and before its timeout if not 0."""
         now = self._loop.time()
+        # Half of the timeout is left, so that a call that is returned can still start elsewhere.
         due = now + min(self._patience(uuid) + grace, timeout / 2 or inf)
         self._timer.set(due)
         if self._runner.running and self._runner.may_block:

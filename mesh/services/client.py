@@ -65,6 +65,8 @@ _ERRORS: dict[int, type[CallFailed]] = {
 _OFFERS_STEP = 0.5
 """The wait for offers is counted in steps, because the clock would count a stall in which the provider has left."""
 _MAX_CLOCKS = 1024
+"""The providers whose clocks are remembered. They outlast exits, so this bounds the memory in a mesh of short
+programs."""
 NOT_ITSELF = "a node does not call itself; call the handler directly, or use a second node"
 _LEFT = "the node left the mesh during the call"
 _NO_SLOT = "; the call did not start, because no slot was free"

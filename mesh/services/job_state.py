@@ -13,11 +13,13 @@ from .messages import Answer
 from .open_call import PATIENCE, Candidate, OpenCall
 
 _FAILURE_STREAK = 3
-"""Jobs that a worker must fail in a row to count as failing."""
+"""Jobs that a worker must fail in a row to count as failing. One or two may be bad jobs. A broken worker fails fast,
+and would otherwise attract most of the jobs."""
 _TRIAL_DELAY = 2.0
 _TRIAL_RESULTS = 4
 """A failing worker gets one job after that many seconds, or this many results of others. Both double each time."""
 _MAX_DOUBLINGS = 8
+"""Caps that doubling, so that a worker that was repaired gets a trial within ten minutes."""
 
 
 class Job(msgspec.Struct, eq=False):

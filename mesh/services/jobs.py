@@ -57,13 +57,16 @@ else:
 
 _log = logging.getLogger(__name__)
 DEFAULT_ATTEMPTS: Final = 3
+"""With this many, a job survives the loss of two workers, and one that kills its workers takes no more than three with
+it."""
 _SPARE_JOBS = 2
 """Jobs that are read beyond the free slots. They detect the end of the source early, and keep the reservations open
 while a slow source replaces a job that has been sent."""
 _MAX_WITHDRAWALS = 100
 """How often a job may be cut off by an orderly stop without cost. The job itself may be causing them."""
 _LONG_SILENCE = 60.0
-"""Seconds after which a silent worker that holds jobs is logged, and jobs with a timeout give up waiting to start."""
+"""Seconds after which a silent worker that holds jobs is logged, and jobs with a timeout give up waiting to start. That
+is how long a stopped peer without calls is kept. A shorter silence is normal for a worker that computes."""
 
 
 class JobResult(Value, Generic[J, R], frozen=True):

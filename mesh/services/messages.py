@@ -38,7 +38,7 @@ from covey.values import Value
 from ..headers import MAX_DETAILS, SERVICE_PREFIX
 
 MAX_SERVICES: Final = 256
-"""Maximum number of services per node."""
+"""Maximum number of services per node. Every peer stores their names, so they need a limit."""
 UNKNOWN: Final = 1
 """Failure: no such service here. The handler did not run."""
 NOT_PERMITTED: Final = 2
@@ -60,15 +60,20 @@ EXPIRED: Final = 9
 NO_SLOT: Final = 10
 """Failure: a movable call would have had to wait. The handler did not run."""
 MAX_WAITING: Final = 1000
-"""Maximum number of calls that wait for one provider of a service; more are refused as busy."""
+"""Maximum number of calls that wait for one provider of a service; more are refused as busy. That absorbs a burst, and
+a caller that keeps overloading a provider gets an error instead of ever longer waits."""
 MAX_BUNDLED: Final = 256
-"""Maximum number of messages in a bundle."""
+"""Maximum number of messages in a bundle. The receiver handles a bundle in one step, so this bounds how long it
+occupies the event loop."""
 MAX_ITEMS: Final = 1024
-"""Maximum number of a stream's items in one message."""
+"""Maximum number of a stream's items in one message. The reader decodes a message in one step, so this bounds how long
+it occupies the event loop."""
 STREAM_CREDIT: Final = 4 << 20
-"""Bytes of unread items at which the handler of a stream waits."""
+"""Bytes of unread items at which the handler of a stream waits. It bounds the memory of a slow reader, and still fills
+a gigabit link with a round trip of about 25 ms."""
 ITEM_OVERHEAD: Final = 512
-"""Bytes of credit that an item costs in addition to its data."""
+"""Bytes of credit that an item costs in addition to its data. Tiny items would otherwise take far more memory than the
+credit suggests."""
 
 _OFFERS, _CALL, _ANSWER, _FAILURE, _FORGET, _STARTED, _BUNDLE = range(1, 8)
 _ITEMS, _CREDIT, _CLOCK, _PIECE, _ACK = range(8, 13)

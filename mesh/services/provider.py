@@ -65,14 +65,19 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _MAX_LOST_CALLERS = 1024
+"""The callers whose last call is remembered after their exit. It covers a partition of a thousand nodes."""
 _MAX_WAITING_SIZE = 1 << 30
-"""Bytes of requests that may wait for all services of a node together; more are refused as busy."""
+"""Bytes of requests that may wait for all services of a node together; more are refused as busy. `MAX_WAITING` alone
+would allow a thousand of the largest messages, and this is room for four."""
 _MAX_LINGER = 2.0
-"""Seconds that a leaving node waits for its callers to confirm its last messages."""
+"""Seconds that a leaving node waits for its callers to confirm its last messages. Until they do, they cannot know which
+calls may go elsewhere. A stopped one holds up the exit this long."""
 _CLOCK_INTERVAL = 5.0
-"""Seconds after which a call with a timeout gets its caller a new reading of this node's clock."""
+"""Seconds after which a call with a timeout gets its caller a new reading of this node's clock. Clocks drift apart by
+at most 5 ms in that time, which stays within `_CLOCK_TOLERANCE`."""
 _CLOCK_TOLERANCE = 0.01
-"""A deadline that is later than its timeout by more seconds than this shows that a clock has stopped or jumped."""
+"""A deadline that is later than its timeout by more seconds than this shows that a clock has stopped or jumped. Drift
+and rounding to milliseconds explain less."""
 _COSTLY_TIME = 0.0002
 """While handlers take this many seconds, each answer is sent before the next handler runs, which may crash."""
 _NO_SLOT = "it has no free slot"

@@ -46,11 +46,14 @@ from .values import encode_answer
 _log = logging.getLogger(__name__)
 _log.addFilter(escape_traceback)
 _FAST_HANDLER_TIME = 0.002
-"""A plain handler that takes fewer seconds than this runs several times without yielding to the event loop."""
+"""A plain handler that takes fewer seconds than this runs several times without yielding to the event loop. An
+iteration for each would be a large part of its cost, whereas slower ones in a row would delay pings and
+cancellations."""
 _SHORT_CALL_TIME = 0.01
 """For calls that take fewer seconds than this, a round trip between two calls would dominate the throughput."""
 MAX_PREFETCH = 15
-"""Maximum number of short calls by which the capacity exceeds the calls that can run at once."""
+"""Maximum number of short calls by which the capacity exceeds the calls that can run at once. They keep the provider
+busy during a round trip, but are stuck there if one of them turns out long."""
 _CALLS_PER_PREFETCH = 8
 """Prefetching grows slowly, so that a few short jobs do not attract all the long ones that follow."""
 _FIRST_PEAK = 0.25
@@ -60,11 +63,13 @@ _PEAK_DECAY = 0.95
 _MIN_PEAK = 1e-5
 """Seconds that any call takes, even if the clock is too coarse to show it."""
 _MAX_BLOCKING_TIME = 0.5
-"""Seconds for which a handler may block the event loop without a warning."""
+"""Seconds for which a handler may block the event loop without a warning. Peers suspect a node after 1.75 s of silence,
+which includes up to a second since its last ping. The warning thus comes before they do."""
 _PLAIN_TYPES = frozenset((bytes, str, dict, list, tuple, int, float, bool, type(None), Encoded, Failure))
 """Answers that are known to be neither awaitables nor iterators, which is slow to find out."""
 _THREAD_CLOSE_TIME = 1.0
-"""Seconds that a closing service waits for the `finally` of generators and coroutines in other threads."""
+"""Seconds that a closing service waits for the `finally` of generators and coroutines in other threads. A thread cannot
+be cancelled, so a handler that hangs must not hold up the exit."""
 _EXPIRED = Failure(0, EXPIRED, "its timeout passed before it could start")
 _STREAM_ONLY = Failure(0, NOT_PERMITTED, "it streams its answers, so it must be read with `node.stream`")
 

@@ -38,7 +38,8 @@ from .sender import Sender
 C = TypeVar("C", bound=Candidate)
 
 REVIEW_INTERVAL: Final = 0.5
-"""Seconds between checks of what no event reports, such as offers that do not arrive."""
+"""Seconds between checks of what no event reports, such as offers that do not arrive. It runs only while calls wait or
+may be recalled, and is half of `PATIENCE`, so that a recall is not much late."""
 _REFUSAL_PAUSE = 0.1
 """Seconds for which a provider that has refused a call gets no other, which it would refuse too."""
 _WIDENING = 3
@@ -190,6 +191,7 @@ class Scheduler(Generic[C]):
         """Whether a provider may get a call without a reservation. Connect to it if necessary."""
         if not self._caller.can_send(candidate.peer, self.service):
             return False
+        # No provider could promise an earlier slot, so the call may as well wait at this one.
         if not self._can_reserve and self._backlog.may_overfill:
             return True
         needs_permission = self._can_reserve and candidate.takes_reservations

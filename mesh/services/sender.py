@@ -30,14 +30,18 @@ from .messages import (
 from .pieces import Lane, Splitter
 
 _BUNDLE_SIZE = 32 << 10
-"""Bytes of data at which a bundle is sent. A message with more is sent in pieces, or else by itself."""
+"""Bytes of data at which a bundle is sent. A message with more is sent in pieces, or else by itself. It equals the
+smallest window (`mesh/window.py`), so a bundle delays other calls no longer than pieces in flight do."""
 _MAX_BACKLOG = 1 << 17
 """Messages that may wait for one peer; more than a peer's capacity can cause. Further ones go to its send queue."""
 _POLL_INTERVAL = 0.005
+"""Seconds between checks whether messages have been sent or read, which no event signals. A leaving node waits for
+that, so this is short."""
 _WHISPER_OVERHEAD = 128
 """Roughly the bytes of a whisper's headers."""
 _MAX_SPLITTER_SIZE = 256 << 20
-"""Bytes of large messages that may wait for one peer before further calls have to wait."""
+"""Bytes of large messages that may wait for one peer before further calls have to wait. It bounds the memory that a
+slow peer takes, and equals the largest message."""
 
 
 class _Outbox:

@@ -27,7 +27,8 @@ else:
     R = TypeVar("R")
 
 _CREDIT_STEP = STREAM_CREDIT // 4
-"""Credit is returned in portions of this size."""
+"""Credit is returned in portions of this size. Smaller ones would cost more messages, and with larger ones the handler
+would run out while the credit is on its way."""
 
 
 class _Inbox:

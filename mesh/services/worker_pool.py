@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _WARN_AFTER = 5.0
-"""Seconds without any worker before a warning is logged."""
+"""Seconds without any worker before a warning is logged. Workers that start together with the caller have appeared by
+then."""
 
 
 class WorkerPool:

@@ -18,7 +18,8 @@ from .message import TopicMessage
 _log = logging.getLogger(__name__)
 _log.addFilter(escape_traceback)
 _LAST_CALLBACKS_TIME = 0.1
-"""Seconds for which a callback still gets queued messages when its node leaves, such as the node's own last ones."""
+"""Seconds for which a callback still gets queued messages when its node leaves, such as the node's own last ones. The
+program's exit waits for it, so a backlog is not worked off."""
 _in_callback_of: ContextVar[int] = ContextVar("in_callback_of", default=0)
 """The ID of the subscription whose callback is running this code."""
 

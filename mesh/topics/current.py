@@ -36,14 +36,18 @@ MQTT_WILL: Final = "$covey/will"
 MQTT_RETAIN: Final = "$covey/retain"
 """An MQTT broker sets these on its clients' wills, and on retained messages."""
 SAME_TIME: Final = 0.1
-"""Seconds by which two receivers may disagree about the time of one message."""
+"""Seconds by which two receivers may disagree about the time of one message. Each converts it by its own estimate of
+the publisher's clock, which may be off by half a round trip. With less, readers could choose different values; with
+more, deaths in a clear order would count as simultaneous."""
 SAME_TIME_NS: Final = int(SAME_TIME * 1e9)
 
 _UNDATED = "now"
 _MAX_DIGITS = 18
 """Any publisher can set a mark, so longer numbers are truncated to fit into 63 bits."""
 _MAX_CLOCK_ERROR = 10**9
-"""A value that is dated more nanoseconds than this ahead is from the future."""
+"""A value that is dated more nanoseconds than this ahead is from the future. Estimates of other clocks are seldom that
+wrong, so a clock was set back. With less, a fresh value from a slow path could rank lowest; with more, an old value
+could hide new ones for that long."""
 _BELOW_ALL = 1 << 62
 """Subtracting this gives a rank below all real times."""
 
@@ -146,9 +150,11 @@ def has_successor(will: _Message, values: Sequence[_Message], running: Container
         if publisher == will.publisher.uuid or not value.keep or is_last_words(value):
             continue
         is_running = not value.stored and publisher in running
+        # Their author is running, so the node that keeps them has only taken it for dead.
         if is_running and publisher.hex == presumed_dead:
             return True
         sent = rank(sent_of(value))
+        # A value from after the author fell silent describes a later state than its death does.
         if sent > timing.silent_since and not is_backdated(value):
             return True
         # Two runs of a program may overlap. The later one has then replaced the author's value while both were alive.

@@ -45,9 +45,11 @@ _TIME_PER_ARRIVAL = 2e-6
 Otherwise a flood would keep the event loop busy with receiving messages that the full queue then drops. An old backlog
 adds nothing, or a few slow subscriptions would block the loop until peers suspect this node."""
 _MAX_EXTRA_TIME = 0.2
-"""The limit for those added seconds, which a full queue of new messages reaches."""
+"""The limit for those added seconds, which a full queue of new messages reaches. It is well below the silence after
+which peers suspect this node."""
 _WAKE_RETRY_DELAY = 0.1
-"""Seconds after which waiting tasks are woken if an error prevented it."""
+"""Seconds after which waiting tasks are woken if an error prevented it. Memory has probably run out, so an immediate
+retry would fail too."""
 _ids = count(1)
 
 

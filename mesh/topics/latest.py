@@ -19,11 +19,13 @@ from .message_queue import MESSAGES_LIMIT
 
 T = TypeVar("T")
 _SLOW_READ_GAP = 0.002
-"""If the application has not read for longer than this many seconds, newer messages may be waiting in the sockets."""
+"""If the application has not read for longer than this many seconds, newer messages may be waiting in the sockets.
+Looking for them takes several iterations of the loop, which would slow down a reader that keeps up."""
 _QUIET_ITERATIONS = 4
 """Loop iterations without a message after which the sockets count as empty. Reading a message takes up to three."""
 _POLL_INTERVAL = 0.001
-"""Seconds between checks while a newer message is in flight."""
+"""Seconds between checks while a newer message is in flight. It bounds the added delay, whereas polling without a pause
+would take a whole core."""
 
 
 class LatestSubscription(Inbox[T]):

@@ -50,7 +50,8 @@ _log = logging.getLogger(__name__)
 _MAX_TOPICS = 100_000
 """Maximum number of topics in a ledger, as in a publisher's log. Beyond it, the least recently updated are evicted."""
 _MAX_BYTES = 64 << 20
-"""Maximum total size of the values and their topics. Beyond it, only the dates of the oldest ones are held."""
+"""Maximum total size of the values and their topics. Beyond it, only the dates of the oldest ones are held. Data is
+needed only to repeat a value, so it gets a quarter of what the subscription's queue may take."""
 _LEFT_AFTER_EVICTION = 0.9
 """Evicting a tenth at once avoids scanning the table for each new topic."""
 _MAX_RIVALS = 6
@@ -58,7 +59,9 @@ _MAX_RIVALS = 6
 _WITHOUT_DATA = -1
 """The encoding of a value whose topic and data the ledger has discarded."""
 _RESEND_TIME = 10.0
-"""Seconds within which a publisher that has returned sends its kept values again, even on a slow path."""
+"""Seconds within which a publisher that has returned sends its kept values again, even on a slow path. The ledger then
+repeats them itself. Sooner, readers would often get them twice; later, false last words would stay current for
+longer."""
 _REPEAT_DELAY = 0.1
 """Seconds before a value is repeated. One repetition then covers several catch-ups, and a busy topic needs none."""
 
@@ -170,6 +173,7 @@ class Ledger:
                 superseded += 1
         was_overtaken = position < received_until and messages[0].published <= received_until
 
+        # Only the last one can be the current value, so the earlier ones need no record.
         if fresh and fresh[-1].keep and not self.admit_kept(fresh[-1]):
             fresh.pop()
         return FilteredReplay(fresh, superseded, was_overtaken)
@@ -202,6 +206,7 @@ class Ledger:
             is_due = position != inf
             self._check_order(message)
         else:
+            # The publisher itself has sent what is not newer, and another keeper may have sent this very message.
             is_due = message.published > position and message.published != self._out_of_order.get(key)
         if not is_due:
             return False
@@ -349,6 +354,7 @@ class Ledger:
         name = forgotten[0].publisher.name
 
         def is_gone(value: _Message) -> bool:
+            # A restarted program has a new UUID, and the value of its earlier run would become current again.
             is_earlier_run = value.publisher.name == name and value.publisher.uuid not in self._present
             return is_earlier_run or any(value is one for one in forgotten)
 

@@ -11,7 +11,7 @@ from .message import Messages
 _MAX_TOPICS = 10_000
 _MAX_TOPIC_LENGTH = 1000
 """Limits on the number and length of topics tracked separately. Other losses are reported by the next message on any
-topic."""
+topic. Publishers choose the topics, so this bounds the memory at about 10 MB."""
 _ANY = ("", None)
 
 

@@ -50,7 +50,8 @@ _LOOKBACK = 2.0
 """A subscription made within this many seconds of entering also gets messages published up to this long before the node
 entered. Programs that start together thus get each other's first messages, even on a busy machine."""
 _FIRST_MESSAGE_GRACE = 1.0
-"""Seconds after its first message during which a leaving node waits for subscribers to connect."""
+"""Seconds after its first message during which a leaving node waits for subscribers to connect. They connect only once
+they hear that it publishes, so a program that publishes and ends would otherwise reach nobody."""
 _KEEPER_TIMEOUT = 90.0
 """Seconds for which `ask_keepers` waits for a keeper. A stopped one is declared dead after a minute."""
 _MAX_REQUEST_BYTES = 1 << 17

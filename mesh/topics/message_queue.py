@@ -89,6 +89,7 @@ class MessageQueue:
             if count <= 0:
                 return
             if waits:
+                # These must not be lost. Backpressure limits them instead (`subscribing/backpressure.py`).
                 messages = self._report_dropped(messages)
                 self._reserved.append((messages, size))
                 self._reserved_overhead += overhead_of(messages)

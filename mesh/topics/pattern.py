@@ -15,7 +15,8 @@ _log = logging.getLogger(__name__)
 MAX_TOPIC_BYTES = 0xFFFF
 """The limit for a topic or a prefix."""
 MAX_PATTERN_BYTES = 4096
-"""The limit for a pattern with wildcards."""
+"""The limit for a pattern with wildcards. It is lower, because the cost of matching grows with the lengths of both
+pattern and topic."""
 _PATTERN_OVERHEAD = 500
 """Bytes of memory for a pattern without its text."""
 _STAR_OVERHEAD = 500

@@ -24,11 +24,14 @@ from .wire import Kind
 
 _MAX_TOMBSTONES = 10_000
 _MAX_BYTES = 16 << 20
-"""The number and total size of the tombstones that a node holds. Beyond that, the oldest are evicted."""
+"""The number and total size of the tombstones that a node holds. Beyond that, the oldest are evicted, and a keeper that
+has missed those keeps their values. Any subscriber may be asked to hold them, so they must take little memory."""
 REPLICAS = 8
-"""The number of subscribers that get a copy of each tombstone, in case its node is gone when a keeper returns."""
+"""The number of subscribers that get a copy of each tombstone, in case its node is gone when a keeper returns. More
+would survive more exits, but in a large mesh each may cost a connection."""
 _REPLICATION_TIME = 10.0
-"""Seconds within which subscribers reach a node that has just started."""
+"""Seconds within which subscribers reach a node that has just started. A short command forgets before they have
+connected, so those that come within this time still get copies."""
 _MAX_RECENT = 1000
 """The tombstones that such a late subscriber gets at most; see `for_late_replica`."""
 _MAX_NAME_BYTES = 255

@@ -13,7 +13,8 @@ from .pattern import TopicPattern, end_keys, level_keys
 _MAX_LEVELS = 16
 """Topics with more levels are candidates for every pattern, which bounds the memory of the index."""
 _MAX_STALE_BYTES = 2 << 20
-"""The index is rebuilt when the evicted topics that it still refers to take this much memory."""
+"""The index is rebuilt when the evicted topics that it still refers to take this much memory. Removing each by itself
+would cost more than a rare rebuild."""
 _TOPIC_OVERHEAD = 200
 """The bytes that each of them counts for in addition to its name."""
 _FEW = 8

@@ -57,7 +57,8 @@ Each subscriber holds a copy in advance."""
 MAX_TIME: Final = (1 << 63) - 1
 """The largest timestamp, as Unix time in nanoseconds."""
 PREVIEW_BYTES: Final = 64
-"""How much of a large value is retained for traffic reports."""
+"""How much of a large value is retained for traffic reports. A table shows only its start, and every topic holds
+one."""
 
 
 class Kind(enum.IntEnum):

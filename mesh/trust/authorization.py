@@ -45,9 +45,11 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _FORWARD_DELAY = 1.0
-"""Seconds to wait before forwarding a whispered revocation list to peers that still lack it."""
+"""Seconds to wait before forwarding a whispered revocation list to peers that still lack it. Most get it from the same
+sender meanwhile, and forwarding at once would have quadratic cost."""
 _MAX_LOGGED_REFUSERS = 64
-"""Maximum number of members logged as refusing this node."""
+"""Maximum number of members logged as refusing this node. They usually share one reason, and each is remembered so that
+it is logged once."""
 
 
 class Authorization:

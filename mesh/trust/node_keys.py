@@ -41,10 +41,12 @@ _MAX_ANNOUNCED_CERTIFICATE = 700
 _TAG_SIZE = 16
 _NAME_SIZE = 16
 _MAX_HEARD = 8192
+"""The members whose announcements are tracked. It only bounds the memory."""
 _RESPONSE_TIMEOUT = 0.8
 """Seconds within which an announced member should respond; it is queried three times in that period."""
 _HEARD_TTL = 10.0
-"""Seconds of silence after which a member is no longer counted."""
+"""Seconds of silence after which a member is no longer counted. It has probably left, and should not cause a warning
+any more."""
 _UUID_SIZE = 16
 _LENGTH_SIZE = 2
 _KEY_SIZE = 32

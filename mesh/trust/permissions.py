@@ -104,7 +104,8 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
 _MAX_REPORTED_LENGTH = 100
 """Maximum length of a topic in a report. Peers choose the topic, so it is truncated to bound memory."""
 _MAX_CACHED = 4096
-"""Maximum (member, topic) pairs in the permission cache."""
+"""Maximum (member, topic) pairs in the permission cache. Peers choose the topics, and any other pair is only checked
+again."""
 
 
 class PermissionChecks:

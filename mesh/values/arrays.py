@@ -32,11 +32,13 @@ _MIN_PADDED = 2_000_000
 _MAX_EMPTY_ITEMS = 1 << 20
 """Maximum number of empty rows and fields in an array. They cost the sender nothing, but a reader iterates them."""
 _MAX_DIMENSIONS = 64
+"""NumPy's limit. An array with content has at most this many rows for each element."""
 _ELEMENTS = r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?"
 """Accepted array element types: numbers, strings, times and bytes of a fixed size, no Python objects.
 
 A time unit of length zero would crash the process, because numpy divides by it."""
 _CACHE_SIZE = 256
+"""The layouts that are cached. A program sends few shapes, but a peer may send ever new ones."""
 _small_layouts: dict[int, tuple[bytes, Any, tuple[int, ...], Any]] = {}
 """By the size of its extension, the header and the layout of the last small array without fields.
 

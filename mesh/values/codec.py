@@ -36,6 +36,7 @@ DECODING_ERRORS: Final = (
     struct.error,
 )
 _CACHE_SIZE = 256
+"""A program uses few types, but one that creates them at run time must not keep them all alive."""
 _Codec: TypeAlias = tuple[int, Callable[[Any], bytes]]
 _PLAIN = (bool, int, float, str, bytes)
 

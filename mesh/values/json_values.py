@@ -26,11 +26,13 @@ from .codec import Encoding, decode_value
 _log = logging.getLogger(__name__)
 
 MAX_SIZE: Final = 32 << 20
-"""Maximum bytes of JSON that a MessagePack value may expand to, or that escaping may add to text."""
+"""Maximum bytes of JSON that a MessagePack value may expand to, or that escaping may add to text. A small message could
+otherwise make a tool or a broker allocate many times its size."""
 MAX_ITEMS: Final = 1 << 21
 """Maximum number of numbers, strings and containers in one value. Each becomes a Python object, however few bytes
 encode it."""
 _MAX_REASON_LENGTH: Final = 200
+"""The characters of an error that are quoted. It may contain the whole value."""
 
 # These tables are keyed by MessagePack's type byte.
 _FIXED_BODY: Final = {

@@ -29,6 +29,7 @@ from .serializers import can_watch, dump_watched, serializers_of
 
 _SEQUENCES = (list, tuple, deque)
 _CACHE_SIZE = 256
+"""A program uses few types, but one that creates them at run time must not keep them all alive."""
 _Aliases: TypeAlias = frozenset[tuple[str, str]]
 """Pairs of an alias and the name of its field."""
 

@@ -18,6 +18,7 @@ SCALAR_TYPES: Final = PLAIN_TYPES - {bytes}
 COLLECTIONS: Final = (list, tuple, set, frozenset)
 """The built-in types that are sent as lists."""
 _CACHE_SIZE = 256
+"""A program uses few types, but one that creates them at run time must not keep them all alive."""
 
 
 def origin_of(kind: Any) -> Any:

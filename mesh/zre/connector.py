@@ -28,7 +28,8 @@ from .outbound import Outbound
 
 _log = logging.getLogger(__name__)
 _IDLE_CHECK = 15.0
-"""Idle seconds after which a connection is checked."""
+"""Idle seconds after which a connection is checked. Datagrams show that the peer is alive, so this only finds a dead
+connection before a message does, and can be rare."""
 _UNACKED_CHECK = 0.1
 """The same while application messages are unacknowledged; they count as undelivered if the peer is lost."""
 _REMOTE_CHECK = 2.0

@@ -61,8 +61,8 @@ from .messages import (
 from .outbound import Outbound, Post
 
 _UNKNOWN_NODE_LIMITS = (25.0, 150.0, 256, (25.0, 300.0))
-"""Limits on connections triggered by forgeable beacons: rate and burst per address, the number of addresses
-tracked, and the global (rate, burst)."""
+"""Limits on connections triggered by forgeable beacons: rate and burst per address, the number of addresses tracked,
+and the global (rate, burst). They are lower than those of announcements, because each takes a socket."""
 _CONNECT_BACK_TIME = 2 * EVASIVE_AFTER
 """Seconds for which a node tries to connect back by default. Our own timeouts say nothing about its load."""
 _HELLO_GRACE = 3.0

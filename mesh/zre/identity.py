@@ -20,11 +20,14 @@ from ..headers import HEADER_MESH, HEADER_TOPICS, IDENTITY_PREFIX
 from ..medium import ClusterEndpoints
 
 SMALL_HELLO = 4096
-"""HELLOs of up to this many bytes are always accepted."""
+"""HELLOs of up to this many bytes are always accepted. Ordinary nodes thus still enter when others have used up
+`HELLO_BUDGET`."""
 HELLO_BUDGET = 64 << 20
-"""Bytes that all larger HELLOs share."""
+"""Bytes that all larger HELLOs share. Each may have 1 MiB and is kept for as long as its peer, so a limit for each
+would not bound the memory."""
 
 MAX_PEERS = 4096
+"""The peers with a connection. Each takes file descriptors, and in an open mesh anybody can pose as new ones."""
 
 TIPC = "tipc://"
 """The prefix of TIPC endpoints."""

@@ -24,8 +24,10 @@ from covey.native import native
 _TIMEOUT = 10.0
 """Seconds that a fork waits for imports. The other thread may be waiting for a module that this one is importing."""
 _LOCK_TIMEOUT = 2.0
-"""Seconds that a fork waits for each lock."""
+"""Seconds that a fork waits for each lock. A lock is held only briefly, unless its holder waits for the forking thread,
+which must then go on without it."""
 _POLL_INTERVAL = 0.002
+"""Seconds between checks whether the imports have ended. No event signals that, and the fork waits for it."""
 _get_ident = native("_thread", "get_ident")
 
 _sockets: WeakSet[socket.socket] = WeakSet()

@@ -32,7 +32,8 @@ class Default(float):
 
 
 DISTANT_ROUND_TRIP = 0.05
-"""Seconds of a round trip from which the time to connect to a peer is noticeable."""
+"""Seconds of a round trip from which the time to connect to a peer is noticeable. A connection with its handshake takes
+several, whereas on a LAN the fixed times cover that."""
 SLOW_RTT = 0.4
 """Seconds of a round trip above which a path is slow: a queue may be the cause, and a LAN's times are too short."""
 

@@ -10,7 +10,8 @@ from math import inf
 from types import TracebackType
 
 _MIN_STALL = 0.1
-"""Seconds by which a timer must be late to show a stall."""
+"""Seconds by which a timer must be late to show a stall. A healthy loop, or a coarse clock, makes it late by far
+less."""
 
 
 class EarliestTimer:

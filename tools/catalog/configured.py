@@ -26,6 +26,7 @@ _log = logging.getLogger(__name__)
 POLL_INTERVAL = 0.5
 """Seconds between reads of the file. A change is applied once two reads agree, as an editor may still be writing."""
 _READS_PER_RETRY = 4
+"""After a failure, the file is applied again at one in this many reads. The cause may pass without an edit."""
 
 
 class Configured:

@@ -35,9 +35,9 @@ from .domain import SELF
 
 _log = logging.getLogger(__name__)
 MAX_QUERY = 1024
-"""Maximum bytes in a query."""
+"""Maximum bytes in a query. A real one has a single name of at most 255 bytes, and parsing is the costly step."""
 MAX_CACHE = 4 << 20
-"""Maximum bytes in cached responses."""
+"""Maximum bytes in cached responses. Any client can ask for ever new names."""
 _ENTRY_SIZE = 1024
 """Memory overhead of a cache entry in bytes, excluding its responses and records."""
 _RECORD_SIZE = 128

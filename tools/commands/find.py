@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 PROGRAM_TIMEOUT = 60.0
 """Seconds after which the --follow program is killed, so that later changes still take effect."""
 _DISCOVERY_TIMEOUT = 7.0
-"""Seconds after which a result is printed with a notice, although a seed or etcd has not answered."""
+"""Seconds after which a result is printed with a notice, although a seed or etcd has not answered. That outlasts a
+request to etcd, and a server that is down must not hide the offers on the link."""
 _MAX_EXPLAINED = 20
 _COMMAND_LENGTH = "covey.find.command_length"
 

@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 _PROGRESS_INTERVAL = 0.5
 """Seconds between updates of the progress line."""
 _CONFIRMATION_TIME = 10.0
-"""Seconds for which keepers and brokers may take to write a value to their files, in addition to --wait."""
+"""Seconds for which keepers and brokers may take to write a value to their files, in addition to --wait. A slow disk
+needs seconds, and the wait ends as soon as they confirm."""
 
 
 class Receipt(msgspec.Struct):

@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 _REPORT_INTERVAL = 1.0
 """Seconds between reports."""
 _DRAIN_TIMEOUT = 5.0
-"""Seconds to wait after Ctrl-C or a trigger for messages that were already published."""
+"""Seconds to wait after Ctrl-C or a trigger for messages that were already published. They may be queued at their
+publishers, but a stopped one must not hold up the end."""
 _UNUSED_TOPIC = "$covey/record/none"
 _SWITCH_INTERVAL = 0.0002
 """The GIL switch interval in seconds. With Python's default of 5 ms, the writer thread would stall the node long enough

@@ -29,7 +29,8 @@ from covey.tools.output import data_fields, data_text, write_json, write_line, w
 from covey.tools.signals import run_daemon
 
 _STDERR_TAIL = 4096
-"""Number of trailing bytes of a failed program's standard error that are returned to the caller."""
+"""Number of trailing bytes of a failed program's standard error that are returned to the caller. The cause of a failure
+is usually at the end, and the output may be endless."""
 _STDERR_TIMEOUT = 1.0
 """Seconds to wait for the rest of it: processes that the program left running may keep it open."""
 _MAX_SHOWN = 1000

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from covey.mesh.topics.subscription import Subscription
 
 _NOTICE_SECONDS = 1.0
-"""Seconds between checks for lost messages."""
+"""Seconds between checks for lost messages. A flood thus causes one notice a second, and not one for each loss."""
 _LOSSES = {
     "missed": "because this node fell behind or was disconnected",
     "dropped": "because the output is read too slowly",

@@ -22,6 +22,7 @@ from covey.system.interface import Interface
 from .facts import LanFacts
 
 _MAX_TRACKED = 1024
+"""The nodes that are remembered. Any host can send beacons, so they need a limit."""
 _RETRY_DELAY = 0.3
 """Seconds until beacons that the kernel refused are sent again."""
 _BEACON_INTERVAL = 0.05

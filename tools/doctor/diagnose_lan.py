@@ -12,9 +12,11 @@ from .diagnose_host import vpn_remedy
 from .facts import Finding, HostFacts, LanFacts, Verdict, fault, note, ok, warning
 
 _MAX_SKEW = 5.0
-"""Tolerated clock skew, in seconds."""
+"""Tolerated clock skew, in seconds. Synchronized clocks differ by far less, so more shows a machine without a time
+source."""
 _MIN_DATAGRAMS = 2
-"""Datagrams that must arrive in one mode before the other is reported as missing."""
+"""Datagrams that must arrive in one mode before the other is reported as missing. After a single one, the other may
+simply have been lost."""
 _MODE_CYCLE = 2.2
 """Seconds within which every node of a small mesh has used both modes."""
 _QUERY_INTERVAL = 125.0

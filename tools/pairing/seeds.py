@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from covey.mesh.trust_mode import Trust
 
 _ANSWER_TIMEOUT = 5.0
+"""Seconds for a seed to answer. That allows for two lost SYNs, and a person waits meanwhile."""
 _KEEP_ALIVE = 20
 """TCP keep-alive interval in seconds for an idle connection to a seed, which keeps NAT mappings alive."""
 

@@ -32,13 +32,16 @@ if TYPE_CHECKING:
 _SLOW_INTERVAL = 5.0
 """Seconds between updates of links, services and interfaces; links that appear or disappear are sent at once."""
 _FIRST_REPORTS = 1.0
-"""Seconds to wait for the reports of all nodes before the first page shows them."""
+"""Seconds to wait for the reports of all nodes before the first page shows them. Nodes report once a second, and a
+stopped one must not keep the page empty."""
 LINGER = 10.0
 """Seconds for which updates continue after the last page is closed, in case it is reloaded."""
 MAX_PAGES = 100
+"""The pages that may be open at once. Each holds a connection, and is sent every update."""
 _MAX_MACHINES = 20_000
 _MAX_TOPICS = 5000
-"""A page shows at most this many topics, the most recently published ones."""
+"""A page shows at most this many topics, the most recently published ones. A browser would become sluggish with a table
+of all that a mesh can have."""
 
 _ROW = "a row of the status page"
 """The context under which a row's error is logged, so that it does not empty the whole table."""

@@ -18,6 +18,7 @@ from covey.values import Value
 DEFAULT_GROUP = "239.192.0.1"
 """The group used when an endpoint names none, as in OpenPGM."""
 _MAX_GROUPS = 20
+"""Linux lets a socket join this many groups by default (`igmp_max_memberships`)."""
 
 
 class InterfaceNotReady(EndpointError):

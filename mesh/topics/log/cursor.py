@@ -176,6 +176,7 @@ class Cursor:
             self.messages_until = batch.until
         if batch.retention is Retention.WAITED:
             self.waited_until = batch.until
+        # A batch that is alone is never dropped, so that a message of any size can pass.
         if is_alone:
             if self.outlet is not None:
                 self.outlet.wake(self)
@@ -183,6 +184,7 @@ class Cursor:
             if self._loose_bytes + self.waited_bytes > _MAX_LATEST_BYTES:
                 self.compact(Reason.SKIPPED, batch.until)
         elif self._is_overfull():
+            # The newer half is worth more to a slow reader, and dropping half at once keeps compactions rare.
             self.compact(Reason.MISSED, self._middle())
 
     def _is_overfull(self) -> bool:
@@ -282,10 +284,13 @@ class Cursor:
         newest = {(row.name, row.flags & FORGET): row for row in rows}
 
         def survives(row: Row) -> bool:
+            # Nothing follows last words, so a subscription that lost them would keep the outdated value.
             if row.flags & WILL:
                 return True
+            # A forget notice has no number, so its loss would go unnoticed. The newest covers all earlier ones.
             if row.flags & FORGET or reason is Reason.SKIPPED:
                 return newest[row.name, row.flags & FORGET] is row
+            # A later subscription would get a kept value, so a slow one must not end up without it.
             return reason is Reason.MISSED and not is_final and self._is_kept(row)
 
         return [*filter(survives, rows)]

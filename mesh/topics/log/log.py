@@ -219,6 +219,7 @@ class Log(Generic[T]):
         """Publish last words. No cursor drops them, and they replace the kept values of their topic."""
         now = self.publish(topic, flags | WILL, data)
         if topic.kept:
+            # A subscription that opens while this node leaves must not get the value that they have ended.
             topic.keep(Row(topic.name, now, topic.number, flags | WILL, data), 1)
             topic.kept_since = now - 1
         return now
@@ -379,6 +380,7 @@ class Log(Generic[T]):
         if past is None:
             past = self.past(owner, pattern, since)
         forget_notices = []
+        # The recent batches have only the notices after their floor, and a keeper may have stored values of any age.
         if start.is_keeper or max(since, start.position) < past.floor:
             forget_notices = [
                 row for row in self._forget_notices.values() if _wants(owner, pattern, row.name)
@@ -400,11 +402,11 @@ class Log(Generic[T]):
         floor = self.recent.floor if past is None else past.floor
         since = start.position if start.has_numbers else max(start.began, start.position)
         if since >= floor:
-            return False
+            return False  # The recent batches have everything that it lacks.
         if since < self.evicted_at:
-            return True
+            return True  # An evicted topic has taken its number with it.
         if start.has_numbers:
-            return False
+            return False  # It knows where each topic stood, so every loss shows as a gap.
         # The number that such a topic had at that time was released with the batches.
         return any(topic.born <= since < topic.last_time for topic in self.matching(owner, pattern))
 

@@ -23,7 +23,8 @@ answer wakes the publisher."""
 _MAX_PIECE_BYTES: Final = 512 << 10
 """Larger pieces would save no noticeable work, and only lengthen the turns of a fast path."""
 _POLL_BYTES: Final = 1 << 20
-"""Without a window, a poll follows this many bytes, so that the cursors can release them."""
+"""Without a window, a poll follows this many bytes, so that the cursors can release them. Each answer wakes the
+publisher, so fewer bytes would cost CPU time, and more would cost memory."""
 _MAX_IN_FLIGHT_BYTES = 256 << 20
 """Without a window, nothing is sent while this many bytes are unacknowledged, because the cursors cannot drop what was
 sent. That is far more than any path holds."""
@@ -332,6 +333,7 @@ class Multiplexer:
         for subscription_id, position in ack.positions.items():
             cursor = cursors.get(subscription_id)
             if cursor is not None and cursor.outlet is not None:
+                # A subscription may be ahead of a cursor that has rewound, and only sent batches can be released.
                 cursor.acknowledge(min(position, cursor.position))
         self.answered = max(self.answered, ack.poll)
         self.window.acknowledge(ack.poll, self._now() / 1e9)
@@ -345,6 +347,7 @@ class Multiplexer:
     def _handle_empty_path(self) -> None:
         if self._is_emptying:
             self._is_emptying = False
+            # The round trips so far include the backlog, so the window starts afresh, and strictly.
             self.is_paced = True
             self.window = Window(covers_bursts=True)
             self.poll()

@@ -83,6 +83,8 @@ class Reader:
         If this fails, the reader is unchanged, so that the next connection can bring the batch again.
         """
         position = self.position
+        # A batch that ends earlier is a duplicate. One that begins later would skip messages, which its cursor still
+        # has and sends again after it rewinds.
         if not after <= position < until:
             return ()
         times = columns.times

@@ -30,9 +30,11 @@ _FLAGS_AT: Final = _HEADER - 1
 _LOW_BYTES: Final = bytes(range(256)) * 2
 """The lowest bytes of consecutive datagram numbers. They are repeated, so that a slice can wrap around."""
 _REPORT_STEP: Final = MAX_AHEAD // 4
-"""A receiver that catches up reports after this many datagrams, even if it was not asked."""
+"""A receiver that catches up reports after this many datagrams, even if it was not asked. The publisher's window thus
+opens before the whole backlog is done."""
 _MAX_EPOCHS: Final = 4096
-"""Maximum number of future epochs whose keys a receiver stores."""
+"""Maximum number of future epochs whose keys a receiver stores. Keys come ahead of their records, and each change of
+receivers adds one, so only a faulty publisher gets near this."""
 
 
 class _Epoch(NamedTuple):

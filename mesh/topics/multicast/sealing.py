@@ -3,7 +3,7 @@
 ::
 
     sealed  ciphertext tag(16) proof
-    keys    cipher(1) tags(1) slot(1) shared key(32) proof key(32)
+    keys    cipher(1) tags(1) index(1) shared key(32) proof key(32)
 
 All receivers have the shared key, so any of them could forge the tag. The proof authenticates the publisher. In a small
 feed it is a list of 8-byte MACs, each under a key that only one receiver has. That is a hundred times faster to check
@@ -26,7 +26,8 @@ from covey.security.noise.ciphers import aead_by_code, fast_cipher, suite_by_nam
 from covey.security.trust.signing import SIGNATURE_SIZE, Signer, is_signed
 
 MAX_MACS: Final = 16
-"""Maximum number of receivers that get MACs whatever the size of the records."""
+"""Maximum number of receivers that get MACs whatever the size of the records. Their 128 bytes are only twice those of a
+signature, which is far slower to check."""
 MAX_MACS_IF_LARGE: Final = 64
 """The same for large records. More MACs would limit the rate at which the publisher can send."""
 _MAC_SHARE_TO_START = 0.05
@@ -91,9 +92,9 @@ class Sealer:
 
         code = self._cipher.code
         if self._signer is None:
-            # A receiver's slot is the index of its MAC in each proof.
+            # Each receiver is given the index of its MAC in the proofs.
             return [
-                _KEYS.pack(code, mac_count, slot, shared_key, key) for slot, key in enumerate(receiver_keys)
+                _KEYS.pack(code, mac_count, index, shared_key, key) for index, key in enumerate(receiver_keys)
             ]
         # All receivers check the same signature, so they get the same keys.
         return [_KEYS.pack(code, mac_count, 0, shared_key, self._signer.public_bytes)] * receivers
@@ -115,7 +116,7 @@ class Opener:
     """One receiver's keys for one epoch. Raises ProtocolError or struct.error if they are invalid."""
 
     def __init__(self, keys: bytes) -> None:
-        code, macs, self._slot, shared, self._proof_key = _KEYS.unpack(keys)
+        code, macs, self._index, shared, self._proof_key = _KEYS.unpack(keys)
         try:
             self._aead = aead_by_code(code, shared)
             self._mac_key = aead_by_code(code, self._proof_key) if macs else None
@@ -138,4 +139,4 @@ class Opener:
         if self._mac_key is None:
             return is_signed(self._proof_key, proof, _PURPOSE, nonce + sha256(data).digest())
         expected = self._mac_key.encrypt(nonce, b"", cast("bytes", data))[:_MAC_SIZE]
-        return compare_digest(expected, proof[_MAC_SIZE * self._slot : _MAC_SIZE * (self._slot + 1)])
+        return compare_digest(expected, proof[_MAC_SIZE * self._index : _MAC_SIZE * (self._index + 1)])

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from .sealing import Sealer
 
 _MIN_CUT_RECORD = MAX_PIECES * 3 // 4
-"""The fewest datagrams to which a record is cut in order to fit into the window."""
+"""The fewest datagrams to which a record is cut in order to fit into the window. Each record costs a system call and a
+proof, so for a smaller one the sender waits for more room."""
 _SPARE_DATAGRAMS = 3
 """Added to the estimated length of a record, for rounding, headers and the proof."""
 _MAX_EPOCH = 0xFFFF

@@ -46,7 +46,8 @@ MAX_FIRST_COPIES = 4 << 20
 """While a feed is new, messages wait for the answers to its offers once their copies would exceed this size. In the
 scenario `slow-link`, the copies of one message would occupy the link for a second."""
 SMALL_BACKLOG = 16 << 10
-"""A connection with no more undelivered bytes counts as drained."""
+"""A connection with no more undelivered bytes counts as drained. A connection that keeps up is seldom empty, because
+new messages keep coming."""
 DRAIN_GRACE = 0.5
 """A new feed leaves the link to its receivers' backlogs until this long after the first is drained (`full-link`)."""
 JOIN_TIME = 0.03
@@ -56,13 +57,14 @@ of a former receiver (`slow-port`)."""
 # -- returning a receiver to its connection: the second promise (`remote_receiver.py`, `sender.py`, `feed.py`)
 
 TICK = 0.025
-"""The unit of the timeouts below. Ticks stand still while the publisher's event loop does."""
+"""The unit of the timeouts below. Ticks stand still while the publisher's event loop does. A shorter one would wake the
+publisher more often, and a longer one would delay the heartbeat that reveals a loss."""
 MAX_HOLDING_TICKS = 12
 """How long the feed may wait for one receiver while others have room, minus the time in which it does not
 (`slow-port`). It is well below the second for which a leaving node sends."""
 MAX_LAG_TICKS = 40
-"""How far a receiver may be behind the fastest one. A light stream would take long to fill a stopped receiver's
-window."""
+"""How far a receiver may be behind the fastest one: a second, which keeps promise 2. A light stream would take long to
+fill a stopped receiver's window."""
 MAX_STALLED_TICKS = 40
 POLL_TICKS = 12
 """A receiver that verifies nothing new leaves, even if all others do the same. One that also hears nothing is asked
@@ -83,7 +85,8 @@ frame on the connection, which may be full of copies when multicast begins to wo
 LEAVING_GRACE = 0.1
 MAX_LINK_DELAY = 0.3
 LEAVING_POLL = 0.01
-"""How long a leaving node waits for the last reports, and for its datagrams to leave, and how often it checks."""
+"""How long a leaving node waits for the last reports, and for its datagrams to leave, and how often it checks. The
+first two stay within the second for which a leaving node sends."""
 
 # -- keys (`sender.py`)
 
@@ -104,13 +107,15 @@ then closes, as a connection's would."""
 # `subscribing/feed.py`)
 
 REPORT_TICKS = 20
-"""The longest time between requests for reports. Each costs the publisher a wake-up per receiver."""
+"""The longest time between requests for reports. Each costs the publisher a wake-up per receiver. With fewer, the
+cursors of a light stream would hold their batches for longer."""
 CURRENT_FOR = 0.05
 """While no frame has waited longer, a feed asks for reports less often than would keep the link busy."""
 LONG_FRAME_WINDOWS = 3
 """A frame of more windows ends with a request for reports, so that the next one starts with a whole window."""
 TAIL_TICKS = 4
-"""After this many idle ticks, a heartbeat reveals that the last datagrams were lost (`loss`)."""
+"""After this many idle ticks, a heartbeat reveals that the last datagrams were lost (`loss`). Sooner, every message of
+a stream at 10 Hz or more would cost a second datagram."""
 MIN_LOSS_SAMPLE = 128
 CONGESTION_LOSS = 0.1
 """The window is adjusted after at least this many datagrams, and halves if this part of them was lost. A switch with a

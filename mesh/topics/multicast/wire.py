@@ -28,11 +28,13 @@ MAX_PIECES: Final = 44
 """Maximum datagrams per record, which Linux sends and receives with one system call."""
 MIN_WINDOW = 2 * MAX_PIECES
 MAX_WINDOW = 2048
-"""Bounds of the window: the datagrams in flight or in a receiver's socket buffer."""
+"""Bounds of the window: the datagrams in flight or in a receiver's socket buffer. The minimum lets one record travel
+while another is reported. The maximum of 3 MB fills a gigabit link for 24 ms, and more would only queue."""
 MAX_NUMBER: Final = 1 << 63
 """No feed reaches this datagram number."""
 MAX_AHEAD: Final = 8192
-"""Maximum datagrams that a receiver buffers while it waits for a repair or a key."""
+"""Maximum datagrams that a receiver buffers while it waits for a repair or a key. That is four windows, or 12 MB, so
+the feed can go on while the repair takes the slower connection."""
 
 # Flags of a datagram.
 FIRST = 1  # It begins a record.

@@ -20,7 +20,8 @@ from .session import Session
 _log = logging.getLogger(__name__)
 
 _STABLE_AFTER = 1.0
-"""Seconds for which a new connection must last before its traffic counts as progress."""
+"""Seconds for which a new connection must last before its traffic counts as progress. A subscriber that keeps
+reconnecting would otherwise hold up the exit for ever."""
 _POLL_INTERVAL = 0.005
 """Seconds between checks of a wait that no single event ends. Each wait may be prolonged by this much."""
 _ACK_POLL_INTERVAL = 0.001

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from covey.errors import ProtocolError
-from covey.system.clocks import MONOTONIC_STEP
+from covey.system.clocks import TWO_TICKS_MS
 
 from ..host import AccessPolicy
 from ..log.log import Log
@@ -23,9 +23,11 @@ if TYPE_CHECKING:
     from .reporter import CounterReporter
 
 _MAX_REQUEST_DELAY = 60 * 10**9
-"""Nanoseconds that a request can take to arrive. An even older time means that one of the clocks was set."""
-_CLOCK_MARGIN = 1_000_000 * int(2000 * MONOTONIC_STEP)
-"""Nanoseconds by which coarse clocks at both ends, as on Windows, may understate the delay of a request."""
+"""Nanoseconds that a request can take to arrive, because a node that is stopped for longer is declared dead. An even
+older time means that one of the clocks was set."""
+_CLOCK_MARGIN = TWO_TICKS_MS * 10**6
+"""Nanoseconds by which coarse clocks may understate the delay of a request: one tick at each end, which is 16 ms on
+Windows. Without it, a subscription could start after its first messages. A precise clock needs none."""
 _MAX_DRIFT_DIVISOR = 1000
 """Two clocks drift apart by at most one part in this many, because NTP slews each by 500 ppm at most."""
 

@@ -42,7 +42,8 @@ mailbox."""
 _MAX_VERSIONS = 20_000
 """The nodes whose version is remembered. One that dies keeps its entry, so this bounds the memory."""
 _MIN_PRUNED = 1000
-"""Up to this many prospects, those of unknown nodes are not searched for and removed."""
+"""Up to this many prospects, those of unknown nodes are not searched for and removed. The search visits all of them,
+and so few take little memory."""
 
 
 class _Prospect(Value):
@@ -315,8 +316,7 @@ class Prospects:
     def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
         """Release what is held for a node. One that returns gets what the log still has."""
         self._discard(uuid)
-        # A node that was wrongly declared dead still waits for a solicitation. Its version lets `handle_entered` ask
-        # it.
+        # A node that was wrongly declared dead still waits to be solicited. Its version lets `handle_entered` ask it.
         if not has_died:
             self._versions.pop(uuid, None)
 

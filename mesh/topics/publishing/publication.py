@@ -41,7 +41,8 @@ STALL_TIMEOUT = 10.0
 """Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages.
 Only progress counts, because a slow subscriber may need any time, whereas a stopped one must not hold up the exit."""
 _NEWCOMER_TIMEOUT = 3.0
-"""Seconds for which a leaving node waits for current subscribers that have not connected yet."""
+"""Seconds for which a leaving node waits for current subscribers that have not connected yet. A connection takes far
+less, even with a lost SYN. One that never comes holds up the exit this long."""
 _BYTES_PER_MESSAGE = 250
 """The most that a message takes in the log besides its data."""
 

@@ -35,7 +35,9 @@ _MAX_EVICTED_BYTES = 16 << 20
 """The limit for `Cursor.evicted_bytes`. It holds about half a million topics, five times as many as the log. Beyond it,
 a subscription loses its cursor, so a publisher with `wait=True` waits from half of it on."""
 FROZEN_AFTER: Final = 1.0
-"""A subscriber that reads nothing for this many seconds may be waiting for the publisher, and gets the whole queue."""
+"""A subscriber that reads nothing for this many seconds may be waiting for the publisher, and gets the whole queue. Two
+programs that wait for each other would otherwise deadlock. With less, a merely slow reader would make the publisher
+queue far more."""
 _DELAY_LIFETIME: Final = 3.0
 """Seconds for which a reported delay holds. Subscribers repeat it every second."""
 
@@ -110,6 +112,7 @@ class Recipient(CursorOwner, ABC):
             return True
         if cursor.waited_bytes < MAX_WAITED_BYTES:
             return False
+        # A frozen subscriber may be waiting for this program, so it gets the whole queue before both would deadlock.
         return cursor.waited_bytes >= MAX_QUEUED_BYTES or not self._is_frozen()
 
     def _is_frozen(self) -> bool:

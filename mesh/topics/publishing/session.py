@@ -318,9 +318,11 @@ class Session(Recipient):
     def _resume(self, multiplexer: Multiplexer, cursor: Cursor, request: Open, pattern: TopicPattern) -> None:
         """Attach a cursor to the connection, after the frames that must precede its messages."""
         content = self._content
+        # Last words go first, because this node may die as soon as the subscriber has its value.
         for will in content.wills.changes_for(pattern, request.position):
             if self.may_receive(will.topic.encode()) and self._sent_wills.get(will.topic) != will:
                 self._write_will(will)
+        # Only these can hold a value from before, which its publisher may have forgotten meanwhile.
         if request.is_keeper or request.position:
             for frame in content.foreign_tombstones(self, pattern):
                 self.write(frame)
@@ -328,9 +330,11 @@ class Session(Recipient):
             for batch in self._log.repeat_kept(self, pattern, request.position):
                 cursor.append(batch)
         cursor.acknowledge(request.position)
+        # What the kernel has taken can be neither skipped nor overtaken, so a window keeps the backlog in the cursors.
         if request.latest or request.max_age > 0 or self._shares_path():
             multiplexer.start_window()
         cursor.attach(multiplexer)
+        # A catch-up is not urgent, and sending it at once would delay live messages on a slow path.
         if sum(batch.size for batch in cursor.unsent) > multiplexer.window.size:
             multiplexer.is_paced = True
 

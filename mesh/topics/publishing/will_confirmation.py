@@ -24,7 +24,8 @@ _log = logging.getLogger(__name__)
 _NEIGHBOURS_TIMEOUT = 0.25
 """Seconds after entering during which last words wait for discovery. On a LAN, that takes a few milliseconds."""
 _ARRIVALS_PERIOD = 2.0
-"""Last words that are set within this many seconds of entering also wait for seeds, and for peers about to enter."""
+"""Last words that are set within this many seconds of entering also wait for seeds, and for peers about to enter. A new
+node may not know its subscribers yet, whereas an older one would wait whenever any node starts."""
 
 
 class WillConfirmation:

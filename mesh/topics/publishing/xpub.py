@@ -51,14 +51,16 @@ _MAX_SILENT_CHECKS = 3
 """A connection is closed if its data stays unacknowledged for this many checks, this many seconds apart. TCP itself
 would retry for a quarter of an hour. A node that no longer subscribes loses its cursors after as many."""
 _POLL_INTERVAL = 0.01
-"""The polling interval in seconds for conditions that no event signals."""
+"""The polling interval in seconds for conditions that no event signals. It bounds the added delay, and costs wake-ups
+only while a program waits."""
 _MAX_HELD_BYTES = 16 << 20
 """The limit for one subscriber's requests that wait for `TopicHost.list_gate`. One that exceeds it is disconnected, and
 asks again."""
 _SENDING_SHARE = 0.9
 """The fraction of the time for closing that is spent sending messages. The rest is for the final numbers."""
 _MIN_LINGER = 20
-"""The milliseconds that are always reserved for closing."""
+"""The milliseconds that are always reserved for closing. Without any, the socket would discard the frames that it has
+just written."""
 _INVALID = (struct.error, IndexError, ValueError, OptionError)
 
 
@@ -314,6 +316,7 @@ class PublisherSocket(Socket):
         if not isinstance(hello, Hello) or uuid == ANONYMOUS:
             raise ProtocolError("a subscriber did not begin with its node and HELLO")
         session = self.recipients.sessions.get(uuid)
+        # A connection that the subscriber has given up can arrive after its successor, and must not replace that.
         if session is not None and hello.attempt <= session.attempt:
             raise ProtocolError("a subscriber has already replaced this connection")
         if session is not None and (former := session.pipe) is not None:

@@ -47,7 +47,8 @@ from .state import StreamState
 _log = logging.getLogger(__name__)
 
 _FLOW_TIME = 1.0
-"""Seconds without a message after which a dead peer is taken to have no more on their way."""
+"""Seconds without a message after which a dead peer is taken to have no more on their way. Its kernel may be
+retransmitting them, which takes 200 ms or more. Its last words wait this long."""
 _DRAIN_INTERVAL = 2.0
 _MAX_DRAIN_TIME = 120.0
 """A goodbye travels separately and may overtake messages, so a peer that has left is read until it has been silent for
@@ -64,9 +65,11 @@ _KEEPALIVE: dict[str, Any] = {
 """These settings quickly detect a connection that the publisher dropped during an outage, or whose packets are
 blackholed."""
 _QUEUE_LIMIT = 10_000
-"""Maximum number of frames decoded in one step."""
+"""Maximum number of frames decoded in one step. It bounds the time for which a fast publisher occupies the event
+loop."""
 CLOCK_INTERVAL = 30.0
-"""Seconds between comparisons of the clocks, which drift apart."""
+"""Seconds between comparisons of the clocks, which drift apart. At a typical 100 ppm, that is 3 ms. Each comparison
+wakes both nodes."""
 _GOODBYE_WAIT = 0.1
 _MAX_GOODBYE_WAITS = 3
 """A request for the clock waits until the event loop has run for this many seconds without a stall, and tries that this
@@ -300,6 +303,7 @@ class Connection(Socket):
             return
         streams = [stream for stream in progress.streams.values() if stream.state is not StreamState.STARTING]
         truncated = [stream for stream in streams if stream.reader.is_receiving]
+        # A partial frame does not say whose it is, so it can be counted only if there is one subscription.
         if self.has_partial_frame and len(progress.streams) == 1:
             truncated = streams
         for stream in truncated:

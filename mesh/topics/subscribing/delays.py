@@ -11,11 +11,14 @@ from ..inbox import MAX_DELAY, Inbox
 from .clock import PublisherClock
 
 _INTERVAL = 1.0
-"""Seconds between two reports of a subscription's delay."""
+"""Seconds between two reports of a subscription's delay. The publisher shows it only that often, and forgets it after
+three."""
 _MIN_DELAY = 500_000_000
-"""Nanoseconds below which a delay is not reported."""
+"""Nanoseconds below which a delay is not reported. Healthy subscriptions thus send nothing, and an error in the
+estimate of the clock does not pass for a delay."""
 _MIN_STEP = 0.05
-"""Seconds by which the system clock must jump to be compared with the publisher's again."""
+"""Seconds by which the system clock must jump to be compared with the publisher's again. A coarse clock, as on Windows,
+seems to jump by less."""
 
 
 class DelayReporter(Protocol):

@@ -161,7 +161,7 @@ class Delivery:
         is_node_new = subscription.lookback > 0 and time.monotonic() < subscription.opened_at + _JOIN_TIME
         is_joining = is_node_new and not stream.reader.position
         if is_joining or subscription.latest:
-            return
+            return  # Neither expects to get every message.
         _log.warning(
             "subscription %r may lack more messages of %r than it counts as missed, because that node had discarded "
             "them before the request arrived",

@@ -25,7 +25,8 @@ _FRAME_OVERHEAD = 14
 _PATTERN_OVERHEAD = 5
 """The most bytes that an INTEREST frame needs besides its patterns, and for each besides its text."""
 _MAX_OFFERS = 1024
-"""Maximum number of nodes for which an offered version is remembered."""
+"""Maximum number of nodes for which an offered version is remembered. A node needs its entry only until it enters, and
+this covers a thousand that start together."""
 _REMOVAL_DELAY = 0.02
 """Seconds before publishers learn that a pattern is gone. Most programs leave right after they unsubscribe."""
 

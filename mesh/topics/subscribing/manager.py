@@ -50,7 +50,8 @@ _PROMPT_REVIEW_DELAY = 1.0
 """Passing commands do not explain that many publishers, twice those of a small mesh. If programs start together, each
 node has connected to the first ones by then, and these connections are reviewed after only this many seconds."""
 _REVIEW_SLACK = 0.1
-"""A review that comes this many seconds too early for the latest change still covers it."""
+"""A review that comes this many seconds too early for the latest change still covers it. Changes come in groups, which
+would otherwise nearly always cause a second review."""
 
 
 class SubscriptionManager(Registry):
@@ -312,6 +313,7 @@ class SubscriptionManager(Registry):
         self._retire(connection, at_once=at_once, said_goodbye=not has_died)
         self._departed[uuid] = connection.progress
         if is_expelled:
+            # If it is admitted again, what it has published meanwhile is no loss.
             connection.progress.stop_counting()
         self._limit_counts()
         if not has_died:
@@ -595,7 +597,7 @@ class SubscriptionManager(Registry):
             for subscription in self.subscriptions:
                 subscription.ledger.publisher_exited(uuid)
             if connection.said_goodbye:
-                connection.progress.stop_counting()
+                connection.progress.stop_counting()  # It never returns, so its numbers would only take memory.
             if uuid not in self._dead or self._closed:
                 self.wills.remove(uuid)  # They may have arrived after its exit.
             elif self._dead[uuid][0] is connection:

@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import Raw, msgpack
 
 from covey.messaging.pipe import Pipe
-from covey.system.clocks import MONOTONIC_STEP
+from covey.system.clocks import TWO_TICKS_MS
 from covey.transports.link import Message
 from covey.transports.zmtp.frames import SKIPPED
 
@@ -32,8 +32,9 @@ from .protocol import Protocol
 from .sinks import Subscriptions, lose_skipped
 from .state import StreamState
 
-_MARGIN = 10 + int(2000 * MONOTONIC_STEP)
-"""Milliseconds that are added to an age, for rounding, coarse clocks and the time that the request takes."""
+_MARGIN = 10 + TWO_TICKS_MS
+"""Milliseconds that are added to an age, for rounding, coarse clocks and the time that the request takes. The clocks
+may lag by one tick at each end. Too high an age only adds earlier messages, whereas too low a one loses some."""
 _UNLIMITED_AGE = (1 << 32) - 1
 """The largest age that fits into the four bytes of its field."""
 

@@ -15,7 +15,8 @@ from .state import StreamState
 _MAX_MESSAGE_RATE = 10_000_000
 """No node publishes more messages per second, which bounds the losses that it can plausibly report."""
 _MAX_REACH = 60.0
-"""Seconds before the first contact from which a publisher may report losses."""
+"""Seconds before the first contact from which a publisher may report losses. With the rate above, it bounds the count
+that a faulty publisher can add to `missed`."""
 
 
 class Stream:

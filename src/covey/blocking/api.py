@@ -37,9 +37,11 @@ from .socket import BlockingSocket
 _MODULE = "covey.blocking"
 _FORWARDED = ("__len__", "__contains__", "__getitem__")
 _AUTHENTICATIONS = 16
-"""Maximum number of concurrent calls to an authenticator."""
+"""Maximum number of concurrent calls to an authenticator. Each takes a thread, and unauthenticated hosts can cause
+them."""
 _EXIT_LINGER = 1000
-"""Time limit in milliseconds for sending queued messages after an interruption."""
+"""Time limit in milliseconds for sending queued messages after an interruption. That is enough for a peer that reads,
+and Ctrl-C still seems prompt if none does."""
 _TAKES_CODE = ("takes data", "takes handler", "takes jobs", "takes values")
 """The roles of methods whose arguments may run the application's code."""
 _LAZY_ITERATORS = frozenset({GeneratorType, map, filter})

@@ -26,6 +26,8 @@ from .program import Program, program
 
 _MAX_JOBS_AHEAD = 128
 _MAX_BYTES_AHEAD = 1 << 20
+"""Limits for the jobs that are encoded in one step. They share one switch of threads, but wait in memory until they are
+sent."""
 _MAX_DEPTH = 8
 """Values that are nested deeper are not inspected. They may contain themselves."""
 

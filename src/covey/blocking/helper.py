@@ -27,9 +27,11 @@ from .gil import switch_interval
 from .signals import Lock
 
 TICK: Final = 0.01
-"""Seconds between checks of a busy loop, unless it has a shorter `tick`."""
+"""Seconds between checks of a busy loop, unless it has a shorter `tick`. It bounds how long the loop stands still when
+the program begins to compute, and each check takes the GIL from the program."""
 BATCH_TICK: Final = 0.002
-"""Seconds between checks of a loop that holds messages for a batch."""
+"""Seconds between checks of a loop that holds messages for a batch. It is shorter, because the last messages of a burst
+wait for it."""
 _BUSY_RATE: Final = 250
 """Waits per second from which a loop is busy. Below that, watching it costs less than a check in each tick."""
 _OWNER_GRACE: Final = 0.001

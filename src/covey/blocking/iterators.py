@@ -24,7 +24,8 @@ from .program import Program
 _log = logging.getLogger(__name__)
 _log.addFilter(escape_traceback)
 _BATCH_LINGER = 0.001
-"""Seconds that `read_many` waits for further messages if it already has some."""
+"""Seconds that `read_many` waits for further messages if it already has some. That spares the reader a wake-up for each
+message of a burst, and delays a single one by as much."""
 
 
 def _deadline_after(timeout: float) -> float:

@@ -43,7 +43,8 @@ _NEVER: Final = float("inf")
 _MAX_WAIT: Final = 0.1 if os.name == "nt" else _NEVER
 """Longest single wait, in seconds. It is short on Windows, where Ctrl-C does not interrupt a wait."""
 _CLEANUP_TIMEOUT: Final = 5.0
-"""Time limit in seconds for an interrupted call to clean up."""
+"""Time limit in seconds for an interrupted call to clean up. A node leaves in about a second, and a cleanup that hangs
+must not swallow Ctrl-C."""
 _ITERATIONS = 100
 _READS = 3
 """Maximum loop iterations and reads per `run_pending`, so that a busy peer cannot monopolize a thread."""

@@ -21,6 +21,7 @@ from .socket import LARGE, MAX_BATCH, SMALL, BlockingSocket
 
 T = TypeVar("T")
 _BATCH_LIMIT = MAX_BATCH - 1
+"""The message that fills a batch must take the slow path, which flushes it."""
 
 
 def _make_send() -> Callable[..., None]:

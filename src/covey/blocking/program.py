@@ -38,9 +38,11 @@ from .wakeup import watch_signals
 _Arguments = TypeVarTuple("_Arguments")
 _Result = TypeVar("_Result")
 _EXIT_LINGER: Final = 1000
-"""Time limit in milliseconds for sending queued messages of sockets that are still open when the program ends."""
+"""Time limit in milliseconds for sending queued messages of sockets that are still open when the program ends. A
+socket's own linger may be infinite, and a peer that is gone must not keep the program from ending."""
 _EXIT_TIMEOUT: Final = 3.0
-"""Time limit in seconds for closing all open objects when the program ends."""
+"""Time limit in seconds for closing all open objects when the program ends. A node usually leaves within one, and a
+close that hangs must not keep the program from ending."""
 _FLUSH_TIME: Final = 0.001
 """Any delay will do, because waiting for a timer takes more loop iterations than writing a batch."""
 

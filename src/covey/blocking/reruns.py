@@ -24,7 +24,8 @@ _MAX_LEFT_OPEN = 2
 """Nodes of earlier runs that may be open without a warning. The newest is about to close, and others may be garbage."""
 _MAX_DEPTH = 6
 _MAX_WIDTH = 2000
-"""Limits of the search for an object in a variable: levels, and objects that are opened on each."""
+"""Limits of the search for an object in a variable: levels, and objects that are opened on each. A notebook's variables
+may reach millions of objects, and the user waits for the search."""
 _IPYTHON_HISTORY = re.compile(r"Out|_oh|_\d*|__.*")
 _OPAQUE_PACKAGES = ("covey.", "IPython.", "ipykernel.")
 """A subscription is no reason to keep its replaced node, and IPython's shell refers to everything."""

@@ -14,7 +14,8 @@ from covey.native import native
 _MAX_SOCKETS: Final = 500
 """Maximum number of sockets for one `select`; Python's limit on Windows is 512."""
 _CHUNK_TIMEOUT: Final = 0.01
-"""Seconds to wait on each chunk of sockets if there are more than `_MAX_SOCKETS`."""
+"""Seconds to wait on each chunk of sockets if there are more than `_MAX_SOCKETS`. The other chunks are not watched
+meanwhile, so this trades their latency against idle wake-ups."""
 
 Ready = list[tuple[selectors.SelectorKey, int]]
 

@@ -36,11 +36,14 @@ _NOTIFY_SIGNAL: Final[Any] = getattr(signal, "SIGURG", None)
 _DEFAULT: Final = int(signal.SIG_DFL)
 _BURST_CALLS = 100
 _BURST_PERIOD = 0.2
-"""A burst is `_BURST_CALLS` calls within `_BURST_PERIOD` seconds."""
+"""A burst is `_BURST_CALLS` calls within `_BURST_PERIOD` seconds. Only at such a rate does it matter that each call
+replaces the handlers and restores them."""
 _PAUSE: Final = 0.05
-"""Seconds without a call after which a program has paused."""
+"""Seconds without a call after which a program has paused. Its own handlers are then put back. A shorter time would
+wake the watching thread more often during a burst."""
 _FINALIZER_TIME: Final = 0.05
-"""Seconds for the main thread to leave a finalizer."""
+"""Seconds for the main thread to leave a finalizer. Python ignores an exception in one, so Ctrl-C would be lost again
+if it were raised sooner."""
 _HUB_INTERVAL: Final = 0.1
 """Seconds that a greenlet waits for a lock before it lets the others run. A lock is rarely held that long."""
 _get_ident = native("_thread", "get_ident")

@@ -32,20 +32,28 @@ CAN_RECEIVE = 1
 CAN_SEND = 2
 """Bits of `BlockingSocket.state`; zmq.POLLIN and zmq.POLLOUT."""
 SMALL = 4096
+"""Smaller frames join a batch without counting their bytes, because `MAX_BATCH` of them stay below `_MAX_BYTES`."""
 LARGE = 128 * 1024
+"""Larger frames are not batched. Their cost is in their bytes, and not in the call."""
 MAX_BATCH = 900
+"""The messages in a batch. It is below the default high-water mark of 1000, so an empty queue takes a whole batch."""
 _MAX_BYTES = 4 << 20
-"""Maximum total size of the larger messages in a batch."""
+"""Maximum total size of the larger messages in a batch. A batch waits outside the socket's queue, whose limits do not
+count it."""
 _MAX_BURST_GAP = 0.0001
-"""Longest gap between the messages of a burst, in seconds."""
+"""Longest gap between the messages of a burst, in seconds. A program that takes longer for each message gains little
+from a batch, which would only delay it."""
 _MIN_BURST_LENGTH = 1000
 """Burst length from which messages are batched. Only then are further sends likely to flush the batch."""
 _LOOP_INTERVAL = 0.001
-"""Seconds between runs of the event loop during a burst."""
+"""Seconds between runs of the event loop during a burst. The sending thread never waits then, so nothing else would
+handle new peers and heartbeats."""
 _BATCH_DELAY = 0.002
-"""Seconds after which a partial batch is sent."""
+"""Seconds after which a partial batch is sent. The last messages of a burst are this late, and a shorter delay would
+cut batches before they are full."""
 _STREAM_IDLE_TIME = 0.05
-"""Seconds after which an idle stream ends."""
+"""Seconds after which an idle stream ends. Until then, single messages wait for `_BATCH_DELAY`. With less, each short
+pause would cost `_MIN_BURST_LENGTH` unbatched messages."""
 
 
 class BlockingSocket(Generic[S]):

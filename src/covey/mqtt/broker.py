@@ -50,7 +50,8 @@ if TYPE_CHECKING:
     from .exchange.services import ClientAnswer
 
 _CHECK_INTERVAL = 0.5
-"""Seconds between checks for silent clients and revoked guests."""
+"""Seconds between checks for silent clients and revoked guests. MQTT's keep-alive counts in whole seconds, so this is
+precise enough, and one pass is cheaper than a timer for each client."""
 _STALL = 2.0
 """A check this many seconds late means that the broker stalled. Clients then get an equally long grace period."""
 _LAPSED = Permissions(NOTHING, NOTHING, NOTHING, NOTHING, NOTHING, NOTHING)

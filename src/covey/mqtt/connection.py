@@ -76,15 +76,18 @@ from .sessions.session import ClientSession, Subscription
 
 _log = logging.getLogger(__name__)
 CONNECT_TIMEOUT = 10.0
-"""Seconds from the start of a connection until CONNECT must be complete."""
+"""Seconds from the start of a connection until CONNECT must be complete. That allows for TLS on a slow device, and an
+unauthenticated host cannot hold its place for longer."""
 _WRITE_BUFFER = 4 << 20
-"""Bytes in the transport's buffer above which messages wait in the session instead."""
+"""Bytes in the transport's buffer above which messages wait in the session instead. There, the oldest can still be
+dropped and counted."""
 _MAX_UNREAD_REPLIES = 1 << 20
 """Maximum bytes of acknowledgements on top of a full buffer; beyond that, reading from the client pauses."""
 _CHUNK = 256 << 10
 """Maximum bytes that are parsed, or collected for writing, in one step."""
 _MAX_TURN = 0.05
-"""Seconds for which one client's packets are handled before other clients get their turn."""
+"""Seconds for which one client's packets are handled before other clients get their turn. A shorter one would make
+batches smaller, and every flooding client delays the others by this much."""
 _LINGER = 1.0
 """Seconds for which a closed connection is still read. Closing at once would reset it, and the client would never see
 the reason."""

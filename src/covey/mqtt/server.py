@@ -30,9 +30,10 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _LINGER = 0.1
-"""Seconds that clients are given to read the reason for the disconnect."""
+"""Seconds that clients are given to read the reason for the disconnect. A connection that is closed at once may be
+reset, which discards it."""
 _FLUSH_TIMEOUT = 1.0
-"""Timeout in seconds for sending the last changes to other brokers."""
+"""Timeout in seconds for sending the last changes to other brokers. A stopped one must not hold up the exit."""
 
 
 class MqttServer:

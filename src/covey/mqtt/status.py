@@ -14,7 +14,7 @@ from .sessions.sessions import Sessions
 
 _VERSION = f"covey version {version('covey')}"
 _PERIOD = 10.0
-"""Seconds between updates of each topic."""
+"""Seconds between updates of each topic. That is mosquitto's default, which dashboards expect."""
 
 
 class StatusTopics:

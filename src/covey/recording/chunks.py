@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 _MAX_CHANNELS = 60_000
 """Maximum number of channels in one file; the format allows 65,535."""
 _MAX_ALWAYS_CONVERTED = 500
-"""MessagePack values below this size in bytes are always converted to JSON."""
+"""MessagePack values below this size in bytes are always converted to JSON. That takes too little time to make the
+recorder fall behind."""
 _UNKNOWN_TIME = 0
 _MAX_TIME = (1 << 64) - 1
 """Times in MCAP are unsigned nanoseconds."""

@@ -46,7 +46,8 @@ _MSGPACK = int(Encoding.MSGPACK)
 _CONVERSION_ERRORS = (ValueError, TypeError, RecursionError, OverflowError, msgspec.MsgspecError)
 """Errors for data that cannot be converted. Before 0.21, msgspec's errors do not derive from `ValueError`."""
 _MAX_SCHEMA_DEPTH = 16
-"""Maximum nesting depth that a schema describes."""
+"""Maximum nesting depth that a schema describes. Publishers choose the values, and the schema is inferred by
+recursion."""
 
 
 class _Wrapper(msgspec.Struct, forbid_unknown_fields=True):

@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _BATCH_MESSAGES = 1000
 _BATCH_BYTES = 8 << 20
-"""Maximum number of messages, and of bytes, read at a time."""
+"""Maximum number of messages, and of bytes, read at a time. They share one switch of threads, and are held in memory
+until they are played."""
 _MAX_JITTER = int(0.2e9)
 """Nanoseconds by which a message may lag the fastest ones. A longer delay means a kept value or a clock change."""
 _INFINITE_DELAY = 1 << 65

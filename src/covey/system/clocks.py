@@ -11,6 +11,8 @@ from typing import Final
 
 MONOTONIC_STEP: Final = time.get_clock_info("monotonic").resolution
 """Seconds by which `time.monotonic` may lag."""
+TWO_TICKS_MS: Final = int(2 * MONOTONIC_STEP * 1000)
+"""Whole milliseconds by which the clocks at both ends of a connection may lag together; 0 if they are precise."""
 _UNIX_EPOCH: Final = 116_444_736_000_000_000
 """The start of 1970 in Windows' units of 100 ns."""
 

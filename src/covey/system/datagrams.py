@@ -56,7 +56,10 @@ _ANCILLARY: Final = 64
 """Size of the ancillary buffer for one integer and its header."""
 _STAMP: Final = struct.Struct("@ll")
 _MAX_AGE: Final = 0.25
+"""The most seconds that a datagram counts as having waited. Its timestamp is by the system clock, which may have been
+set."""
 _MIN_BUFFER_SIZE: Final = 64 * 1024
+"""The smallest receive buffer that is requested, which still holds the largest datagram."""
 
 
 def enable_runs(sock: socket.socket) -> bool:

@@ -32,7 +32,8 @@ ACCEPT_PAUSE: Final = 0.5
 
 _FD_SETSIZE: Final = 1024
 _HIGH_WATER: Final = 0.75
-"""The fraction of a limit that covey's sockets may use before covey raises the limit or moves them up."""
+"""The fraction of a limit that covey's sockets may use before covey raises the limit or moves them up. The rest is left
+to the program, whose own files would otherwise fail to open."""
 
 _log = logging.getLogger(__name__)
 _reported: set[int | None] = set()

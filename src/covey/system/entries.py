@@ -23,6 +23,7 @@ _FOLDER: Final[int] = getattr(os, "O_DIRECTORY", 0) | NO_FOLLOW
 _SEARCH: Final[int] = getattr(os, "O_PATH", getattr(os, "O_SEARCH", os.O_RDONLY))
 """Opens a folder that may be entered but not listed."""
 _MAX_LINKS: Final = 40
+"""Linux follows this many symbolic links in one path, and takes more for a loop."""
 
 
 class FolderEntry(Value):

@@ -31,7 +31,8 @@ from .readers import socket_watcher
 _DEBOUNCE = 0.1
 """Seconds between the first notification and the report, since a new interface causes several."""
 _POLL_INTERVAL = 3.0
-"""Seconds between polls, on systems without notifications."""
+"""Seconds between polls, on systems without notifications. A new address is noticed this much later, which leaves time
+to find peers again within 10 s."""
 _MAX_AGE = 0.5
 """Seconds for which those systems' list is reused, so that all who react to one event share it."""
 _BURST_TIME = 0.25

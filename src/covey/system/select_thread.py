@@ -22,7 +22,8 @@ _Calls = dict[int, _Call]
 _MAX_SOCKETS = 500
 """Maximum number of sockets per `select`; Python's limit on Windows is 512."""
 _SELECT_TIMEOUT = 0.01
-"""Timeout in seconds for each `select` if the sockets must be split over several."""
+"""Timeout in seconds for each `select` if the sockets must be split over several. The others are not watched meanwhile,
+so this trades their latency against idle wake-ups."""
 _INTERRUPT_TIMEOUT = 5.0
 """Maximum seconds to wait for the thread to leave `select`. It no longer runs while the interpreter shuts down."""
 

@@ -26,7 +26,8 @@ T = TypeVar("T")
 _Job = Callable[[], SharedLoop | None]
 _END: Any = object()
 _MAX_IDLE = 32
-"""Maximum number of idle threads in a cache."""
+"""Maximum number of idle threads in a cache. Reusing one is cheaper than starting one, but those of a past burst should
+not stay for good."""
 
 
 def run_in_thread(function: Callable[[], T], name: str) -> asyncio.Future[T]:

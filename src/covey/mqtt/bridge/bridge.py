@@ -32,7 +32,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _RETRY_DELAY = 1.0
 _POLL_INTERVAL = 0.2
-"""Seconds between checks of the mesh's members."""
+"""Seconds between checks of the mesh's members. A standby takes over this much later, which is little next to the
+detection of a failure."""
 _HOLD_TIME = 10.0
 """Seconds for which messages are held while the connection is down. After that they are dropped, since they may be
 commands."""

@@ -13,9 +13,11 @@ if TYPE_CHECKING:
     from covey.mesh.topics.message import TopicMessage
 
 MAX_BYTES = 256 << 20
+"""The memory for the kept values that a bridge tracks. It equals what a broker may retain."""
 _ENTRY_OVERHEAD = 1000
 """Memory overhead per value, in bytes."""
 _MAX_FORGOTTEN = 10_000
+"""The deletions that are remembered, as many as a node holds tombstones."""
 
 
 class KeptValues:

@@ -55,11 +55,16 @@ _log = logging.getLogger(__name__)
 _QUIET_TIME = 0.2
 """Seconds of quiet after which all retained messages are assumed to have arrived. MQTT has no end marker."""
 _MAX_SETTLE_TIME = 30.0
+"""The most seconds to wait for that quiet, which a steady stream of retained messages would never allow."""
 _ROUND_TRIP_TIMEOUT = 3.0
+"""Seconds to wait for the broker's answer. The bridge goes on without it, so a slow broker does not stall it."""
 _TOPICS_PER_LOOKUP = 200
+"""The topics that are refreshed in one step, which bounds the values in memory."""
 _MAX_MEMBERS = 10_000
+"""The members that are remembered. It only bounds the memory."""
 _MAX_DISCONNECTS = 3
-"""A value is skipped once this many connections have ended with it as the first unacknowledged message."""
+"""A value is skipped once this many connections have ended with it as the first unacknowledged message. A broker may
+disconnect instead of refusing a message, but one or two breaks may be the network's."""
 _MAX_EXPIRY = 0xFFFFFFFF
 _FOREIGN = Mark("", "", "", "", "")
 """The mark of a retained message from one of the broker's own clients."""

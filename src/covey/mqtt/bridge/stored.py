@@ -32,7 +32,8 @@ _MIN_IDLE_RATIO = 20
 _LOOKUP_TIMEOUT = 5.0
 """Seconds that a lookup waits for keepers, as long as `get` does by default."""
 _MAX_SINGLE_LOOKUPS = 50
-"""For more topics than this, the outward patterns are looked up instead."""
+"""For more topics than this, the outward patterns are looked up instead. Each lookup costs every keeper a subscription,
+whereas a pattern transfers all its values."""
 
 
 class StoredValues:

@@ -24,11 +24,15 @@ if TYPE_CHECKING:
     from .route import BridgeRoute
 
 FAILOVER_TIME = 10.0
-"""Seconds for which the other brokers may lag behind the bridge in noticing that a broker is gone."""
+"""Seconds for which the other brokers may lag behind the bridge in noticing that a broker is gone. That is the longest
+usual time until a vanished peer exits."""
 _MAX_BROKERS = 1000
+"""The brokers that are remembered. It only bounds the memory."""
 _MAX_SINGLE_LOOKUPS = 50
-"""For more topics than this, the outward patterns are looked up instead."""
+"""For more topics than this, the outward patterns are looked up instead. Each lookup costs every publisher a
+subscription, whereas a pattern transfers all its values."""
 _LOOKUP_INTERVAL = 0.2
+"""The fewest seconds between lookups. No event says that a successor has adopted a value, so the bridge has to poll."""
 
 
 class Successors:

@@ -19,7 +19,9 @@ if TYPE_CHECKING:
 
 _MAX_NODES = 10_000
 _MAX_TOPICS = 100_000
+"""The publishers and topics whose answer is remembered. Forgetting one costs only another lookup."""
 _LOOKUP_INTERVAL = 1.0
+"""The fewest seconds between lookups, so that new topics share one."""
 
 
 class UnflaggedValues:

@@ -17,11 +17,13 @@ if TYPE_CHECKING:
     from covey.mesh.peer import Peer
 
 PAGE_BYTES = 4 << 20
+"""The size of the changes in one call. A page is applied and repeated as a whole, and later changes wait behind it."""
 _MAX_BACKLOG_BYTES = 64 << 20
 """Maximum bytes of changes queued for one broker. Beyond that they are dropped, and the broker requests the whole
 state."""
 _MAX_WILL_BYTES = 64 << 20
-"""Memory limit for the wills of one other broker."""
+"""Memory limit for the wills of one other broker. Each broker holds those of all others, and clients choose their
+size."""
 
 
 class OtherBroker:

@@ -47,9 +47,11 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _ANSWER_TIMEOUT = 1.0
-"""Seconds for which a connecting client waits for a broker that may be dead."""
+"""Seconds for which a connecting client waits for a broker that may be dead. A live one answers far sooner, and waiting
+for the verdict would delay every new client by seconds."""
 _TRANSFER_TIMEOUT = 10.0
-"""Timeout in seconds for transferring a session's messages from a broker that has just answered."""
+"""Timeout in seconds for transferring a session's messages from a broker that has just answered. It is longer, because
+they may take many megabytes."""
 _MAX_CONCURRENT = 200
 """Maximum number of concurrent session lookups at other brokers; a service's call queue is bounded."""
 _MAX_STALL = 120.0

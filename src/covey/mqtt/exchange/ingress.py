@@ -58,27 +58,41 @@ if TYPE_CHECKING:
     from covey.mesh.topics.inbox import Inbox
 
 MAX_COVERS = 32
+"""The subscriptions of a broker in the mesh. Each costs every publisher a cursor, so further filters share wider ones,
+which may bring messages that no client wants."""
 _MAX_COVER_LEVELS = 8
 _MAX_COVER_LEVEL_LENGTH = 100
 """Longer filters are truncated, which bounds the cost of comparing them."""
 _OVERLAP = 5.0
-"""Seconds for which a replaced cover stays open, and a closed one is remembered."""
+"""Seconds for which a replaced cover stays open, and a closed one is remembered. Its successor reaches running
+publishers within that time, and copies that arrive late are still recognized."""
 _MAX_LAG = 300.0
-"""Seconds by which a cover may be behind an overlapping one, and still hand over without a loss."""
+"""Seconds by which a cover may be behind an overlapping one, and still hand over without a loss. A publisher that never
+catches up must not keep the old cover open for ever."""
 _MAX_PUBLISHERS = 10_000
+"""The publishers whose messages a cover can recognize as copies. It only bounds the memory."""
 _MAX_REPLACED = 100
+"""The replaced covers that stay open. Clients that keep changing their filters could otherwise cause any number."""
 _MAX_REASSIGNED = 1000
-"""A cover that has become wider than necessary is only replaced if it has at most this many filters."""
+"""A cover that has become wider than necessary is only replaced if it has at most this many filters. All of them are
+placed again in one step, during which no client is served."""
 _FEW_FILTERS = 4
-"""A merged cover is split up again when it has shrunk to this many filters."""
+"""A merged cover is split up again when it has shrunk to this many filters. So few are likely to get covers of their
+own, whereas splitting at each removal would resubscribe all the time."""
 _MAX_BATCH = 1000
 _MAX_BATCH_BYTES = 1 << 20
+"""Limits for the messages that are routed as one batch. They share the cost of routing, but each client's queue takes
+them all at once."""
 _MAX_CACHED_OWNERS = 10_000
 _MAX_CACHED_TOPIC = 256
+"""The number and length of the topics whose covers are cached. Publishers choose the topics, and any other is only
+matched again."""
 _MAX_LOOKUPS = 200
-"""If more filters than this are added at once, their covers are looked up instead."""
+"""If more filters than this are added at once, their covers are looked up instead. Each lookup costs every publisher a
+subscription, whereas a cover transfers values that nobody wants."""
 _LOOKUP_TIMEOUT = 2.0
-"""Seconds to wait for the kept values of other members."""
+"""Seconds to wait for the kept values of other members. Later lookups wait behind this one, so a stopped member must
+not hold it for long."""
 _LOOKUP_PAUSE = 0.02
 """Seconds between lookups, so that clients that subscribe at about the same time share one."""
 _RECHECK_DELAY = 1.0
@@ -88,7 +102,8 @@ _MAX_RECHECKED = 10_000
 _DELETION_ATTEMPTS = 10
 """How often a deletion is looked for, `_SYNC_TIMEOUT` apart. Its publisher may not be known as one yet."""
 _SYNC_TIMEOUT = 0.8
-"""Seconds for which a moving session or a new subscription waits for a publisher that may be dead."""
+"""Seconds for which a moving session or a new subscription waits for a publisher that may be dead. A live one answers
+far sooner, and the client waits meanwhile."""
 NO_TOPIC = f"{INTERNAL}mqtt/none"
 """A topic without messages, for round trips to publishers."""
 

@@ -13,9 +13,11 @@ from ..protocol.filters import LevelTree
 from ..protocol.messages import Batch, text_size
 
 MAX_RETAINED = 100_000
-"""Maximum number of topics with a retained message."""
+"""Maximum number of topics with a retained message. Each is a kept value of the broker's node, and a subscription's
+ledger holds as many."""
 MAX_RETAINED_BYTES = 256 << 20
-"""Memory limit for all retained messages, with their topics, levels and properties."""
+"""Memory limit for all retained messages, with their topics, levels and properties. Every broker holds all of them, and
+a subscription's queue has the same size."""
 _MAX_CLEARED_BYTES = 128 << 20
 """Memory limit for tombstones. It allows for as many as there can be retained messages."""
 _MESSAGE_OVERHEAD = 1000

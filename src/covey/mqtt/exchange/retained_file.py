@@ -21,7 +21,7 @@ _log = logging.getLogger(__name__)
 _APPLICATION = 0x636F766D
 """Identifies the file as a covey broker's store (SQLite's application_id)."""
 _PAUSE = 0.3
-"""Seconds between checks for changes."""
+"""Seconds between checks for changes. The changes of that time share one transaction, and a crash loses them."""
 _SCHEMA = """CREATE TABLE retained (
     topic TEXT PRIMARY KEY, payload BLOB NOT NULL, qos INTEGER NOT NULL, properties BLOB NOT NULL, at REAL NOT NULL,
     ends REAL)"""

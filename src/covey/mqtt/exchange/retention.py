@@ -41,13 +41,16 @@ _log = logging.getLogger(__name__)
 _MAX_SEEN = 200_000
 """Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
 _MAX_LAST_WORDS = 100_000
+"""The topics whose last words are remembered, as many as can have a retained message."""
 _ADOPTION_DELAY = 1.0
 """Seconds for which brokers leave the messages of a departed one to the broker with the smallest uuid, so that they do
 not all adopt and announce them."""
 _LAST_WORDS_DELAY = 0.2
-"""Seconds within which subscribers get the last words of a broker that was lost."""
+"""Seconds within which subscribers get the last words of a broker that was lost. A value that must follow them is
+routed again after that."""
 _CORRECTION_DELAY = 1.0
-"""Seconds within which another broker's statement about a retained message follows the message."""
+"""Seconds within which another broker's statement about a retained message follows the message. It takes another
+connection, so an earlier correction could act on half of the news."""
 _MAX_DATE_ERROR = 10**9
 """Nanoseconds by which a broker may misjudge another's clock. If dates that close counted, two brokers could each take
 their own change for the newer one."""

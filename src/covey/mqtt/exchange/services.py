@@ -52,11 +52,16 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 MAX_CALLS = 1000
 MAX_CALL_BYTES = 64 << 20
-"""Maximum number of pending calls across all clients, and the memory limit for their requests."""
+"""Maximum number of pending calls across all clients, and the memory limit for their requests. MQTT has no backpressure
+for calls, so further ones are refused."""
 CALL_TIMEOUT = 30.0
-"""Seconds that a call from or to a client may take, unless its caller has set a timeout."""
+"""Seconds that a call from or to a client may take, unless its caller has set a timeout. A device that never answers
+would otherwise keep its place among `MAX_CALLS` for ever."""
 _TIMEOUT_MARGIN = 0.1
+"""Seconds by which the broker's timeout follows the caller's, so that the node ends the call first."""
 _SENT_POLL_INTERVAL = 0.02
+"""Seconds between checks whether the answers to a client have left. A closing broker waits for that, so this is
+short."""
 _STOPPING = "the broker is stopping, and has not started the call"
 _ERROR_MARK = encode_property(USER, ("error", "true"))
 

@@ -49,27 +49,37 @@ if TYPE_CHECKING:
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 MAX_STREAMS = 100
+"""The event streams that may be open. Each is a subscription, which costs every publisher a cursor."""
 MAX_BACKLOG_BYTES = 64 << 20
 """Maximum bytes of messages queued for all event streams. Each stream has an equal share, and drops its oldest beyond
 that."""
 _MIN_BACKLOG_BYTES = 2 << 20
+"""The smallest such share, so that a burst still fits when many streams are open."""
 MAX_REQUESTS = 1000
-"""Maximum number of requests in progress, including streams."""
+"""Maximum number of requests in progress, including streams. Each holds a connection and a task, and small bodies count
+towards no other limit."""
 MAX_BODY_BYTES = 64 << 20
 """Memory limit for all requests and responses in progress. Small ones always pass."""
 _SMALL_BODY = 64 << 10
+"""The size up to which a body always passes. `MAX_REQUESTS` of them take about as much again as that limit."""
 _MAX_LOOKUPS = 8
 """Maximum number of concurrent lookups of kept values, whose size is not known in advance."""
 _GET_TIMEOUT = timeouts.Default(timeouts.GET.seconds)
 _CATCH_UP_TIMEOUT = 1.0
-"""Seconds for which a new event stream waits for the kept values of a publisher that may be dead."""
+"""Seconds for which a new event stream waits for the kept values of a publisher that may be dead. A live one answers
+far sooner, and the client waits meanwhile."""
 _MEMORY_POLL_INTERVAL = 0.05
+"""Seconds between checks whether a large request has room. That wait is rare, so it has no event."""
 TOKEN_LIFETIME = 86_400
+"""Seconds for which a token is valid. A longer time would save logins, but a token that leaks works until then."""
 _IO_TIMEOUT = 30.0
-"""Seconds for which a client may stall while it sends a body or reads a response."""
+"""Seconds for which a client may stall while it sends a body or reads a response. It holds memory that others may be
+waiting for, but a mobile link can pause for many seconds."""
 _HEARTBEAT = 15.0
 """Seconds between comments in an idle event stream, which reveal dead clients and keep proxies from closing it."""
 _WRITE_SIZE = 64 << 10
+"""Bytes that are written in one step, so that a large response neither starves other clients nor has to pass within one
+timeout."""
 _DETECT_GZIP_OR_ZLIB = 32
 _NONCE_SIZE = 24
 _PROPERTY_HEADER = "covey-property-"

@@ -21,8 +21,9 @@ MAX_GROUP_BYTES = 16 << 20
 _SUBSCRIPTION_OVERHEAD = 700
 _GROUP_OVERHEAD = 200
 _CACHE_BYTES = 32 << 20
-"""Memory limit for the route cache."""
+"""Memory limit for the route cache. Publishers choose the topics, and any other is only matched again."""
 _MAX_CACHED_TOPIC = 1024
+"""Longer topics are not cached, so that a few of them cannot push out all others."""
 _CACHED_TOPIC_OVERHEAD = 300
 _ROUTE_OVERHEAD = 100
 

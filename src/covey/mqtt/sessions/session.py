@@ -31,9 +31,11 @@ from .access import Guest
 from .accounting import Accounts
 
 MAX_QUEUED = 10_000
-"""Maximum number of live messages queued for one client; beyond that, the oldest are dropped and counted."""
+"""Maximum number of live messages queued for one client; beyond that, the oldest are dropped and counted. One slow
+client must not hold up the publishers of all others."""
 MAX_QUEUED_BYTES = 64 << 20
-"""Memory limit for one client's queued and unacknowledged messages."""
+"""Memory limit for one client's queued and unacknowledged messages. That is four packets of the default maximum
+size."""
 _MAX_UNACKNOWLEDGED_BYTES = MAX_QUEUED_BYTES // 2
 """Sending pauses here. Unacknowledged messages cannot be dropped, so they must leave room for the queue."""
 _MAX_REPLAY_BYTES = 256 << 20
@@ -41,6 +43,7 @@ _MAX_REPLAY_BYTES = 256 << 20
 _DELIVERY_OVERHEAD = 100
 _IDENTIFIER_OVERHEAD = 100
 _MAX_SUBSCRIPTION_IDS = 100
+"""The identifiers that one message carries. A client could otherwise enlarge every message by overlapping filters."""
 _MAX_IDENTIFIER = 0xFFFF
 """Packet identifiers run from 1 to this."""
 _WRONG_ACKNOWLEDGEMENT = "an acknowledgement does not match the QoS of its message"
