@@ -13,7 +13,7 @@ import socket
 import ssl  # noqa: F401 - It subclasses the real socket.
 import threading
 import time
-from functools import cache, lru_cache
+from functools import lru_cache
 
 import msgspec
 import nacl.bindings
@@ -33,7 +33,7 @@ from covey.transports import lookup
 from covey.transports.multicast import acceleration
 
 from .loop import PROCESS
-from .patching import Patches, classes_of, covey_modules, import_covey
+from .patching import Patches, import_covey
 from .sockets import NetlinkSocket, Socket, failure
 from .streams import StreamSocket
 from .udp import DatagramSocket
@@ -53,7 +53,6 @@ def simulated_system(world):
     _replace_sockets(patches, world.loop)
     _replace_names(patches, world)
     _replace_threads(patches, world.loop)
-    _replace_hashes(patches)
     patches.set(unexpected, "_logged", {})
     # These numbers change the sizes of frames, so a run would depend on the tests before it.
     patches.set(inbox, "_ids", itertools.count(1))
@@ -292,32 +291,3 @@ def _replace_threads(patches, loop):
     patches.set(threads.ThreadCache, "run", run_cached)
     patches.set(threads.ThreadedIterator, "__anext__", next_item)
     patches.replace(acceleration, "load_numpy", lambda: None)
-
-
-def _is_hashed_by_address(kind):
-    if kind.__hash__ is msgspec.Struct.__hash__:
-        return not kind.__struct_config__.eq
-    return kind.__hash__ is object.__hash__
-
-
-@cache
-def _classes_hashed_by_address(module):
-    # Classes keep their hashes, because tables that exist already have them as keys.
-    return [kind for kind in classes_of(module) if _is_hashed_by_address(kind) and not issubclass(kind, type)]
-
-
-def _replace_hashes(patches):
-    """Hash covey's objects by number instead of address, so that sets of them have the same order in every run."""
-    numbers = {}
-    keep = []
-
-    def number_of(instance):
-        try:
-            return numbers[id(instance)]
-        except KeyError:
-            keep.append(instance)  # Its address must not be used again.
-            return numbers.setdefault(id(instance), len(numbers))
-
-    for module in covey_modules():
-        for kind in _classes_hashed_by_address(module):
-            patches.set(kind, "__hash__", number_of)

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 
 from covey import unexpected
 
+from .hashes import hashes_by_number
 from .hosts import Host
 from .loop import BOOT_TIME, Loop
 from .network import Link, Network, Rule
@@ -20,7 +21,8 @@ from .routers import Router
 from .scheduling import long_time_slices
 from .system import simulated_system
 
-_CLEANUP_ROUNDS = 20
+_CLEANUP_TIMEOUTS = [0.001 * 2**number for number in range(17)]
+"""Seconds after which the remaining tasks are cancelled again. The first ones cut short every wait for a goodbye."""
 
 
 class World:
@@ -116,7 +118,13 @@ class World:
             async with asyncio.timeout(time_limit):
                 return await scenario(self)
 
-        with long_time_slices(), _seeded(self.seed), _without_collections(), simulated_system(self):
+        with (
+            long_time_slices(),
+            _seeded(self.seed),
+            _without_collections(),
+            simulated_system(self),
+            hashes_by_number(),
+        ):
             try:
                 return self.loop.run_until_complete(limited())
             finally:
@@ -137,12 +145,12 @@ class World:
         try:
             for process in self.processes:
                 process.revive()
-            for _ in range(_CLEANUP_ROUNDS):
+            for timeout in _CLEANUP_TIMEOUTS:
                 if not (tasks := list(self.loop.tasks)):
                     break
                 for task in tasks:
                     task.cancel()
-                self.loop.run_until_complete(asyncio.wait(tasks, timeout=5))
+                self.loop.run_until_complete(asyncio.wait(tasks, timeout=timeout))
             for transport in list(self.loop._transports.values()):
                 transport.abort()  # An open one would warn during a later test.
             self.loop.run_until_complete(self.loop.shutdown_asyncgens())
