@@ -22,6 +22,8 @@ from tests.messaging.helpers import soon
 
 ROOT = Path(__file__).parents[1]
 EXAMPLES = ROOT / "examples"
+LINE_BY_LINE = "import sys; sys.stdout.reconfigure(line_buffering=True)\n"
+"""Unlike the option `-u`, this needs no new interpreter."""
 
 
 async def start(name: str, *arguments: str) -> Program:
@@ -95,7 +97,9 @@ async def test_the_documented_sealed_group_programs_run(lan: LanFactory, tmp_pat
     speaker, *hearers = lan(hosts=3).hosts
     await speaker.start([sys.executable, "-c", speak.replace("lab.secret", str(secret))])
     for host in hearers:
-        program = await host.start([sys.executable, "-u", "-c", hear.replace("lab.secret", str(secret))])
+        program = await host.start(
+            [sys.executable, "-c", LINE_BY_LINE + hear.replace("lab.secret", str(secret))]
+        )
         assert await program.readline() == "sunny"
 
 
@@ -149,7 +153,7 @@ async def test_the_documented_multicast_programs_run(lan: LanFactory) -> None:
     subscribe, publish, radio, *_ = programs_of("sockets/multicast.md")
     (statistics,) = programs_of("wire/pgm.md")
     hosts = lan(hosts=2).hosts
-    subscribers = [await host.start([sys.executable, "-u", "-c", subscribe]) for host in hosts]
+    subscribers = [await host.start([sys.executable, "-c", LINE_BY_LINE + subscribe]) for host in hosts]
     await hosts[0].start([sys.executable, "-c", publish.replace("range(20, 30)", "range(20, 99)")])
     for subscriber in subscribers:
         assert (await subscriber.readline(timeout=60)).startswith("weather: ")

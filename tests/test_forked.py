@@ -44,9 +44,9 @@ def check_child(uses_a_node):
 
 moments = random.Random(1)
 nodes = globals()[sys.argv[1]]()
-children = []
-for number in range(200):
-    time.sleep(moments.expovariate(200))
+children, forks = [], int(sys.argv[2])
+for number in range(forks):
+    time.sleep(moments.expovariate(forks))  # They spread over a second, in which the nodes import their modules.
     if (child := os.fork()) == 0:
         try:
             check_child(uses_a_node=number % 50 == 10)
@@ -61,12 +61,13 @@ os._exit(0)
 
 @pytest.mark.integration
 @pytest.mark.parametrize("start", ["start_blocking", "start_asyncio"])
-def test_a_fork_is_safe_at_seeded_moments_after_a_node_starts(start):
+@pytest.mark.parametrize("forks", [40, pytest.param(200, marks=pytest.mark.repetition)])
+def test_a_fork_is_safe_at_seeded_moments_after_a_node_starts(start, forks):
     # An option gives the program a new interpreter, which has yet to import the modules.
     options = ["-W", "ignore"]
     if start == "start_asyncio":
         # The program's own thread then writes the log, and a fork can leave Python's buffer locked in the child.
         options.append("-u")
-    command = [sys.executable, *options, "-c", FORKS, start]
+    command = [sys.executable, *options, "-c", FORKS, start, str(forks)]
     done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=200)
     assert done.stdout == "{0}\n", done.stderr[-2000:]

@@ -17,7 +17,7 @@ import pytest
 
 from covey import internals
 from covey.system.loops import running_loop
-from tests.architecture.tree import modules
+from tests.architecture.tree import modules, statements
 from tests.lan.host import environment
 from tests.waiting import blocking_until
 
@@ -179,12 +179,14 @@ def is_private(name):
 
 def private_names(tree):
     """Yield the private names that a module takes from the standard library."""
-    imports = [node for node in ast.walk(tree) if isinstance(node, ast.Import)]
+    imports = [node for node in statements(tree) if isinstance(node, ast.Import)]
     standard = {
         alias.name.split(".")[0] for node in imports for alias in node.names
     } & sys.stdlib_module_names
     yield from filter(is_private, standard)
     for node in ast.walk(tree):
+        if not isinstance(node, (ast.ImportFrom, ast.Attribute, ast.Call)):
+            continue
         match node:
             case ast.ImportFrom(module=str(module), level=0) if (
                 module.split(".")[0] in sys.stdlib_module_names
@@ -192,6 +194,8 @@ def private_names(tree):
                 yield from filter(is_private, [*module.split("."), *(alias.name for alias in node.names)])
             case ast.Attribute(attr=name) if name in PRIVATE_ATTRIBUTES:
                 yield name
+            case ast.Attribute(value=ast.Name(id="self")):
+                pass
             case ast.Attribute(attr=name) if is_private(name) and ast.unparse(node).split(".")[0] in standard:
                 yield name
             case ast.Call(func=ast.Name(id="native"), args=[ast.Constant(value=name), _]) if is_private(name):

@@ -11,6 +11,7 @@ import uuid
 import pytest
 
 import covey
+from tests.lan.forking import python_process
 from tests.lan.host import environment
 from tests.marks import not_on_windows
 
@@ -262,7 +263,11 @@ async def test_every_exit_says_goodbye_and_only_a_failure_publishes_all_last_wor
     code = program.replace("OPTIONS", repr(options)).replace("END", end)
     async with covey.Node("watchdog", **options) as node, node.subscribe() as words:
         events = node.events()
-        assert (await asyncio.to_thread(run_program, code)).returncode == status
+        # The order of the handlers that close a node at exit depends on the imports, so it needs a new interpreter.
+        python = [sys.executable, "-B"] if program is OPENED else [sys.executable]
+        command = [*python, "-c", f"import warnings; warnings.simplefilter('error')\n{code}"]
+        async with python_process(command, environment()) as robot:
+            assert await robot.wait() == status
         while not isinstance(event := await anext(events), covey.Exited):
             pass
         assert event.reason == "goodbye"

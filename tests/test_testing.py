@@ -42,13 +42,14 @@ def test_programs_that_a_test_starts_are_in_its_network(covey_network):
 
 
 @pytest.mark.slow
-def test_the_fixture_keeps_many_tests_apart(tmp_path):
-    (tmp_path / "test_app.py").write_text(PROGRAM.replace("{count}", "40"))
+@pytest.mark.parametrize("count", [10, pytest.param(40, marks=pytest.mark.repetition)])
+def test_the_fixture_keeps_many_tests_apart(tmp_path, count):
+    (tmp_path / "test_app.py").write_text(PROGRAM.replace("{count}", str(count)))
     plugins = ["--disable-plugin-autoload", "-p", "covey.testing.fixtures", "-p", "xdist"]
     options = [*plugins, "-n", "2", "-W", "error", "-q", "-p", "no:cacheprovider"]
     command = [sys.executable, "-m", "pytest", *options, "--rootdir", str(tmp_path), str(tmp_path)]
     done = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    assert "41 passed" in done.stdout, done.stdout
+    assert f"{count + 1} passed" in done.stdout, done.stdout
     assert "unprotected" not in done.stdout
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.tree import ROOT, modules
+from tests.architecture.tree import ROOT, modules, statements
 from tests.lan.host import environment
 
 CORES = (
@@ -57,11 +57,11 @@ def _imports(path: Path) -> Iterator[tuple[int, str]]:
     tree = ast.parse(path.read_text())
     only_for_types = {
         inner
-        for node in ast.walk(tree)
+        for node in statements(tree)
         if isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test)
-        for inner in ast.walk(node)
+        for inner in statements(node)
     }
-    for node in ast.walk(tree):
+    for node in statements(tree):
         if node in only_for_types:
             continue
         if isinstance(node, ast.Import):

@@ -24,26 +24,32 @@ _LAYERS = ("security", "transports", "messaging", "discovery", "mesh", "mqtt", "
 _IMPORT_EACH_ALONE = """
 import asyncio, gc, importlib, json, os, sys
 import aiohttp, click, cryptography.x509, msgspec, nacl.bindings, rich.console, zeroconf.asyncio
-lower, packages = json.load(sys.stdin)
-for name in lower:
-    importlib.import_module(name)
 gc.disable()  # A collection would make each child copy the memory that it shares.
-failed = {}
-for package, names in packages.items():
+
+def import_all(names):
+    for name in names:
+        try:
+            importlib.import_module(name)
+        except BaseException as error:
+            return f"{name}: {type(error).__name__}: {error}"
+    return ""
+
+def import_in_child(names):
     reader, writer = os.pipe()
     if os.fork() == 0:
-        try:
-            for name in names:
-                importlib.import_module(name)
-        except BaseException as error:
-            os.write(writer, f"{name}: {type(error).__name__}: {error}".encode())
+        os.write(writer, import_all(names).encode())
         os._exit(0)
     os.close(writer)
     with open(reader) as pipe:
         text = pipe.read()
     os.wait()
-    if text:
-        failed[package] = text
+    return text
+
+failed = {}
+for part, lower, packages in json.load(sys.stdin):
+    errors = {"lower layers": import_all(lower)}
+    errors |= {package: import_in_child(names) for package, names in packages.items()}
+    failed[part] = {package: text for package, text in errors.items() if text}
 print(json.dumps(failed))
 """
 
@@ -73,18 +79,31 @@ def _part_of(module: str) -> str:
     return part if part in _LAYERS else "others"
 
 
-@pytest.mark.parametrize("part", [*_LAYERS, "others"])
-def test_every_package_imports_alone_in_a_fresh_process(part: str) -> None:
-    """A package's modules are imported after it, in one process. `lint-imports` rules out cycles among them."""
-    below = _LAYERS[: _LAYERS.index(part)] if part in _LAYERS else ()
+def _packages_of(part: str) -> dict[str, list[str]]:
     packages: dict[str, list[str]] = {}
     paths = modules()
     for name in module_names():
         if _part_of(name) == part:
             is_entry = paths[name].name == "__init__.py" or name.count(".") == 1
             packages.setdefault(name if is_entry else name.rpartition(".")[0], []).append(name)
-    lower = [name for name in module_names() if _part_of(name) in below]
-    assert json.loads(_python(_IMPORT_EACH_ALONE, json.dumps([lower, packages]))) == {}
+    return packages
+
+
+@pytest.fixture(scope="module")
+def import_errors() -> dict[str, dict[str, str]]:
+    """By part and package. One process works its way up the layers, and forks for each package."""
+    steps = [("others", [], _packages_of("others"))]
+    for index, part in enumerate(_LAYERS):
+        lower = [name for name in module_names() if _part_of(name) in _LAYERS[:index]]
+        steps.append((part, lower, _packages_of(part)))
+    return json.loads(_python(_IMPORT_EACH_ALONE, json.dumps(steps)))
+
+
+@pytest.mark.xdist_group("imports")
+@pytest.mark.parametrize("part", [*_LAYERS, "others"])
+def test_every_package_imports_alone_in_a_fresh_process(part: str, import_errors) -> None:
+    """A package's modules are imported after it, in one process. `lint-imports` rules out cycles among them."""
+    assert import_errors[part] == {}
 
 
 def test_a_quoted_annotation_is_a_single_string() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from functools import cache
 from itertools import takewhile
 
 import pytest
@@ -29,15 +30,14 @@ def test_every_promise_names_its_test() -> None:
     assert [row for row in promises() if not _NAMED.search(row)] == []
 
 
+@cache
+def _functions_in(path: str) -> set[str]:
+    file = ROOT / path
+    body = ast.parse(file.read_text()).body if file.exists() else []
+    return {node.name for node in body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+
+
 @pytest.mark.integration
 def test_the_tests_that_are_named_exist() -> None:
     named = _NAMED.findall(GUIDE.read_text())
-    missing = []
-    for path, name in named:
-        file = ROOT / path
-        tree = ast.parse(file.read_text()) if file.exists() else ast.Module([], [])
-        if name not in {
-            node.name for node in tree.body if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-        }:
-            missing.append(f"{path}::{name}")
-    assert missing == []
+    assert [f"{path}::{name}" for path, name in named if name not in _functions_in(path)] == []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
 import os
 import signal
@@ -17,6 +18,8 @@ import pytest
 import covey.blocking as covey
 from covey.blocking.program import program
 from tests.blocking import stubs
+from tests.lan import Program
+from tests.lan.host import environment
 from tests.marks import forks_with_threads
 from tests.waiting import blocking_until
 
@@ -45,6 +48,25 @@ def run(program: str, *, expected: int = 0, interrupt: bool = False) -> str:
     assert process.returncode == expected, errors
     assert expected or ("Traceback" not in errors and "Exception ignored" not in errors), errors
     return first + output
+
+
+async def run_forked(program: str, *, interrupt: bool = False) -> str:
+    """Do what `run` does with covey already imported, for a program whose start and end do not matter."""
+    code = f"import warnings; warnings.simplefilter('error')\n{textwrap.dedent(program)}"
+    process = await Program.start_python([sys.executable, "-c", code], environment())
+    try:
+        first = ""
+        if interrupt:
+            first = await process.readline() + "\n"
+            await asyncio.sleep(0.2)
+            process.send_signal(signal.SIGINT)
+        done = await process.finish(30)
+    finally:
+        await process.close()
+    assert done.status == 0, done.errors
+    assert "Traceback" not in done.errors
+    assert "Exception ignored" not in done.errors
+    return first + done.output
 
 
 def test_threads_share_a_socket() -> None:
@@ -209,8 +231,10 @@ def test_an_unreferenced_socket_is_flushed_and_closed() -> None:
         ("SIGTERM", "leave", "handled\nSystemExit(143)"),
     ],
 )
-def test_a_signal_during_a_finalizer_is_handled_once_and_not_lost(wait, name, handler, expected) -> None:
-    output = run(
+async def test_a_signal_during_a_finalizer_is_handled_once_and_not_lost(
+    wait, name, handler, expected
+) -> None:
+    output = await run_forked(
         f"""
         import signal, sys, time
         import covey.blocking as covey
@@ -338,9 +362,9 @@ def test_repeated_ctrl_c_loses_no_message() -> None:
         ("proxy, ends = covey.proxy, (enter(covey.Pull()), enter(covey.Push()))", "proxy(*ends)"),
     ],
 )
-def test_ctrl_c_interrupts_every_wait(setup: str, wait: str) -> None:
+async def test_ctrl_c_interrupts_every_wait(setup: str, wait: str) -> None:
     # The setup comes before "ready", because Python itself warns about an open file if Ctrl-C interrupts an import.
-    output = run(
+    output = await run_forked(
         f"""
         import contextlib, time
         import covey.blocking as covey

@@ -10,15 +10,13 @@ from . import discovery, documents, mesh, peers, pgm, sealed, users, zmtp  # noq
 from .steps import steps
 from .target import GROWTHS, TARGETS, Growth, mutated
 
-_INPUTS = 200
-"""Mutated inputs per target."""
-
 
 @pytest.mark.integration
 @pytest.mark.parametrize("name", TARGETS)
-def test_any_input_is_read_or_refused_as_documented(name: str) -> None:
+@pytest.mark.parametrize("mutations", [50, pytest.param(200, marks=pytest.mark.repetition)])
+def test_any_input_is_read_or_refused_as_documented(name: str, mutations: int) -> None:
     target, rng = TARGETS[name], random.Random(name)
-    for data in (*target.seeds, b"", *(mutated(target.seeds, rng) for _ in range(_INPUTS))):
+    for data in (*target.seeds, b"", *(mutated(target.seeds, rng) for _ in range(mutations))):
         try:
             target.check(data)
         except Exception as error:

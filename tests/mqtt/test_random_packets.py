@@ -86,7 +86,8 @@ async def test_broken_packets_end_only_the_connection_that_sent_them(serve, conn
 
 
 @pytest.mark.integration
-async def test_random_clients_at_two_brokers_cause_no_error_and_leave_nothing_behind(serve, connect):
+@pytest.mark.parametrize("actions", [600, pytest.param(1500, marks=pytest.mark.repetition)])
+async def test_random_clients_at_two_brokers_cause_no_error_and_leave_nothing_behind(serve, connect, actions):
     (here, one), (there, other) = await serve("one"), await serve("other")
     await meet(serve, one, other)
     rng, errors, clients = random.Random(5), unexpected.count(), {}
@@ -94,7 +95,7 @@ async def test_random_clients_at_two_brokers_cause_no_error_and_leave_nothing_be
     def name(*levels):
         return "/".join(rng.choices(levels, k=rng.randint(1, 3)))
 
-    for _ in range(1500):
+    for _ in range(actions):
         identifier, action = f"c{rng.randrange(8)}", rng.random()
         client = clients.get(identifier)
         if client is None or action < 0.03:

@@ -75,9 +75,8 @@ class _Doctor:
         times = []
         for _, kind, record in _records(chunk.data):
             if kind == Opcode.MESSAGE:
-                self.say(
-                    f"no channel for {record}", when=(Opcode.CHANNEL, record.channel_id) not in self.data
-                )
+                is_known = (Opcode.CHANNEL, record.channel_id) in self.data
+                self.say(f"no channel {record.channel_id} for message {record.log_time}", when=not is_known)
                 times.append(record.log_time)
                 self.counts[record.channel_id] += 1
             else:

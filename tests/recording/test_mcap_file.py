@@ -4,7 +4,6 @@ import errno
 import os
 import random
 import signal
-import subprocess
 import sys
 from contextlib import suppress
 from io import BytesIO
@@ -20,6 +19,7 @@ from covey.recording.formats import CorruptFile
 from covey.recording.mcap_file import McapFile
 from covey.recording.mcap_reader import McapReader
 from covey.system.files import write_at
+from tests.lan.forking import python_popen
 from tests.marks import not_on_windows
 from tests.recording.doctor import complaints
 from tests.recording.messages import message
@@ -117,6 +117,13 @@ def test_a_file_is_valid_whichever_write_fails(tmp_path: Path, monkeypatch: pyte
             write_at(descriptor, [data[: len(data) // 2]], position)
         raise OSError(errno.ENOSPC, "No space left on device")
 
+    def checked_times(path):
+        """Most states of the file recur in each round, so each is read only once."""
+        if (data := path.read_bytes()) not in known:
+            known[data] = times(path)
+        return known[data]
+
+    known = {}
     monkeypatch.setattr(mcap_file, "write_at", write_or_fail)
     with small_limits():
         for failing in count(1):
@@ -126,11 +133,11 @@ def test_a_file_is_valid_whichever_write_fails(tmp_path: Path, monkeypatch: pyte
                 try:
                     file.append(chunk)
                 except OSError:
-                    assert times(path) == [*range(1, number + 1)]
+                    assert checked_times(path) == [*range(1, number + 1)]
                     file.append(chunk)
-                assert times(path) == [*range(1, number + 2)]
+                assert checked_times(path) == [*range(1, number + 2)]
             file.close()
-            assert times(path) == [*range(1, 10)]
+            assert checked_times(path) == [*range(1, 10)]
             if next(calls) <= failing:
                 break
 
@@ -165,15 +172,13 @@ def test_a_killed_process_leaves_every_acknowledged_message(tmp_path: Path, at_o
     rng = random.Random(at_once)
     for attempt in range(3):
         path = tmp_path / f"{attempt}.mcap"
-        with subprocess.Popen(
-            [sys.executable, "-c", _WRITE_FOR_EVER, path, str(at_once), str(size)],
-            env=covey_environment(),
-            stdout=subprocess.PIPE,
-        ) as process:
-            assert process.stdout is not None
+        command = [sys.executable, "-c", _WRITE_FOR_EVER, path, str(at_once), str(size)]
+        process = python_popen(command, covey_environment())
+        with process.stdout:
             lines = [process.stdout.readline() for _ in range(rng.randrange(1, 300 if at_once == 1 else 30))]
             process.send_signal(signal.SIGKILL)
             acknowledged = int([*lines, *process.stdout][-1])
+        process.wait()
         # The signal can cut a write short. That can defeat other readers even if covey's sees no damage.
         assert_each_once(salvage(path.read_bytes()), acknowledged)
 

@@ -18,7 +18,7 @@ from covey.mesh.topics.log import cursor
 from covey.mesh.topics.message import message_of
 from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.publishing import closing, publication, recipient
-from tests.marks import linux_only
+from tests.marks import further_seeds_repeat, linux_only
 from tests.mesh.topics.ends import Publisher, protocol_of, use_old_protocol
 from tests.waiting import until
 
@@ -435,7 +435,7 @@ async def test_a_kept_value_that_was_held_back_arrives_once_after_a_reconnect(su
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(5)))
 async def test_latest_and_full_subscriptions_stay_ordered_across_random_disconnects(
     subscribe, publisher, seed
 ):

@@ -9,6 +9,7 @@ import pytest
 
 from covey.errors import OptionError
 from covey.mesh.topics.pattern import PatternIndex, PrefixWarnings, TopicPattern, without_mqtt
+from tests.marks import further_seeds_repeat
 from tests.mesh.topics.generated import random_pattern, random_topic
 
 
@@ -83,7 +84,7 @@ def test_exact_removes_only_the_implicit_prefix(pattern, fitting):
     ] == fitting
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(5)))
 def test_the_index_agrees_with_comparing_every_pattern(seed):
     rng, index, patterns = random.Random(seed), PatternIndex(), {}
     for _ in range(1500):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -12,6 +11,8 @@ from typing import Any
 import pytest
 
 from covey.security.secret import Secret
+from tests.lan.forking import python_process
+from tests.lan.host import environment
 
 pytestmark = pytest.mark.integration
 
@@ -32,25 +33,23 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.parametrize("count", [500, pytest.param(2000, marks=pytest.mark.repetition)])
 async def test_large_messages_arrive_intact_until_the_publisher_is_killed(
-    enter: Callable[..., Any], secret: Secret | None, loopback: str, tmp_path: Path
+    enter: Callable[..., Any], secret: Secret | None, loopback: str, tmp_path: Path, count: int
 ) -> None:
+    """The messages go round the ring of 8 MiB at least five times."""
     path = tmp_path / "lab.secret" if secret else ""
     if secret:
         secret.save(path)
     reader = await enter("reader")
     for _ in range(2):
-        async with reader.subscribe("large") as messages:
-            publisher = await asyncio.create_subprocess_exec(
-                sys.executable, "-c", _PUBLISHER, loopback, str(path)
-            )
-            try:
-                async with asyncio.timeout(60):
-                    for number in range(2000):
-                        assert int.from_bytes((await anext(messages)).data) == number
-            finally:
-                publisher.send_signal(signal.SIGKILL)
-                await publisher.wait()
+        async with (
+            reader.subscribe("large") as messages,
+            python_process([sys.executable, "-c", _PUBLISHER, loopback, str(path)], environment()),
+            asyncio.timeout(60),
+        ):
+            for number in range(count):
+                assert (await anext(messages)).data == number.to_bytes(100_000)
 
 
 @pytest.mark.parametrize("size", [15_000, 20_000, 9_000_000])

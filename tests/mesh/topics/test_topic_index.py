@@ -7,10 +7,11 @@ import pytest
 from covey.mesh.topics.log.topic import Topic
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.topic_index import TopicIndex
+from tests.marks import further_seeds_repeat
 from tests.mesh.topics.generated import random_pattern, random_topic
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(3)))
 def test_the_index_agrees_with_comparing_every_topic(seed):
     rng, topics = random.Random(seed), {}
     index = TopicIndex(topics)

@@ -12,6 +12,7 @@ import covey
 from covey.mqtt.exchange import ingress
 from covey.mqtt.protocol.filters import matches
 from covey.mqtt.protocol.packets import field, packet
+from tests.marks import further_seeds_repeat
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -63,7 +64,7 @@ async def test_nothing_is_lost_repeated_or_reordered_while_filters_are_merged(
                 covers._close(cover)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(6)))
 async def test_each_message_arrives_once_whatever_the_filters_are(serve, connect, program, monkeypatch, seed):
     monkeypatch.setattr(ingress, "MAX_COVERS", (3, 32)[seed % 2])
     port, node = await serve()

@@ -25,7 +25,7 @@ from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess, SecretPasswords, password_of
 from covey.mqtt.tls import client_context, own_certificate, server_context
 from tests.conftest import missing
-from tests.tools.web.browser import own_browser
+from tests.tools.web.browser import Browser, running_chromium
 from tests.waiting import until
 
 DASHBOARD = "https://dash.example.org"
@@ -465,13 +465,21 @@ async def site(files):
         await runner.cleanup()
 
 
+@pytest.fixture(scope="module")
+def devtools_port():
+    """The tests can share one Chromium, because each has a site of its own, and no page stores anything."""
+    with running_chromium() as port:
+        yield port
+
+
 @pytest.mark.integration
-async def test_the_example_page_of_a_permitted_site_shows_values_and_publishes_one(http):
+@pytest.mark.xdist_group("other-sites")
+async def test_the_example_page_of_a_permitted_site_shows_values_and_publishes_one(http, devtools_port):
     text = await asyncio.to_thread(EXAMPLE.read_text)
     async with (
         site({"/": lambda: text.replace("localhost:8670", f"127.0.0.1:{port}")}) as address,
         http(origins=(address,)) as (_, node, port),
-        own_browser() as browser,
+        Browser(devtools_port) as browser,
     ):
         await node.publish("temp/kitchen", 21.5, keep=True)
         page = await browser.open(f"{address}/")
@@ -500,7 +508,8 @@ for (const options of [{}, {mode: "no-cors", method: "POST", body: "forged"}, {m
 
 
 @pytest.mark.interop
-async def test_a_page_speaks_mqtt_with_its_usual_library(http):
+@pytest.mark.xdist_group("other-sites")
+async def test_a_page_speaks_mqtt_with_its_usual_library(http, devtools_port):
     library = Path(__file__).parents[3] / "build/js/node_modules/mqtt/dist/mqtt.min.js"
     if not await asyncio.to_thread(library.exists):
         missing("npm's mqtt; .ci/run installs it")
@@ -508,7 +517,7 @@ async def test_a_page_speaks_mqtt_with_its_usual_library(http):
     async with (
         site({"/": lambda: MQTT_PAGE % port, "/mqtt.js": script}) as address,
         http(origins=(address,)) as (_, node, port),
-        own_browser() as browser,
+        Browser(devtools_port) as browser,
     ):
         page = await browser.open(f"{address}/")
         await page.until("got.includes('lamp/set on')", 20)
@@ -519,11 +528,12 @@ async def test_a_page_speaks_mqtt_with_its_usual_library(http):
 
 
 @pytest.mark.integration
-async def test_a_foreign_page_gets_nothing_and_changes_nothing(http):
+@pytest.mark.xdist_group("other-sites")
+async def test_a_foreign_page_gets_nothing_and_changes_nothing(http, devtools_port):
     async with (
         site({"/": lambda: FOREIGN_PAGE % (port, port)}) as address,
         http() as (_, node, port),
-        own_browser() as browser,
+        Browser(devtools_port) as browser,
         node.subscribe("lamp/", own=True) as changes,
     ):
         await node.publish("lamp/set", "off", keep=True)
@@ -544,12 +554,13 @@ values.onmessage = (event) => got.push(JSON.parse(event.data).value);
 
 
 @pytest.mark.integration
-async def test_a_page_follows_topics_of_a_protected_mesh_with_a_token(http):
+@pytest.mark.xdist_group("other-sites")
+async def test_a_page_follows_topics_of_a_protected_mesh_with_a_token(http, devtools_port):
     options, login = protected()
     async with (
         site({"/": lambda: LOGIN_PAGE % (port, login["Authorization"])}) as address,
         http(origins=(address,), **options) as (_, node, port),
-        own_browser() as browser,
+        Browser(devtools_port) as browser,
     ):
         await node.publish("temp/kitchen", b'{\n  "value": 21.5\n}', keep=True, encoding="any")
         page = await browser.open(f"{address}/")

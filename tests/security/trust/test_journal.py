@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
-import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from covey.security.trust.issuer import Issuer
 from covey.security.trust.journal import Journal, JournalEntry
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
+from tests.lan import Program
 from tests.security.trust.helpers import NOW, certificate_for, keys_of
 from tests.tools.cli import covey_environment
 
@@ -44,25 +46,20 @@ def reopen(issuer: Issuer) -> Issuer:
 
 
 @pytest.mark.integration
-def test_concurrent_revocations_all_take_effect(issuer: Issuer) -> None:
+async def test_concurrent_revocations_all_take_effect(issuer: Issuer) -> None:
     members = [keys_of(number) for number in range(1, 7)]
     for number, keys in enumerate(members):
         issuer.issue(certificate_for(keys, name=f"m{number}"))
-    programs = [
-        subprocess.Popen(
-            [sys.executable, "-c", _REVOKE, issuer.folder, keys.public_bytes.hex(), str(NOW)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            env=covey_environment(),
-        )
-        for keys in members
-    ]
-    for program in programs:
-        assert program.stdout is not None
-        program.stdout.readline()
-    for program in programs:
-        program.communicate(b"\n")
-    assert [program.returncode for program in programs] == [0] * len(members)
+    async with AsyncExitStack() as stack:
+        programs = []
+        for keys in members:
+            command = [sys.executable, "-c", _REVOKE, str(issuer.folder), keys.public_bytes.hex(), str(NOW)]
+            programs.append(program := await Program.start_python(command, covey_environment()))
+            stack.push_async_callback(program.close)
+        for program in programs:
+            await program.readline()
+        ends = await asyncio.gather(*(program.finish(input="\n") for program in programs))
+    assert [end.status for end in ends] == [0] * len(members), ends
     found = issuer.revocations()
     assert (found.number, len(found.revoked)) == (len(members), len(members))
     assert [entry.action for entry in issuer.history()[0][-6:]] == ["revoked"] * 6

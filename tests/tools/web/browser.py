@@ -8,8 +8,8 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 from types import TracebackType
@@ -20,7 +20,7 @@ import aiohttp
 from tests.conftest import missing
 from tests.waiting import blocking_until
 
-__all__ = ["Browser", "Page", "own_browser", "running_chromium"]
+__all__ = ["Browser", "Page", "running_chromium"]
 
 _UNUSED_FEATURES = (
     # Chromium renders parts of its own window as web pages, even if it is headless.
@@ -190,15 +190,3 @@ class Browser:
     async def _close_tab(self, target: str) -> None:
         async with self._client.get(f"{self._url}/close/{target}") as answer:
             answer.raise_for_status()
-
-
-@asynccontextmanager
-async def own_browser() -> AsyncIterator[Browser]:
-    """Run a Chromium for one test. A thread starts and ends it, because the test's nodes must not stall meanwhile."""
-    stack = ExitStack()
-    try:
-        port = await asyncio.to_thread(stack.enter_context, running_chromium())
-        async with Browser(port) as browser:
-            yield browser
-    finally:
-        await asyncio.to_thread(stack.close)

@@ -9,11 +9,12 @@ from covey.mesh.topics.log.cursor import CursorOwner
 from covey.mesh.topics.log.log import Log
 from covey.mesh.topics.log.topic import Topic
 from covey.mesh.topics.pattern import TopicPattern
+from tests.marks import further_seeds_repeat
 
 NAMES = [f"{group}/{number}" for group in "abc" for number in range(3)]
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(10), first=3))
 def test_it_finds_the_messages_of_some_topics_after_any_position(seed):
     rng = random.Random(seed)
     log = Log(count(1).__next__, Topic)

@@ -12,12 +12,13 @@ from covey.mesh.topics.multicast import tuning
 from covey.mesh.topics.multicast.remote_receiver import FallbackReason, RemoteReceiver
 from covey.mesh.topics.multicast.sender import _split
 from covey.mesh.topics.multicast.wire import ASK, DATAGRAM, FIRST, HEARTBEAT, MAX_AHEAD, MIN_WINDOW
+from tests.marks import further_seeds_repeat
 from tests.mesh.topics.multicast.simulation import Simulation, split
 
 SIZES = (0, 30, 1024, 1400, 5000, 20_000, 70_000, 200_000)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(12), first=4))
 def test_frames_keep_their_order_under_all_faults(seed):
     feed = Simulation(4, seed=seed, is_protected=seed % 3 > 0, window=(MIN_WINDOW, 2048)[seed % 2])
     choose, chance = feed.random.choice, feed.random.random

@@ -21,6 +21,7 @@ from covey.mesh.topics.storage.keeper import Keeper
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from covey.mesh.topics.subscribing.connection import Connection
 from covey.mesh.topics.subscription import inbox_of
+from tests.lan.forking import python_process
 from tests.lan.host import environment
 from tests.waiting import until
 
@@ -130,9 +131,10 @@ async def test_confirmed_messages_survive_a_keeper_crash(enter: Factory, tmp_pat
     path = tmp_path / "a.db"
     publisher = await enter("sensor", secret=None)
     command = (sys.executable, "-c", _KEEPER, str(path))
-    keeper = await asyncio.create_subprocess_exec(*command, env=environment(), stdout=asyncio.subprocess.PIPE)
-    assert keeper.stdout is not None
-    async with asyncio.timeout(60):
+    async with (
+        python_process(command, environment(), stdout=asyncio.subprocess.PIPE) as keeper,
+        asyncio.timeout(60),
+    ):
         await publisher.wait_subscribed("t")
         confirmed, sent = 0, 0
         while confirmed < 500:
@@ -175,10 +177,10 @@ async def test_keepers_stand_in_for_a_killed_publisher_and_store_its_last_words(
         nodes[1].keeper("**", tmp_path / "2.db") as two,
         asyncio.timeout(20),
     ):
-        sensor = await asyncio.create_subprocess_exec(sys.executable, "-c", _SENSOR, env=environment())
-        await until(lambda: min(one.stored, two.stored) == 2)
-        sensor.kill()
-        await sensor.wait()
+        async with python_process([sys.executable, "-c", _SENSOR], environment()) as sensor:
+            await until(lambda: min(one.stored, two.stored) == 2)
+            sensor.kill()
+            await sensor.wait()
         late = await enter("late", secret=None)
         async with late.subscribe("**") as heard:
             found = []

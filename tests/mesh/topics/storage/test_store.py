@@ -85,10 +85,11 @@ def test_the_newest_message_of_each_topic_stays_longest(tmp_path: Path) -> None:
 def test_the_file_stays_within_its_size_and_uses_it(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     with opened(path, 1_000_000) as store:
-        for begin in range(0, 30_000, 500):
+        for begin in range(0, 15_000, 500):
             store.add([message(f"a topic with a long name/{n}", n) for n in range(begin, begin + 500)])
         left = stored(store)
-        assert left == [*range(left[0], 30_000)]
+        assert left == [*range(left[0], 15_000)]
+        assert len(left) < 15_000 / 2
         assert store.topics == len(left)
     assert 900_000 < path.stat().st_size < 1_200_000
     with sqlite3.connect(path) as file:

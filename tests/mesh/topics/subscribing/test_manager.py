@@ -392,7 +392,8 @@ async def test_names_of_topics_are_cached_up_to_a_limit(
 @pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize(
     ("pattern", "flags", "count"),
-    [("a*/" * 1000, 0, 1000), ("x" * 65_000, 0, 1100), ("t", WANTS_COUNTERS, 200)],
+    # The wildcards exceed the limit with the 121st pattern, which the publisher notices at the 128th.
+    [("a*/" * 1100, 0, 300), ("x" * 65_000, 0, 1100), ("t", WANTS_COUNTERS, 200)],
     ids=["wildcards", "long", "watches"],
 )
 async def test_a_subscriber_that_asks_for_too_much_is_refused(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -30,7 +31,8 @@ def fill(path: Path, times: range) -> None:
 async def test_stored_messages_arrive_in_order_and_once(enter: Factory, tmp_path: Path) -> None:
     now = time.time_ns()
     times = range(now - 110_000, now)
-    await asyncio.gather(*(asyncio.to_thread(fill, tmp_path / name, times) for name in ("1.db", "2.db")))
+    await asyncio.to_thread(fill, tmp_path / "1.db", times)
+    shutil.copy(tmp_path / "1.db", tmp_path / "2.db")
     first, second, reader = await enter("first"), await enter("second"), await enter("reader")
     async with first.keeper("", tmp_path / "1.db"), second.keeper("", tmp_path / "2.db"):
         found = await reader.get("t/", since=1, timeout=60)
