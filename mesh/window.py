@@ -30,8 +30,8 @@ _BURSTS_PER_WINDOW = 4
 """A loop that is blocked again and again reads an acknowledgement up to three iterations after its piece."""
 _MIN_STALL = 0.06
 """Seconds of silence before a burst from which an event loop counts as blocked. Jitter, as on Wi-Fi, causes shorter
-ones, and growing the window for those would only lengthen the queue. With a higher value, a program that blocks for
-less would leave its link idle."""
+silences, and growing the window for those would only lengthen the queue. With a higher value, a program that blocks
+briefly would leave its link idle."""
 _STALL_INTERVAL = 1.5
 """The window grows only for a stall that ends within this multiple of its length after the last one.
 After a single stall, a larger window would only delay other messages."""

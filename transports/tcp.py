@@ -41,13 +41,14 @@ _BIND_ERRORS = {
 }
 """The reason and hint to report for each errno that bind can fail with."""
 _DEAD_PATH_TIMEOUT = 6
-"""Seconds without an acknowledgement after which a watched path counts as dead. That allows for four lost probes, and
-leaves time to reconnect within 10 s."""
+"""Seconds without an acknowledgement after which a watched path counts as dead. Four keepalive probes in a row must go
+unanswered in that time, and it leaves time to reconnect within 10 s."""
 WATCHED_MAXRT: Final = 4500
 """`tcp_maxrt` for watched connections that never fill their peer's buffer. Sending data suspends keepalive and starts
 this timeout, so in the worst case a dead path is detected after twice this time."""
 _KEEPALIVE_IDLE = 2
-"""Idle seconds before the first of those probes. It trades idle packets against the probes that fit into that time."""
+"""Idle seconds before the first keepalive probe. More would save idle packets, but fewer probes would fit into
+`_DEAD_PATH_TIMEOUT`."""
 WATCHED_PATH: Final[dict[str, Any]] = {
     "tcp_keepalive": 1,
     "tcp_keepalive_idle": _KEEPALIVE_IDLE,

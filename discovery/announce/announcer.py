@@ -50,7 +50,7 @@ _FOREIGN = 30.0
 otherwise cost a query."""
 _HANDSHAKE_TIME = 5.0
 """Seconds after meeting a node in which its challenges may be retries, rather than a sign that it dropped us. That
-outlasts all its `RETRIES`."""
+exceeds the sum of `RETRIES`."""
 _HUB_HANDSHAKE_TIME = 30.0
 """The same through a hub, where retries are further apart and may wait in a queue."""
 _LARGE_MESH_TIME = 1.5

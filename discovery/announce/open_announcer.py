@@ -8,8 +8,8 @@ from .precautions import ProvenNode
 from .wire import KIND_ADVERTISEMENT, KIND_REPORT, OPAQUE_KINDS, Notice
 
 _REORDER_WINDOW = 256
-"""The reordering window: how many of a node's datagrams may still be in flight when a newer one arrives. No network
-reorders more, so a datagram that is further behind suggests that the newer one was forged."""
+"""The reordering window: how many of a node's datagrams may still be in flight when a newer one arrives. Networks
+seldom reorder so many, so a datagram that is further behind suggests that the newer one was forged."""
 
 
 class OpenAnnouncer(Announcer):

@@ -37,7 +37,8 @@ _TOKEN_INTERVAL = 5.0
 _TOKEN_LIFETIME = 30.0
 """Seconds for which a token is valid. An echo can take 25 seconds when hundreds of nodes start on one core."""
 _MAX_TOKENS = 1024
-"""The tokens that are valid at once. Age alone leaves only a few, so this merely bounds the memory."""
+"""The most tokens that are valid at once. Each change of the advertisement issues a new one, so their lifetime alone
+does not bound the memory."""
 
 
 class Tokens:

@@ -19,7 +19,7 @@ _SCAN_INTERVAL = 0.25
 """Minimum seconds between scans for due attempts. A scan visits all entries, so attempts that are due close together
 share one."""
 _URGENT_SCAN_INTERVAL = 0.05
-"""The same for attempts whose punctuality is worth more wake-ups."""
+"""The same for urgent attempts, which are worth more wake-ups."""
 _SPREAD = 2.0
 """Seconds in which `retry_all` makes all attempts of a kind. All members start them at the same moment when a partition
 heals, and the peers must still be back within 10 s."""

@@ -82,8 +82,8 @@ CONTENT_AT = 42
 """Offsets in the body."""
 
 QUERY_LIMIT = (500.0, 600.0)
-"""Rate per second and burst, for queries to unknown nodes and for replies to known ones. It keeps forged announcements
-from turning this node into an amplifier, and still lets it meet 500 nodes in a second."""
+"""Rate per second and burst, for queries to unknown nodes and for replies to known ones. It limits the traffic that
+forged announcements can cause, and still lets this node meet 500 others in a second."""
 MAX_FINGERPRINTS = 100
 """Maximum number of nodes that a census names; it only counts the others."""
 MAX_GROUPS = 1024

@@ -58,8 +58,8 @@ so it must not wait for its next announcement, which in a large mesh is far off.
 _WATCH_DELAY = 1.0
 """Delay in seconds before interface changes are watched, so that discovery goes first. It is also the retry delay."""
 _ERROR_RETRY_DELAY = 0.25
-"""Delay in seconds before the next beacons if the timer callback failed. A lasting error must not make the loop spin,
-and peers must not miss a beacon."""
+"""Delay in seconds before the next beacons if the timer callback failed. It keeps a lasting error from making the loop
+spin, and is short next to the interval of beacons."""
 _MAX_READ_DELAY = 0.1
 _MAX_READ_DELAY_FRACTION = 1 / 40
 """Maximum time in seconds that reads are delayed in a stable mesh, and its maximum fraction of our interval. One

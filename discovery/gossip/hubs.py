@@ -65,7 +65,7 @@ FORWARDS = "X-covey-forwards"
 ECHO = b"CVE\x01"
 """A hub echoes one frame with this prefix per connection, so that a client can test full-size packets."""
 MAX_ECHO = 8192
-"""The longest message that a hub echoes, in bytes. Any host can send one, so it does that only once for each client."""
+"""The longest frame that a hub echoes, in bytes. Any host can send one, so it needs a limit."""
 _PING = encode(ControlMessage.PING)
 _PONG = encode(ControlMessage.PONG)
 _CLIENT_OPTIONS: dict[str, Any] = {
@@ -78,7 +78,7 @@ _CLIENT_OPTIONS: dict[str, Any] = {
 _LOOKUP_INTERVAL = 30.0
 """Seconds between DNS lookups; while no hub responds, it is 0.5 to 10 seconds instead."""
 _MIN_LOOKUP_INTERVAL = 0.1
-"""The fewest seconds between passes, so that a retry that is overdue cannot make the loop spin."""
+"""The minimum seconds that a planned retry or visit waits, so that an overdue one cannot make the loop spin."""
 _FIRST_VISIT = 5.0
 _MAX_VISIT_INTERVAL = 600.0
 """First and longest delay in seconds between visits to a name's other addresses. A visit finds hubs that do not know

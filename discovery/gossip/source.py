@@ -47,8 +47,8 @@ _BACKLOG = 4096
 _MAX_TUPLES = 20_000
 """The tuples that a hub holds. Any client can publish some, so they need a limit, which is far above a mesh's size."""
 _MAX_SHARED = 4096
-"""The peers whose tuples this node publishes for them. It is a small part of `_MAX_TUPLES`, so that one node cannot
-fill a hub."""
+"""The most peers whose tuples this node publishes for them. That leaves most of a hub's `_MAX_TUPLES` to other
+nodes."""
 _BIND_RETRY_INTERVAL = 10.0
 """Seconds between attempts to bind the hub's port while another program uses it. That is often another node, which
 serves as the hub until it ends."""

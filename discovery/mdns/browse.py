@@ -33,8 +33,8 @@ _MAX_SERVICES = 4096
 _MAX_CONCURRENT_RESOLVES = 256
 """Maximum number of instances resolved concurrently; further ones wait."""
 _RESOLVE_TIMEOUT_MS = 3000
-"""Milliseconds to wait for the port and addresses of an instance. That allows for a repeated query, which responders
-may delay by a second."""
+"""Milliseconds to wait for the port and addresses of an instance. That allows for a lost answer, which a responder may
+multicast again only after a second (RFC 6762, section 6)."""
 _IPV4_TIMEOUT_MS = 700
 """Milliseconds to wait for an IPv4 address if there is an IPv6 one. The two may come in separate packets, but a host
 without IPv4 is delayed this long."""

@@ -41,8 +41,8 @@ as a tunnel."""
 _MAX_BACKLOG = 4096
 """Unsent messages for a client beyond which datagrams are dropped, which leaves room for gossip and calls."""
 _CHECK_INTERVAL = 1.0
-"""Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh. A revoked
-member keeps its relayed connections for this long, and each check costs a decryption."""
+"""Seconds between checks that both ends of a pair are alive, and that its member still belongs to the mesh. A check may
+have to verify a signature, but a revoked member keeps its relayed connections for up to two intervals."""
 _ACK_POLL_INTERVAL = 0.05
 """Seconds between checks whether a NOTIFY or probe was acknowledged; the kernel has no event for that."""
 Adopt = Callable[[socket.socket, Target, str], None]

@@ -20,8 +20,8 @@ from .framing import HEAD_SIZE, NONCE_SIZE, UNKNOWN_NONCE, CallAnswer, content_s
 _log = logging.getLogger(__name__)
 _MAX_UNREAD = 64
 _READ_TIMEOUT = 5.0
-"""So many new connections may be waiting with their first message, each for this many seconds. Any host can open them,
-so the oldest makes room. A real client sends at once, and the time allows for retransmissions."""
+"""The most new connections whose first message is awaited, and the seconds that each gets. Any host can open them, so
+the oldest makes room. A real client sends at once, and the time allows for retransmissions."""
 T = TypeVar("T")
 
 

@@ -26,8 +26,7 @@ Check: TypeAlias = "str | tuple[str, ...]"
 """The name of a check, an HTTP path, or a program with its arguments."""
 _NAMED = ("listens", "tcp", "none")
 _MAX_OUTPUT = 64 << 10
-"""Maximum bytes kept from a program's output, or read from an HTTP response. Only the start explains a failure, and the
-output may be endless."""
+"""Maximum bytes kept from each end of a program's output, or read from an HTTP response. Either may be endless."""
 _BODY_TIMEOUT = 0.1
 """Seconds for which the rest of an HTTP response is read after its status line. The status has decided the check, so
 this only spares the server a reset."""

@@ -39,8 +39,8 @@ _MAX_NAMED = 3
 """Maximum number of unreachable nodes that one explanation names. They usually share one cause, and the message must
 stay readable."""
 _MAX_DATAGRAMS = 256
-"""Number of recent datagrams kept for diagnosis. That shows every node of a busy link at least once, and any host can
-send them."""
+"""Number of recent datagrams kept for diagnosis. A sample is enough to explain a problem, and any host can send
+them."""
 _RECENT_WINDOW = 2.5
 """Only nodes heard within this many seconds of the newest datagram count; the others have exited."""
 

@@ -52,8 +52,8 @@ _POLL_INTERVAL = 0.3
 """Seconds until a dial-back is considered again, after it was held back, refused or not answered. A newcomer may
 register at a hub at any moment, and nothing reports that."""
 _SLOW_DIAL = 1.5
-"""Seconds of dialing after which the round trip is measured again. A known path takes less even with one lost SYN, so
-the path has probably become slower."""
+"""Seconds of dialing after which the round trip is measured again. On a fast path, a dial takes less even with one lost
+SYN, so the path may be slower than is known."""
 _TIMING_INTERVAL = 4.0
 """Seconds between further measurements during the same dial. That is the longest round trip that counts, so they do not
 pile up on a full link."""

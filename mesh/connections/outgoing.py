@@ -59,7 +59,7 @@ _ID_FIELD = slice(2, 3)
 """The id of HELLO, and its position in the first frame."""
 _BUSY_AFTER = 3.0
 """Seconds of silence after which a missing connection is attributed to a busy peer rather than a firewall. A firewall
-that blocks connections usually passes the peer's datagrams, which come every second."""
+that blocks connections usually passes the peer's datagrams, which in a small mesh come every second."""
 _BLOCKED_AFTER = 1.0
 """Seconds of timer lateness which show that this node's event loop was blocked, and had no chance to connect."""
 _LINGER = 0.25

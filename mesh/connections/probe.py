@@ -44,8 +44,8 @@ _ATTEMPTS = 5
 _MAX_REPEATS = 2
 """Further timeouts for which a probe keeps its first attempt open, because a path may have become slow."""
 _HELD = 60.0
-"""Seconds to wait for a greeting on an accepted connection before the next probe. That is how long a stopped peer is
-kept. Each further connection would stay in its backlog, which all members share."""
+"""Seconds to wait for a greeting on an accepted connection before the next probe. By default, a stopped peer is kept
+that long. Each further connection would stay in its listen backlog, which all members share."""
 _RECHECKS = (0.01, 0.05, 0.2, 0.5)
 """Retry delays in seconds for a port that closes connections; a dying process may release its port last."""
 _NO_DESCRIPTORS = 1.0

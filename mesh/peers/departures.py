@@ -30,7 +30,8 @@ _PING_TIMEOUT = 1.0
 """Seconds in which a connected peer can refute its goodbye; at most `evasive`. That allows TCP to retransmit the PING
 or its reply. A peer that has really left closes the connection, which ends the wait sooner."""
 _TIMEOUT = 0.3
-"""Intervals in which any other peer can. Several pings fit into that, and an exit is delayed by no more."""
+"""Intervals in which an unconnected peer can refute its goodbye. Several pings fit into that, and a real exit may be
+this much late."""
 _OPEN_PORT_GRACE = 0.7
 """Further intervals after which the goodbye is ignored if the peer's port is still open. A node that leaves closes its
 port within about a second (`Timings.leaving`)."""

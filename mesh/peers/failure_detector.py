@@ -94,9 +94,9 @@ _BUSY_PROBE = 30.0
 """The most seconds between two probes of a busy peer with pending calls. It is kept as long as its port is open, so
 this bounds how long its callers wait if its machine vanishes."""
 _RECONNECT = 4.5
-"""The fewest seconds that a peer gets if its connection broke and probes are inconclusive. That outlasts `_PROBES`
-probes, so evidence usually decides first, and allows for a new connection that loses a SYN. It is far shorter than
-`expired=`, because the break is a sign of death in itself."""
+"""The minimum seconds that a peer gets if its connection broke and probes are inconclusive. That outlasts `_PROBES`
+probes, so evidence usually decides first, and allows for a new connection that loses a SYN. It is far shorter than the
+default of `expired=`, because the break is itself a sign of death."""
 _MOVE_GRACE = 0.3
 """Intervals in which a connected peer with a closed port must announce a new address. A node that moves tells its peers
 at once. A killed one may be kept this much longer, and must still exit within 2 s."""
@@ -112,22 +112,22 @@ _MAX_TIMER_LEFT = 1.2
 for every datagram. An earlier timer would wake the process for nothing, and a later one would delay the first ping well
 beyond `PING_AFTER`."""
 _SWEEP_LIMIT = (0.1, 1)
-"""Rate per second and burst of the pings to all peers after a failure that nobody has reported. One sweep finds all
-that failed together, so another for each of them would only add traffic."""
+"""Rate per second and burst of *sweeps*: pings to all peers beyond the link, after a long pause of this process or a
+failure that nobody has reported. One sweep finds all that failed together, so further ones would only add traffic."""
 _REPORT_LIMIT = (4, 256)
 """Rate per second and burst of one member's reports, each of which makes every node ping. The burst is large because a
 hub may lose many clients at once."""
 _UNMET_REPORTS = (0.7, 3)
-"""Seconds after which a hub reports a client that it never met. Others may still be checking its port, and ignore
-reports until it is their peer. So the first waits for that check, and the second serves the slower ones."""
+"""Seconds after which a hub reports a client that it never met. Other nodes may still be checking the client's port,
+and ignore reports until it is their peer. The first report waits for that check, and the second is for slower nodes."""
 _BATCH_SIZE = 25
 _BATCH_DELAY = 0.05
-"""If all peers have to be pinged, so many are pinged together, this many seconds apart. Their replies would otherwise
-arrive in one burst, which can overflow the receive buffer. At this rate, 500 peers take a second."""
+"""When all peers are pinged, the size of each batch and the seconds between batches. The replies would otherwise arrive
+in one burst, which can overflow the receive buffer. At this rate, 500 peers take a second."""
 _PAUSED = 0.5
 """Seconds of timer lateness after which this process counts as having been paused, and extends its deadlines. A busy
-loop is often a little late, and would otherwise keep postponing them. It is shorter than a probe, so that a pause
-cannot use up one unnoticed."""
+loop is often a little late, and would otherwise keep postponing them. It is less than `PROBE_TIMEOUT`, so a pause that
+is as long as a probe counts."""
 _LOST = ConnectionState.LOST
 _PROBE_STEPS = {
     Evidence.SILENT: Step.NO_ANSWER,
@@ -749,7 +749,7 @@ class FailureDetector:
         needed_probes = _PROBES
         if is_verified:
             needed_probes -= len(silence.reporters)
-        # Both kinds must fail, because a firewall may drop only connections or only datagrams.
+        # Both probes and pings must fail, because a firewall may drop only connections or only datagrams.
         if silence.failed_probes < needed_probes:
             return None
         if not self.schedule.was_pinged(record, needed_probes * _PINGS_PER_PROBE):

@@ -37,13 +37,13 @@ _RESTART_TIME = 17.5
 """Seconds for which peers outlast their hub's process: the 15 that `docs/wire/failure-detection.md` allows for its
 restart, and some to reconnect."""
 _JUST_HEARD = 2.5
-"""Seconds within which a hub was heard if its connection has ended with its process. A timeout takes longer than that,
-and means that no restart is to be expected. A peer that is heard later than this after that end has another path."""
+"""If a hub was heard within this many seconds of the end of its connection, its process has ended and may restart. A
+connection takes longer to time out. A peer that is still heard this long after that end has another path."""
 _STALL_TIME = 10.0
 """Seconds for which a hub may be stalled before its peers move to another one. An overloaded hub usually recovers, and
 a move costs queries for every pair. Meanwhile, their datagrams wait."""
 _STALL_CHECK = 1.0
-"""Seconds between checks of a stalled hub. It is short next to the times above and below, which it may prolong."""
+"""Seconds between checks of a stalled hub. `_STALL_TIME` and `_RELAY_GRACE` may be exceeded by this much."""
 _RELAY_GRACE = 2.0
 """Seconds for which a hub must stay evasive before the topics that it relays move to another one. A cable that is
 unplugged for two seconds should cost no reconnection, but messages wait meanwhile."""

@@ -23,14 +23,14 @@ URGENT_RETRY = 6.0
 """The most seconds between attempts to find a node that may well be alive. That leaves time to connect within the 10 s
 after an outage that `docs/liveness.md` promises."""
 _MEMORY = 300.0
-"""Seconds after which a lost node is left to the backends, if those work. Its own attempts bring a node back sooner
-after an outage, but without an end, every crash would add to the traffic for good."""
+"""Seconds after which a lost node is left to the backends, if those work. Direct attempts bring it back sooner after an
+outage, but without a limit, every crash would add to the traffic permanently."""
 _MAX_LINK_QUERIES = 3
 """Queries to a node that was lost on the link. Its announcements bring it back anyway, so these only save time, and
 allow for a lost datagram or two."""
 _MAX_LINK_DELAY = 3.0
-"""Seconds for which an overload may postpone them. With the 2 s over which they are spread, that stays well within the
-10 s."""
+"""Seconds for which an overload may postpone those queries. Together with the 2 s over which they are spread, that
+leaves time to find the node within 10 s of an outage."""
 _REPEATING = frozenset({"beacon", "tipc"})
 """Backends that report a node again when it returns."""
 _LOCAL = _REPEATING | {"hello", "mdns"}

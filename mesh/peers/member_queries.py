@@ -25,7 +25,8 @@ from .table import PeerTable
 
 _log = logging.getLogger(__name__)
 _BITS_PER_NODE = 32
-"""Bits of the filter for each known node. A node sets one of them, so a query overlooks 3% of the missing nodes."""
+"""Bits of the filter for each known node. A node sets one of them, so a query overlooks about 3% of the missing nodes,
+or more once the filter has reached `_MAX_BITS`."""
 _MAX_BITS = 3800
 """The bits that fit into a datagram with the largest certificate."""
 _EXTRA_BITS = 128
@@ -39,8 +40,8 @@ _HINT_LIMIT = (8.0, 64.0)
 """Rate per second and burst of the pairs of hints that are sent, and of the hints that are accepted. A hint makes its
 receiver contact an address, so no member may cause any number of them. The burst serves four full queries."""
 _LOST_PERIOD = 17
-"""One in this many queries also asks for lost nodes behind NAT, most of which this node could not reach anyway. It is a
-prime, so that the rotation brings that query to each peer."""
+"""Only one in this many queries asks for lost nodes behind NAT, most of which this node could not reach anyway. It is a
+prime, so that the rotation seldom brings that query to the same few peers."""
 
 
 class MemberQueries:

@@ -38,7 +38,7 @@ _HOLD_TIMES = (8.0, 11.0, 11.0, 11.0, 11.0, 11.0, 30.0, 60.0, 120.0)
 """Seconds for which a path must work before traffic moves, by how many moves in a row have failed soon afterwards.
 Up to five failures let it move within 15 s, because somebody who tries a cable pulls it a few times."""
 _LASTING = 30.0
-"""Seconds after which a move has not failed soon. A path that works this long was worth the reconnections."""
+"""Seconds after which a move counts as a success. A path that works this long was worth the reconnections."""
 _FORGET_AFTER = 120.0
 """Seconds without an answer after which failed moves no longer count. A link that is away so long does not flap."""
 _FIRST_CHOICE = 3.0

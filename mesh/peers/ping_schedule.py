@@ -38,8 +38,8 @@ leaves a quarter of a second for that probe. Less would let a short burst of los
 RETRY = 0.05
 """Intervals between pings to a silent peer. Datagrams get lost, so about ten must fit before `SUSPECT_AFTER`."""
 _LATEST_TICK = 1.1
-"""Intervals of silence by which the tick must have pinged a neighbour. It is less than `PING_AFTER`, at which the
-neighbour would ping too, and more than 1, so that every tick serves."""
+"""Intervals of silence by which this node's tick must have pinged a neighbour. It is less than `PING_AFTER`, at which
+the neighbour would ping too. It is more than 1, so that the reply to one tick's ping lasts until the next tick."""
 _EARLIEST_IN_ROUND = 0.7
 """Rounds of silence before an off-link peer is pinged at the earliest. The two nodes of a pair pick different times
 between this and `PING_AFTER`, so one ping serves both. A lower value would cost more pings."""
@@ -53,7 +53,7 @@ _STEADY_GAP = 1.35
 """The most intervals between the pings of a peer that takes this node for its neighbour. It pings by `PING_AFTER` at
 the latest, and the rest allows for jitter."""
 _STEADY = 2
-"""Such pings in a row after which the next one is expected. A single gap of that length may be chance."""
+"""The number of such pings in a row after which the next one is expected. A single gap of that length may be chance."""
 _MIN_PING_SHARE = 1 / 3
 """The share of the usual pings that suffices when slow round trips space them out. Requiring all would delay the
 verdict by as much as the overload, and with fewer, one or two losses could decide it."""

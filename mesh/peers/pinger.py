@@ -26,12 +26,12 @@ _RELAYED_RETRY = 0.4
 """Intervals between pings through a hub. They travel over TCP, so they are late rather than lost, and more would only
 queue."""
 _MAX_FAST_PINGS = 100
-"""Pings after which a peer is pinged only once per interval. A usual verdict needs less than half as many, so the peer
-has a grace period, which may last for minutes."""
+"""Pings after which a peer is pinged only once per interval. A usual verdict takes about half as many, so the peer is
+in a grace period, which may last for minutes."""
 _MAX_QUEUED_PINGS = 50
 _QUEUED_RETRY = 15.0
-"""After so many pings through a hub, a stalled peer gets only one in this many intervals. It reads none of them, and
-its connection to the hub breaks once they fill its receive buffer."""
+"""After `_MAX_QUEUED_PINGS` pings through a hub, a stalled peer gets only one in this many intervals. It reads none of
+them, and its connection to the hub breaks once they fill its receive buffer."""
 _EARLY_PROBE_PINGS = 5
 """Pings after which a neighbour's port is checked, about halfway to `SUSPECT_AFTER`. Other nodes learn of a killed peer
 only from the report, and must verify that within the same 2 s. Earlier, ordinary loss would cause checks."""

@@ -25,8 +25,8 @@ _REPEAT_AFTER = 3.0
 and a short outage of a receiver is over."""
 _LARGE_RING = 25
 _STALL_GRACE = 2.0
-"""Among more than so many members, a stall is reported only once it has lasted this many intervals. Every node pings a
-reported peer, which in a large mesh would add to the load of one that is merely busy."""
+"""If the ring has more than `_LARGE_RING` members, a stall is reported only once it has lasted this many intervals.
+Every node pings a reported peer, which in a large mesh would add to the load of one that is merely busy."""
 
 
 class FailureReporter:

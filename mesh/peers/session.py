@@ -25,8 +25,8 @@ _MODULUS = LAST_SEQUENCE + 1
 _PYRE_MODULUS = _MODULUS - 1
 """pyre counts modulo 65535: after 65534 it sends and expects 0."""
 _MAX_RETAINED = 64 << 20
-"""Maximum bytes of messages retained until it is known whether a peer wraps like pyre. That takes a round trip, so only
-a peer that does not answer gets near this."""
+"""Maximum bytes of messages retained until it is known whether a peer wraps like pyre. That takes the reply to a PING,
+which may never come."""
 _NUMBER = struct.Struct("!I")
 _DUPLICATE_WINDOW = _MODULUS // 2
 """How far back a duplicate's sequence may be. The other half of the numbers shows a gap."""

@@ -57,8 +57,8 @@ else:
 
 _log = logging.getLogger(__name__)
 DEFAULT_ATTEMPTS: Final = 3
-"""With this many, a job survives the loss of two workers, and one that kills its workers takes no more than three with
-it."""
+"""With this many attempts, a job survives the loss of two workers, and a job that kills its workers kills at most
+three."""
 _SPARE_JOBS = 2
 """Jobs that are read beyond the free slots. They detect the end of the source early, and keep the reservations open
 while a slow source replaces a job that has been sent."""

@@ -70,8 +70,8 @@ _MAX_WAITING_SIZE = 1 << 30
 """Bytes of requests that may wait for all services of a node together; more are refused as busy. `MAX_WAITING` alone
 would allow a thousand of the largest messages, and this is room for four."""
 _MAX_LINGER = 2.0
-"""Seconds that a leaving node waits for its callers to confirm its last messages. Until they do, they cannot know which
-calls may go elsewhere. A stopped one holds up the exit this long."""
+"""Seconds that a leaving node waits for its callers to confirm its last messages. A caller that lacks those cannot know
+which calls may go elsewhere. A stopped caller holds up the exit this long."""
 _CLOCK_INTERVAL = 5.0
 """Seconds after which a call with a timeout gets its caller a new reading of this node's clock. Clocks drift apart by
 at most 5 ms in that time, which stays within `_CLOCK_TOLERANCE`."""

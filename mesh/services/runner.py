@@ -46,8 +46,8 @@ from .values import encode_answer
 _log = logging.getLogger(__name__)
 _log.addFilter(escape_traceback)
 _FAST_HANDLER_TIME = 0.002
-"""A plain handler that takes fewer seconds than this runs several times without yielding to the event loop. An
-iteration for each would be a large part of its cost, whereas slower ones in a row would delay pings and
+"""A plain handler that takes fewer seconds than this runs several times without yielding to the event loop. Yielding
+after each call would be a large part of its cost, whereas several slow calls in a row would delay pings and
 cancellations."""
 _SHORT_CALL_TIME = 0.01
 """For calls that take fewer seconds than this, a round trip between two calls would dominate the throughput."""
@@ -64,7 +64,7 @@ _MIN_PEAK = 1e-5
 """Seconds that any call takes, even if the clock is too coarse to show it."""
 _MAX_BLOCKING_TIME = 0.5
 """Seconds for which a handler may block the event loop without a warning. Peers suspect a node after 1.75 s of silence,
-which includes up to a second since its last ping. The warning thus comes before they do."""
+which includes up to a second since its last ping. A block that makes them suspect it thus causes a warning."""
 _PLAIN_TYPES = frozenset((bytes, str, dict, list, tuple, int, float, bool, type(None), Encoded, Failure))
 """Answers that are known to be neither awaitables nor iterators, which is slow to find out."""
 _THREAD_CLOSE_TIME = 1.0

@@ -19,7 +19,7 @@ _log = logging.getLogger(__name__)
 _log.addFilter(escape_traceback)
 _LAST_CALLBACKS_TIME = 0.1
 """Seconds for which a callback still gets queued messages when its node leaves, such as the node's own last ones. The
-program's exit waits for it, so a backlog is not worked off."""
+program's exit waits for it, so it is too short for a long backlog."""
 _in_callback_of: ContextVar[int] = ContextVar("in_callback_of", default=0)
 """The ID of the subscription whose callback is running this code."""
 

@@ -47,7 +47,7 @@ _MAX_DIGITS = 18
 _MAX_CLOCK_ERROR = 10**9
 """A value that is dated more nanoseconds than this ahead is from the future. Estimates of other clocks are seldom that
 wrong, so a clock was set back. With less, a fresh value from a slow path could rank lowest; with more, an old value
-could hide new ones for that long."""
+could hide new ones for longer."""
 _BELOW_ALL = 1 << 62
 """Subtracting this gives a rank below all real times."""
 
@@ -200,7 +200,7 @@ def is_deleted(value: _Message, deletion: _Message) -> bool:
 
 
 def is_same(first: _Message, second: _Message) -> bool:
-    """Return whether two messages of a topic are copies of one, which may have come by different routes."""
+    """Return whether two messages of a topic are copies of one, which may have come by different paths."""
     if first.publisher.uuid == second.publisher.uuid:
         return first.published == second.published and first.keep == second.keep
     has_same_data = bool(first.data) and first.data == second.data

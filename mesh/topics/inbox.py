@@ -72,7 +72,7 @@ class Inbox(MessageQueue, Generic[T]):
     lookback: float = 0.0
     """Seconds before `began` from which it also gets messages, because the node has just entered."""
     forgotten: Callable[[str, UUID, int], None] | None = None
-    """Called with topic, publisher and timestamp when a publisher deletes its values up to that timestamp, even if
+    """Called with topic, publisher and timestamp when a publisher forgets its values up to that timestamp, even if
     that happened while this node was away."""
     behind_changed: Callable[[UUID, bool], None] | None = None
     """Called with a publisher's UUID and True before its messages for other subscriptions overtake those for this
@@ -230,6 +230,7 @@ class Inbox(MessageQueue, Generic[T]):
 
     def put_stored(self, message: TopicMessage[Any], position: float = -1) -> None:
         """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
+        # A keeper takes only deletions from other keepers; `storage/ingest.py` says why.
         if not (self.wants_stored or is_deletion(message)):
             return
         if self.since:

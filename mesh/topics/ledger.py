@@ -1,6 +1,6 @@
 """The one place that decides whether a subscription already has a message, or something that supersedes it.
 
-Live messages need no check, because one connection delivers them in order. Everything else arrives by a second route
+Live messages need no check, because one connection delivers them in order. Everything else arrives by a second path
 and passes through the subscription's `Ledger`: a publisher's catch-up, a keeper's stored values, and last words.
 
 The ledger also holds the latest values of each topic, among which `current.py` chooses. A catch-up, a keeper or a
@@ -59,9 +59,9 @@ _MAX_RIVALS = 6
 _WITHOUT_DATA = -1
 """The encoding of a value whose topic and data the ledger has discarded."""
 _RESEND_TIME = 10.0
-"""Seconds within which a publisher that has returned sends its kept values again, even on a slow path. The ledger then
-repeats them itself. Sooner, readers would often get them twice; later, false last words would stay current for
-longer."""
+"""Seconds within which a publisher that has returned sends its kept values again, even on a slow path. After that, the
+ledger repeats them itself. With less, the application would often get them twice; with more, false last words would
+stay current for longer."""
 _REPEAT_DELAY = 0.1
 """Seconds before a value is repeated. One repetition then covers several catch-ups, and a busy topic needs none."""
 
@@ -102,7 +102,7 @@ class FilteredReplay(NamedTuple):
     Attributes:
         fresh: the messages to deliver.
         superseded: the number of messages that were never delivered, and are now obsolete because a newer one was.
-        was_overtaken: whether one of the messages, or a newer one, arrived by another route.
+        was_overtaken: whether one of the messages, or a newer one, arrived by another path.
     """
 
     fresh: list[_Message]
@@ -166,7 +166,7 @@ class Ledger:
             after = max(received_until, position)
         fresh = [message for message in messages if message.published > after]
 
-        # The subscription lacks the messages after its position, but a newer one has reached it by another route.
+        # The subscription lacks the messages after its position, but a newer one has reached it by another path.
         superseded = 0
         for message in messages:
             if position < message.published < received_until and not message.kept:
@@ -206,7 +206,7 @@ class Ledger:
             is_due = position != inf
             self._check_order(message)
         else:
-            # The publisher itself has sent what is not newer, and another keeper may have sent this very message.
+            # Up to `position`, the publisher sends its messages itself. Another keeper may have sent this one.
             is_due = message.published > position and message.published != self._out_of_order.get(key)
         if not is_due:
             return False
@@ -342,7 +342,7 @@ class Ledger:
         self._out_of_order[_key(message)] = message.published
 
     def forget(self, topic: str, publisher: UUID, until: float = inf) -> None:
-        """Record that a publisher has deleted its values on a topic up to a timestamp."""
+        """Record that a publisher has forgotten its values on a topic up to a timestamp."""
         state = self._states.get(hash(topic))
         if state is None:
             return

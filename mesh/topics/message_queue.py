@@ -55,10 +55,10 @@ class MessageQueue:
         """The monotonic time since which the queue has not been empty."""
         self._waiting = 0
         """Number of queued messages."""
-        self._new_arrivals = 0
-        """The messages that were queued since the application's last time slice began (`inbox.py`)."""
         self._bytes = 0
         """The size of their data."""
+        self._new_arrivals = 0
+        """The messages that were queued since the application's last time slice began (`inbox.py`)."""
         self._lost_before_queued = Losses()
         """Dropped messages that are still to be reported."""
         self.drain_callbacks: list[Callable[[], None]] = []

@@ -28,8 +28,8 @@ _RESERVED: Final = "$covey/"
 """Properties with this prefix belong to covey. Applications do not see them."""
 _LENGTH = Struct("!H")
 _MAX_SIZE: Final = 4096
-"""Maximum size in bytes of an application's properties on one message. They travel with every message, and the limits
-of the queues count only the data."""
+"""Maximum size in bytes of an application's properties on one message. They travel with every message, and the size
+limit of a subscription's queue does not count them."""
 _MAX_TOTAL_SIZE: Final = _MAX_SIZE + 256
 """Maximum size including the reserved properties. Receivers enforce this limit."""
 _MAX_CACHED_SIZE: Final = 256

@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _NO_PERMISSIONS = Permissions(*[NOTHING] * 6)
 _LIST_TIMEOUT = 1.5
-"""Seconds allowed for members to send their revocation list to a node that has an older one. That is ample on a LAN,
-and a shorter run would warn of members that have only had no time."""
+"""Seconds allowed for members to send their revocation list to a node that has an older one. That is ample on a LAN. A
+command that ends sooner gives no warning, because the members may not have had time to answer."""
 _STALE_LIST_AGE = 90 * 86_400
 """Seconds after which covey warns that a revocation list may be out of date. A quiet mesh should seldom warn, but a
 member that is cut off from the authority should be noticed."""

@@ -32,7 +32,7 @@ _MIN_PADDED = 2_000_000
 _MAX_EMPTY_ITEMS = 1 << 20
 """Maximum number of empty rows and fields in an array. They cost the sender nothing, but a reader iterates them."""
 _MAX_DIMENSIONS = 64
-"""NumPy's limit. An array with content has at most this many rows for each element."""
+"""The limit of NumPy 2. An array with content thus has at most this many rows for each element."""
 _ELEMENTS = r"[<>|][biufcSUMmV][0-9]{1,9}(\[([1-9][0-9]*)?[A-Za-z]{1,2}\])?"
 """Accepted array element types: numbers, strings, times and bytes of a fixed size, no Python objects.
 

@@ -33,7 +33,8 @@ _READ_AHEAD = 16 << 20
 _OVERHEAD = 64
 """Approximate memory overhead per line, in bytes."""
 _REDRAW_INTERVAL = 0.1
-"""Seconds between updates of the progress bar. That looks smooth, and costs nothing next to a redraw for each job."""
+"""Seconds between updates of the progress bar. That looks smooth, and is far cheaper than a redraw for each short
+job."""
 _PIPE_DELAY = 0.03
 """Seconds that the next program in a pipeline is given to print a result before the progress bar is drawn again."""
 _BAR_WIDTH = 20

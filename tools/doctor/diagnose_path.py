@@ -18,8 +18,8 @@ source."""
 _OUTCOME_TEXTS = {"refused": "rejected", "silent": "dropped", "unreachable": "rejected", "barred": "rejected"}
 _BAD_LOSS = 0.2
 _SOME_LOSS = 0.02
-"""The shares of lost datagrams that are a fault, and that deserve a warning. TCP slows down at the lower one, and
-stalls for seconds at the higher."""
+"""The shares of lost datagrams that are a fault, and that deserve a warning. TCP is noticeably slower at the lower one,
+and can stall for seconds at the higher."""
 _SLOW = 0.1
 _TOO_SLOW = 0.5
 """Round-trip times in seconds that are too slow for a single link, where a few milliseconds are normal."""

@@ -26,8 +26,8 @@ Arrival = tuple[bytes, int, Any]
 """A result of `receive`."""
 
 _MAX_SOCKETS: Final = 8
-"""The sockets that share a stream. The kernel runs each one's filter for every datagram, so more would cost more than
-their buffers gain."""
+"""The most sockets that share a stream. The kernel runs each one's filter for every datagram, so the cost grows with
+their number."""
 _MAX_RUN: Final = 44
 """The full datagrams that receive offload joins. The filter sees only the first, so a run may overshoot its stripe."""
 _MAX_READ_BYTES = 2 << 20

@@ -130,10 +130,11 @@ def _numbers_at(position: int, began: int, past: Past, topics: Sequence[Topic]) 
 def _number_before_floor(topic: Topic, at_floor: int, began: int, floor: int) -> int:
     """Estimate a topic's number at a time that the log no longer covers. The result never overstates a loss."""
     if topic.born > began:
-        return 0
+        return 0  # All its messages were published after the subscription began.
     for row in topic.kept:
         if row.number and began < row.time <= floor:
             return row.number - 1
+    # Without a kept value as evidence, only its last message is known to follow the start.
     has_lost_last = began < topic.last_time <= floor
     return at_floor - 1 if has_lost_last else at_floor
 

@@ -176,7 +176,7 @@ class Cursor:
             self.messages_until = batch.until
         if batch.retention is Retention.WAITED:
             self.waited_until = batch.until
-        # A batch that is alone is never dropped, so that a message of any size can pass.
+        # A batch that is alone does not overfill the queue, so that a message of any size can pass.
         if is_alone:
             if self.outlet is not None:
                 self.outlet.wake(self)
@@ -284,7 +284,7 @@ class Cursor:
         newest = {(row.name, row.flags & FORGET): row for row in rows}
 
         def survives(row: Row) -> bool:
-            # Nothing follows last words, so a subscription that lost them would keep the outdated value.
+            # No message follows last words, so a subscription that lost them would keep the outdated value.
             if row.flags & WILL:
                 return True
             # A forget notice has no number, so its loss would go unnoticed. The newest covers all earlier ones.

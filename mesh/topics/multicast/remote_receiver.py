@@ -144,7 +144,7 @@ class RemoteReceiver:
             self._stalled_ticks = 0
         ranges = []
         for first, count in report.gaps:
-            # No datagram is repaired twice.
+            # No datagram is repaired twice, because repairs travel on the reliable connection.
             begin = max(first, self._repaired_until, self.received)
             end = min(first + count, sent)
             if begin < end:

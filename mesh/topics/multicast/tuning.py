@@ -46,8 +46,8 @@ MAX_FIRST_COPIES = 4 << 20
 """While a feed is new, messages wait for the answers to its offers once their copies would exceed this size. In the
 scenario `slow-link`, the copies of one message would occupy the link for a second."""
 SMALL_BACKLOG = 16 << 10
-"""A connection with no more undelivered bytes counts as drained. A connection that keeps up is seldom empty, because
-new messages keep coming."""
+"""A connection with at most this many undelivered bytes counts as drained. Even one that keeps up is seldom empty,
+because new messages keep coming."""
 DRAIN_GRACE = 0.5
 """A new feed leaves the link to its receivers' backlogs until this long after the first is drained (`full-link`)."""
 JOIN_TIME = 0.03
@@ -107,15 +107,16 @@ then closes, as a connection's would."""
 # `subscribing/feed.py`)
 
 REPORT_TICKS = 20
-"""The longest time between requests for reports. Each costs the publisher a wake-up per receiver. With fewer, the
-cursors of a light stream would hold their batches for longer."""
+"""The longest time between requests for reports. Each costs the publisher a wake-up per receiver. With a longer time,
+the cursors of a light stream would hold their batches for longer."""
 CURRENT_FOR = 0.05
-"""While no frame has waited longer, a feed asks for reports less often than would keep the link busy."""
+"""While no frame has waited longer, a feed asks for reports less often than would keep the link busy. It is keeping up
+then, so saving wake-ups is worth more than the idle time."""
 LONG_FRAME_WINDOWS = 3
 """A frame of more windows ends with a request for reports, so that the next one starts with a whole window."""
 TAIL_TICKS = 4
-"""After this many idle ticks, a heartbeat reveals that the last datagrams were lost (`loss`). Sooner, every message of
-a stream at 10 Hz or more would cost a second datagram."""
+"""After this many idle ticks, a heartbeat reveals that the last datagrams were lost (`loss`). That is 0.1 s, so a
+stream of more than 10 Hz needs none between its messages, but a loss at its end shows this much later."""
 MIN_LOSS_SAMPLE = 128
 CONGESTION_LOSS = 0.1
 """The window is adjusted after at least this many datagrams, and halves if this part of them was lost. A switch with a

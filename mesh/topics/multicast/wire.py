@@ -29,7 +29,7 @@ MAX_PIECES: Final = 44
 MIN_WINDOW = 2 * MAX_PIECES
 MAX_WINDOW = 2048
 """Bounds of the window: the datagrams in flight or in a receiver's socket buffer. The minimum lets one record travel
-while another is reported. The maximum of 3 MB fills a gigabit link for 24 ms, and more would only queue."""
+while another is reported. The maximum of 3 MB fills a gigabit link for 24 ms, far longer than its round trip."""
 MAX_NUMBER: Final = 1 << 63
 """No feed reaches this datagram number."""
 MAX_AHEAD: Final = 8192

@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from .reporter import CounterReporter
 
 _MAX_REQUEST_DELAY = 60 * 10**9
-"""Nanoseconds that a request can take to arrive, because a node that is stopped for longer is declared dead. An even
-older time means that one of the clocks was set."""
+"""Nanoseconds that a request can take to arrive. By default, a node that is stopped for longer is declared dead. An
+even older time means that one of the clocks was set."""
 _CLOCK_MARGIN = TWO_TICKS_MS * 10**6
-"""Nanoseconds by which coarse clocks may understate the delay of a request: one tick at each end, which is 16 ms on
-Windows. Without it, a subscription could start after its first messages. A precise clock needs none."""
+"""Nanoseconds by which coarse clocks may understate the delay of a request: one tick at each end. A tick is 16 ms on
+Windows before Python 3.13. Without the margin, a subscription could start after its first messages."""
 _MAX_DRIFT_DIVISOR = 1000
 """Two clocks drift apart by at most one part in this many, because NTP slews each by 500 ppm at most."""
 
@@ -93,7 +93,7 @@ class Content:
             self.access.on_subscription_denied(recipient.pipe.properties, prefix)
 
     def foreign_tombstones(self, recipient: Recipient, pattern: TopicPattern) -> Iterator[bytes]:
-        """Yield the frames that tell a subscription what other nodes have deleted."""
+        """Yield the frames that tell a subscription what other nodes have forgotten."""
         for tombstone in self.tombstones.entries():
             is_wanted = pattern.matches(tombstone.topic) and recipient.may_receive(tombstone.topic)
             if is_wanted and tombstone.publisher != self.tombstones.uuid:

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 Preview = Callable[[int, bytes], tuple[bytes | None, int]]
 """Returns the part of a value that a watch wants, and its size, given its encoding and data."""
 _MAX_STORED = 100_000
-"""The number of stored values that are reported to one watch. It would not hold more (`subscribing/traffic.py`)."""
+"""The number of stored values that are reported to one watch, which would discard any more
+(`subscribing/traffic.py`)."""
 _PAUSE_FACTOR = 10
 """After reading its keepers' files for a watch, a node pauses this many times as long, because they may be large."""
 

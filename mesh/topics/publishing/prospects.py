@@ -98,7 +98,7 @@ class Prospects:
             ProtocolError: a pattern is invalid.
         """
         if interest.version < self._versions.get(uuid, 0):
-            return None
+            return None  # Datagrams can be reordered, and old patterns must not replace newer ones.
         if not self._host.knows(uuid):
             return None  # A solicitation could not reach it later.
         self._versions[uuid] = interest.version

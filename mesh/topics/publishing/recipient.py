@@ -112,7 +112,7 @@ class Recipient(CursorOwner, ABC):
             return True
         if cursor.waited_bytes < MAX_WAITED_BYTES:
             return False
-        # A frozen subscriber may be waiting for this program, so it gets the whole queue before both would deadlock.
+        # A frozen subscriber may be waiting for this program. Giving it the whole queue usually avoids a deadlock.
         return cursor.waited_bytes >= MAX_QUEUED_BYTES or not self._is_frozen()
 
     def _is_frozen(self) -> bool:

@@ -322,7 +322,7 @@ class Session(Recipient):
         for will in content.wills.changes_for(pattern, request.position):
             if self.may_receive(will.topic.encode()) and self._sent_wills.get(will.topic) != will:
                 self._write_will(will)
-        # Only these can hold a value from before, which its publisher may have forgotten meanwhile.
+        # Only a keeper or a resuming subscription can hold a value that its publisher has forgotten meanwhile.
         if request.is_keeper or request.position:
             for frame in content.foreign_tombstones(self, pattern):
                 self.write(frame)

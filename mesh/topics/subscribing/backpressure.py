@@ -96,6 +96,7 @@ class Backpressure:
 
     def _check_idle(self, subscription: Inbox[Any], earlier_marker: tuple[int, int]) -> None:
         is_idle = subscription.read_marker == earlier_marker
+        # An idle program may be waiting for the publisher to finish, so a pause could deadlock both.
         if is_idle and subscription.has_spare_room:
             self._set_paused(subscription, paused=False)
         self._schedule_idle_check(subscription)

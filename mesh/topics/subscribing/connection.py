@@ -68,8 +68,8 @@ _QUEUE_LIMIT = 10_000
 """Maximum number of frames decoded in one step. It bounds the time for which a fast publisher occupies the event
 loop."""
 CLOCK_INTERVAL = 30.0
-"""Seconds between comparisons of the clocks, which drift apart. At a typical 100 ppm, that is 3 ms. Each comparison
-wakes both nodes."""
+"""Seconds between comparisons of the clocks. At 100 ppm, they drift apart by 3 ms in that time. Each comparison wakes
+both nodes."""
 _GOODBYE_WAIT = 0.1
 _MAX_GOODBYE_WAITS = 3
 """A request for the clock waits until the event loop has run for this many seconds without a stall, and tries that this

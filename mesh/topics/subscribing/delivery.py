@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 
-_MAX_PLAIN_TOPICS = 100_000
-_MAX_PLAIN_LENGTH = 200
+_MAX_CHECKED_TOPICS = 100_000
+_MAX_CHECKED_LENGTH = 200
 """The number and the length of the topics whose checks a stream remembers. Any other topic is only checked again."""
 _JOIN_TIME = 5.0
 """Seconds in which a new node normally finds and connects to its publishers. Nobody expects it to have what a running
@@ -76,7 +76,7 @@ class Delivery:
             at_once: whether a task that waits for them may run before this returns.
         """
         subscription = stream.subscription
-        if not stream.plain_topics.issuperset(topics):
+        if not stream.checked_topics.issuperset(topics):
             messages = self._admit(stream, messages, topics)
         if self._progress.leaving_at:
             messages = WillFilter(subscription, self._progress).admit(messages)
@@ -104,17 +104,17 @@ class Delivery:
         wills = self._manager.wills
         refused = set()
         for name in topics:
-            if name in stream.plain_topics:
+            if name in stream.checked_topics:
                 continue
             topic = name.encode()
             if not self._may_receive(stream.subscription, topic):
                 refused.add(name)
                 continue
             stream.subscription.note_topic(topic)
-            if len(stream.plain_topics) >= _MAX_PLAIN_TOPICS:
-                stream.plain_topics.clear()
-            if not wills.covers(name) and len(name) <= _MAX_PLAIN_LENGTH:
-                stream.plain_topics.add(name)
+            if len(stream.checked_topics) >= _MAX_CHECKED_TOPICS:
+                stream.checked_topics.clear()
+            if not wills.covers(name) and len(name) <= _MAX_CHECKED_LENGTH:
+                stream.checked_topics.add(name)
         if refused:
             messages = [message for message in messages if message.topic not in refused]
         wills.note_published(messages)
@@ -134,6 +134,7 @@ class Delivery:
         is_short_replay = (
             stream.state is not StreamState.LIVE and time.monotonic() < stream.requested_at + MAX_DELAY
         )
+        # A kept value is old by nature, so its age says nothing about the path.
         if not message.kept and not is_short_replay:
             self._delays.note([stream.subscription], message.topic, message.published, waits=waits)
 
@@ -142,7 +143,7 @@ class Delivery:
         subscription = stream.subscription
         if (
             gap.name
-            and gap.name not in stream.plain_topics
+            and gap.name not in stream.checked_topics
             and not self._may_receive(subscription, gap.name.encode())
         ):
             return
@@ -161,7 +162,7 @@ class Delivery:
         is_node_new = subscription.lookback > 0 and time.monotonic() < subscription.opened_at + _JOIN_TIME
         is_joining = is_node_new and not stream.reader.position
         if is_joining or subscription.latest:
-            return  # Neither expects to get every message.
+            return  # A node that is joining, or a subscription with `latest`, does not expect every message.
         _log.warning(
             "subscription %r may lack more messages of %r than it counts as missed, because that node had discarded "
             "them before the request arrived",

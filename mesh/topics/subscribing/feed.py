@@ -26,7 +26,8 @@ _log = logging.getLogger("covey.mesh.topics.multicast")
 _MAX_FOREIGN = 512
 """The datagrams from other addresses that are remembered. A few are enough to report a forger."""
 _LAST_READS = 5
-"""The reads of the socket that empty a full window."""
+"""The reads of the socket that empty a full window. Each takes at least 512 waiting datagrams, so four cover
+`MAX_WINDOW`, and one is spare."""
 
 
 def _number_in(datagram: bytes, feed: int) -> int:

@@ -61,7 +61,7 @@ class SubscriptionManager(Registry):
         tasks: runs one task for each connection.
         host: the node's network and identity.
         access: decides which messages are accepted. Call `invalidate_cache` when its answers change.
-        tombstones: the deletions of all nodes, for keepers that connect later.
+        tombstones: what all nodes have forgotten, for keepers that connect later.
         restart_after: seconds after which a connection that ended with an unexpected error is replaced.
 
     Attributes:
@@ -313,7 +313,7 @@ class SubscriptionManager(Registry):
         self._retire(connection, at_once=at_once, said_goodbye=not has_died)
         self._departed[uuid] = connection.progress
         if is_expelled:
-            # If it is admitted again, what it has published meanwhile is no loss.
+            # If it is admitted again, what it has published meanwhile does not count as missed.
             connection.progress.stop_counting()
         self._limit_counts()
         if not has_died:

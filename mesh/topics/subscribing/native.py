@@ -362,7 +362,7 @@ class NativeProtocol(Protocol):
 
     def _skip(self, stream: Stream, after: int, frame: Data) -> None:
         """Count a large message that did not fit into memory. The next connection brings any other batch again."""
-        if not frame.head:
+        if not frame.head:  # Only a single large message has its numbers outside the skipped content.
             raise MemoryError
         columns = read_columns(frame.head, b"")
         for step in stream.reader.take(after, frame.until, columns):

@@ -15,8 +15,8 @@ from .state import StreamState
 _MAX_MESSAGE_RATE = 10_000_000
 """No node publishes more messages per second, which bounds the losses that it can plausibly report."""
 _MAX_REACH = 60.0
-"""Seconds before the first contact from which a publisher may report losses. With the rate above, it bounds the count
-that a faulty publisher can add to `missed`."""
+"""Seconds before the first contact from which a publisher may report losses. With `_MAX_MESSAGE_RATE`, it bounds the
+count that a faulty publisher can add to `missed`."""
 
 
 class Stream:
@@ -30,12 +30,12 @@ class Stream:
         needs_kept: whether its next catch-up repeats the kept values, which last words may have replaced.
         needs_refetch: whether to ask for stored values again once it is complete.
         is_overtaken: whether the publisher has said that the frames of other subscriptions overtake its own.
-        plain_topics: those that are known to match, to be permitted, and to have no last words.
+        checked_topics: those that are known to match, to be permitted, and to have no last words.
         last_words: by the hash of each topic, that of the last words which no value of the publisher has followed.
     """
 
     __slots__ = (
-        "is_complete", "is_overtaken", "last_words", "needs_kept", "needs_refetch", "plain_topics",
+        "checked_topics", "is_complete", "is_overtaken", "last_words", "needs_kept", "needs_refetch",
         "reader", "requested_at", "resumed_at", "state", "subscription",
     )  # fmt: skip
 
@@ -49,7 +49,7 @@ class Stream:
         self.needs_kept = False
         self.needs_refetch = False
         self.is_overtaken = False
-        self.plain_topics: set[str] = set()
+        self.checked_topics: set[str] = set()
         self.last_words: dict[int, int] = {}
 
     def note_will(self, will: TopicMessage[Any]) -> bool:
@@ -130,7 +130,7 @@ class Progress:
         """Record that the connection is gone."""
         for stream in self.streams.values():
             stream.is_overtaken = False
-            stream.plain_topics = set()
+            stream.checked_topics = set()
             if stream.state is StreamState.LIVE:
                 stream.state = StreamState.INTERRUPTED
 
@@ -138,7 +138,7 @@ class Progress:
         """Record that the publisher has entered again after it was declared gone."""
         self.interrupt()
         for stream in self.streams.values():
-            stream.needs_kept = True
+            stream.needs_kept = True  # Its last words may have replaced its kept values meanwhile.
             if stream.state is StreamState.INTERRUPTED:
                 stream.is_complete = False
                 stream.state = StreamState.REJOINING

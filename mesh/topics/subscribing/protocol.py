@@ -105,7 +105,7 @@ class Protocol(ABC):
     def invalidate_cache(self) -> None:
         """Check the permissions and last words of all topics again."""
         for stream in self._streams.values():
-            stream.plain_topics.clear()
+            stream.checked_topics.clear()
 
     def close(self) -> None:
         """Release what belongs to the connection, which has ended."""

@@ -89,7 +89,7 @@ class Registry:
         """Return the number of messages that subscriptions dropped."""
         return self._dropped + sum(subscription.dropped for subscription in self.subscriptions)
 
-    # -- deletions and last words
+    # -- forget notices and last words
 
     def _replay_tombstones(self, subscription: Inbox[Any]) -> None:
         """Pass the known tombstones to a keeper's new subscription."""
@@ -99,12 +99,12 @@ class Registry:
                     subscription.forgotten(topic.decode(), publisher, until)
 
     def notify_forgotten(self, publisher: UUID, topic: bytes, until: int) -> None:
-        """Notify subscriptions that a node has deleted what it published on a topic up to a timestamp."""
+        """Notify subscriptions that a node has forgotten what it published on a topic up to a timestamp."""
         for subscription in [*self._index.find(topic)]:
             self.forget_for(subscription, publisher, topic.decode(), until)
 
     def forget_for(self, subscription: Inbox[Any], publisher: UUID, topic: str, until: int) -> None:
-        """Notify one subscription of such a deletion."""
+        """Notify one subscription that a node has forgotten a topic up to a timestamp."""
         subscription.ledger.forget(topic, publisher, until)
         if subscription.forgotten is not None:
             subscription.forgotten(topic, publisher, until)

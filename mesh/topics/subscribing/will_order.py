@@ -24,8 +24,9 @@ if TYPE_CHECKING:
     from ..inbox import Inbox
 
 _DELAY = 5.0
-"""Seconds within which keepers and brokers notice a death that this node has noticed. A vanished peer exits everywhere
-within 4 s, or 5 s behind NAT. An earlier lookup could find their order unfinished."""
+"""Seconds within which keepers and brokers notice a death that this node has noticed. With the default timeouts and
+without Wi-Fi, a vanished peer exits everywhere within 4 s, or 5 s behind NAT. An earlier lookup could find their order
+unfinished."""
 _TIMEOUT = 10.0
 """Seconds for which a lookup waits for peers without a keeper. The subscription gets their values in any case."""
 _MAX_TOPICS = 8

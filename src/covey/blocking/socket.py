@@ -32,9 +32,10 @@ CAN_RECEIVE = 1
 CAN_SEND = 2
 """Bits of `BlockingSocket.state`; zmq.POLLIN and zmq.POLLOUT."""
 SMALL = 4096
-"""Smaller frames join a batch without counting their bytes, because `MAX_BATCH` of them stay below `_MAX_BYTES`."""
+"""Smaller frames join a batch without their bytes being counted, because `MAX_BATCH` of them stay below
+`_MAX_BYTES`."""
 LARGE = 128 * 1024
-"""Larger frames are not batched. Their cost is in their bytes, and not in the call."""
+"""Larger frames are not batched, because copying them costs far more than the call that a batch would save."""
 MAX_BATCH = 900
 """The messages in a batch. It is below the default high-water mark of 1000, so an empty queue takes a whole batch."""
 _MAX_BYTES = 4 << 20

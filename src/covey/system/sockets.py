@@ -40,8 +40,8 @@ _NO_LINGER: Final = struct.pack("@ii", 1, 0)
 _FIRST_UNPRIVILEGED_PORT: Final = 1024
 _PROTOCOLS: Final = "/proc/net/protocols"
 _ACK_TIMEOUT: Final = 1.0
-"""Seconds without an acknowledgement after which data counts as unanswered. A delayed one takes at most half of
-that."""
+"""Seconds without an acknowledgement after which data counts as unanswered. TCP may delay one by up to half a second
+(RFC 1122, section 4.2.3.2)."""
 _SECOND_PROBE_WITHIN: Final = 2.0
 """Linux ignores a zero-window probe that follows another within 0.5 s. The next one comes within this many seconds."""
 _MAX_JOINED_BYTES: Final = 256 * 1024

@@ -17,7 +17,7 @@ MAX_BYTES = 256 << 20
 _ENTRY_OVERHEAD = 1000
 """Memory overhead per value, in bytes."""
 _MAX_FORGOTTEN = 10_000
-"""The deletions that are remembered, as many as a node holds tombstones."""
+"""The most forget notices, and the most deletions, that are remembered. A node holds that many tombstones."""
 
 
 class KeptValues:

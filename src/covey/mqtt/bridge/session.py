@@ -57,7 +57,8 @@ _QUIET_TIME = 0.2
 _MAX_SETTLE_TIME = 30.0
 """The most seconds to wait for that quiet, which a steady stream of retained messages would never allow."""
 _ROUND_TRIP_TIMEOUT = 3.0
-"""Seconds to wait for the broker's answer. The bridge goes on without it, so a slow broker does not stall it."""
+"""Seconds without any arrival after which the bridge stops waiting for the broker's answer, so that a slow broker does
+not stall it."""
 _TOPICS_PER_LOOKUP = 200
 """The topics that are refreshed in one step, which bounds the values in memory."""
 _MAX_MEMBERS = 10_000

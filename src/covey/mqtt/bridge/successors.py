@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from .route import BridgeRoute
 
 FAILOVER_TIME = 10.0
-"""Seconds for which the other brokers may lag behind the bridge in noticing that a broker is gone. That is the longest
-usual time until a vanished peer exits."""
+"""Seconds for which the other brokers may lag behind the bridge in noticing that a broker is gone. A vanished peer on
+Wi-Fi takes that long to exit."""
 _MAX_BROKERS = 1000
 """The brokers that are remembered. It only bounds the memory."""
 _MAX_SINGLE_LOOKUPS = 50

@@ -47,11 +47,10 @@ _STATEMENTS_PER_STEP = 500
 """Maximum number of statements applied before yielding to clients. A whole state may have 100,000, which would stall
 the clients and the node's pings."""
 _SCAN_INTERVAL = 0.2
-"""Seconds between scans of the brokers. New and lost ones cause events, so this mainly decides how punctually their
-retained messages are adopted."""
+"""Seconds between scans of the brokers. New and lost ones cause events, so this mainly decides how promptly the
+retained messages of a lost one are adopted."""
 _RETRY_INTERVAL = 1.0
-"""Seconds until a failed call to another broker is repeated. That one may be dead, and then exits after a few
-attempts."""
+"""Seconds until a failed call to another broker is repeated. If that broker is dead, it exits within a few attempts."""
 _MAX_POSITION_DIGITS = 9
 _MAX_LOST_BROKERS = 1000
 """Maximum number of departed brokers that are recognized if they return. It only bounds the memory."""

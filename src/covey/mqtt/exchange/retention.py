@@ -49,8 +49,8 @@ _LAST_WORDS_DELAY = 0.2
 """Seconds within which subscribers get the last words of a broker that was lost. A value that must follow them is
 routed again after that."""
 _CORRECTION_DELAY = 1.0
-"""Seconds within which another broker's statement about a retained message follows the message. It takes another
-connection, so an earlier correction could act on half of the news."""
+"""Seconds within which another broker's statement about a retained message follows the message. The two may travel
+separately, so an earlier correction could miss one of them."""
 _MAX_DATE_ERROR = 10**9
 """Nanoseconds by which a broker may misjudge another's clock. If dates that close counted, two brokers could each take
 their own change for the newer one."""

@@ -61,7 +61,7 @@ towards no other limit."""
 MAX_BODY_BYTES = 64 << 20
 """Memory limit for all requests and responses in progress. Small ones always pass."""
 _SMALL_BODY = 64 << 10
-"""The size up to which a body always passes. `MAX_REQUESTS` of them take about as much again as that limit."""
+"""The size up to which a body always passes. `MAX_REQUESTS` of them take about as much memory as `MAX_BODY_BYTES`."""
 _MAX_LOOKUPS = 8
 """Maximum number of concurrent lookups of kept values, whose size is not known in advance."""
 _GET_TIMEOUT = timeouts.Default(timeouts.GET.seconds)
@@ -78,8 +78,8 @@ waiting for, but a mobile link can pause for many seconds."""
 _HEARTBEAT = 15.0
 """Seconds between comments in an idle event stream, which reveal dead clients and keep proxies from closing it."""
 _WRITE_SIZE = 64 << 10
-"""Bytes that are written in one step, so that a large response neither starves other clients nor has to pass within one
-timeout."""
+"""Bytes that are written in one step. A large response thus does not starve other clients, and `_IO_TIMEOUT` applies to
+each part instead of the whole."""
 _DETECT_GZIP_OR_ZLIB = 32
 _NONCE_SIZE = 24
 _PROPERTY_HEADER = "covey-property-"

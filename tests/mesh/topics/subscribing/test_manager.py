@@ -377,7 +377,7 @@ async def test_the_state_of_departed_peers_is_bounded(
 async def test_names_of_topics_are_cached_up_to_a_limit(
     reader: SubscriptionManager, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("covey.mesh.topics.subscribing.delivery._MAX_PLAIN_TOPICS", 10)
+    monkeypatch.setattr("covey.mesh.topics.subscribing.delivery._MAX_CHECKED_TOPICS", 10)
     await meet(reader, publisher)
     async with subscription(reader, "t") as heard:
         await publisher.wait_subscribed("t", 1)
@@ -385,7 +385,7 @@ async def test_names_of_topics_are_cached_up_to_a_limit(
             publisher.publish(f"t/{number}/" + "x" * (number % 2 * 60_000), b"")
         assert len(await take(heard, 100)) == 100
         (source,) = reader._connections.values()
-        assert sum(map(len, source.progress.stream(heard).plain_topics)) < 100
+        assert sum(map(len, source.progress.stream(heard).checked_topics)) < 100
 
 
 @pytest.mark.integration
