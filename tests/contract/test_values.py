@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from subprocess import DEVNULL, PIPE
+from subprocess import PIPE
 from types import SimpleNamespace
 from typing import Annotated, Any
 
@@ -25,6 +25,7 @@ from covey.mqtt.protocol.packets import CONTENT_TYPE
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
 from covey.tools.commands.serve import program_handler
+from tests.lan.forking import python_process
 from tests.mesh.values.test_models import every_kind
 from tests.mqtt.helpers import Client
 from tests.tools.cli import covey_command, covey_environment
@@ -113,10 +114,8 @@ async def by_map(site, service):
 
 async def run_command(site, *arguments):
     command = covey_command(*arguments, "--json", "--interface", site.interface)
-    process = await asyncio.create_subprocess_exec(
-        *command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, env=covey_environment()
-    )
-    output, _ = await process.communicate("\n".join(map(as_text, VALUES)).encode())
+    async with python_process(command, covey_environment(), stdin=PIPE, stdout=PIPE) as process:
+        output, _ = await process.communicate("\n".join(map(as_text, VALUES)).encode())
     return [json.loads(line) for line in output.splitlines()]
 
 

@@ -111,7 +111,7 @@ async def test_a_handler_knows_the_time_left_and_the_properties(world):
     _, caller = await start_pair(world, {"ask": lambda call: [call.remaining, call.properties]}, latency=0.01)
     node, properties = caller.node, {"trace": "7"}
     assert await caller.run(node.call("ask", timeout=None)) == [None, {}]
-    for pause in (0, 2000):  # The second reading of the provider's clock is too old, and is renewed.
+    for pause in (0, 1200):  # The second reading of the provider's clock is too old, and is renewed.
         await asyncio.sleep(pause)
         remaining, seen = await caller.run(node.call("ask", timeout=2, properties=properties))
         assert (1.9 < remaining < 2, seen) == (True, properties)

@@ -1,5 +1,6 @@
 """A fixed set of the explorer's seeds keeps every promise, and a seed always gives the same run."""
 
+import json
 import os
 import re
 import signal
@@ -37,6 +38,23 @@ def explore(*arguments, status=0):
     return done.stdout
 
 
+@pytest.fixture(scope="module")
+def explore_forked(tmp_path_factory):
+    """Return a function like `explore` that saves the imports, which take longer than most aimed scenarios."""
+    output = tmp_path_factory.mktemp("explorer") / "output"
+    command = [sys.executable, "-m", "tests.simulation.explorer.server", output]
+    environment = {**os.environ, "PYTHONHASHSEED": "0"}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+
+    def explore(*arguments, status=0):
+        print(json.dumps(["--processes", "1", *map(str, arguments)]), file=server.stdin, flush=True)
+        assert int(server.stdout.readline()) == status, output.read_text()[-5000:]
+        return output.read_text()
+
+    with subprocess.Popen(command, cwd=ROOT, env=environment, text=True, **pipes) as server:
+        yield explore
+
+
 @pytest.mark.parametrize("seeds", further_seeds_repeat(SEEDS, first=1))
 def test_seeds_keep_every_promise(seeds):
     assert re.search("^0 of [1-9]", explore("--seeds", *seeds.split()), re.MULTILINE)
@@ -63,15 +81,15 @@ def test_a_run_does_not_depend_on_addresses_in_memory(monkeypatch):
 
 
 @pytest.mark.parametrize("name", [name for name, bug in OLD_BUGS.items() if bug.aim])
-def test_an_injected_bug_is_found(name):
+def test_an_injected_bug_is_found(explore_forked, name):
     bug = OLD_BUGS[name]
-    output = explore("--seeds", "1-100", *bug.aim.split(), "--undo", name, "--first", status=1)
+    output = explore_forked("--seeds", "1-100", *bug.aim.split(), "--undo", name, "--first", status=1)
     assert f"    {bug.promise}: " in output
 
 
-def test_the_rare_bugs_can_still_be_injected():
+def test_the_rare_bugs_can_still_be_injected(explore_forked):
     rare = [name for name, bug in OLD_BUGS.items() if not bug.aim]
-    explore("--seeds", 1, "--drills", "shouts", "--undo", *rare)
+    explore_forked("--seeds", 1, "--drills", "shouts", "--undo", *rare)
 
 
 def test_a_closed_pipe_ends_a_replay_quietly():

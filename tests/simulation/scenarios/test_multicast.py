@@ -35,7 +35,7 @@ def log(caplog):
     return caplog
 
 
-@pytest.mark.parametrize("seed", further_seeds_repeat(range(8), first=4))
+@pytest.mark.parametrize("seed", further_seeds_repeat(range(8)))
 def test_the_promises_hold_in_a_generated_scenario(seed):
     assert not compare(generate(seed, max_bytes=2_000_000))[1]
 

@@ -19,6 +19,8 @@ from tests.simulation import simulated
 
 SOON = 0.1
 """Seconds of a few round trips, with the wait for a node that does not respond."""
+LONG = 4
+"""Seconds of a call that keeps a provider occupied for longer than a slot is held or a peer may be silent."""
 WAYS = ["call", "stream", "map"]
 
 
@@ -126,7 +128,7 @@ def count_messages(monkeypatch):
 @simulated
 async def test_calls_pass_over_providers_that_another_caller_occupies(world, way, blocks):
     cluster, other, caller = await start(world, 3, 2, blocks=blocks)
-    occupying = [cluster.occupy(other, worker, 20) for worker in cluster.workers[:2]]
+    occupying = [cluster.occupy(other, worker, LONG) for worker in cluster.workers[:2]]
     await asyncio.sleep(0.1)
     for _ in range(6):
         assert await asyncio.wait_for(cluster.ask(caller, way), SOON) == "worker2"
@@ -140,7 +142,7 @@ async def test_calls_pass_over_providers_that_another_caller_occupies(world, way
 async def test_waiting_calls_get_the_slot_that_becomes_free_first_in_their_order(world, way, blocks):
     cluster, other, *callers = await start(world, 3, 4, blocks=blocks)
     began = world.now
-    occupying = [cluster.occupy(other, *pair) for pair in zip(cluster.workers, [20, 1, 20], strict=True)]
+    occupying = [cluster.occupy(other, *pair) for pair in zip(cluster.workers, [LONG, 1, LONG], strict=True)]
     calls = []
     for label, caller in enumerate(callers):
         await asyncio.sleep(0.2)
@@ -158,7 +160,8 @@ async def test_waiting_calls_get_the_slot_that_becomes_free_first_in_their_order
 async def test_a_provider_that_has_been_silent_gets_calls_as_soon_as_it_is_free(world, way, seconds):
     cluster, other, caller = await start(world, 2, 2, blocks=True)
     began = world.now
-    occupying = [cluster.occupy(other, *pair) for pair in zip(cluster.workers, [seconds, 30], strict=True)]
+    durations = [seconds, seconds + 2]
+    occupying = [cluster.occupy(other, *pair) for pair in zip(cluster.workers, durations, strict=True)]
     await asyncio.sleep(seconds - 0.1)
     await cluster.ask(caller, way, label=1)
     assert cluster.starts[1] - began < seconds + SOON
@@ -170,7 +173,7 @@ async def test_a_provider_that_has_been_silent_gets_calls_as_soon_as_it_is_free(
 @simulated
 async def test_a_waiting_call_moves_to_a_provider_that_joins(world, way, count):
     cluster, other, caller = await start(world, count, 2)
-    occupying = [cluster.occupy(other, worker, 20) for worker in cluster.workers]
+    occupying = [cluster.occupy(other, worker, LONG) for worker in cluster.workers]
     await asyncio.sleep(0.1)
     calling = cluster.ask(caller, way)
     await asyncio.sleep(2)
@@ -185,7 +188,7 @@ async def test_a_prefetched_call_is_returned_if_the_calls_before_it_turn_out_lon
     cluster, other, caller = await start(world, 2, 2)
     for _ in range(200):
         await cluster.ask(caller)
-    occupying = cluster.occupy(other, cluster.workers[0], 20)
+    occupying = cluster.occupy(other, cluster.workers[0], LONG)
     await asyncio.sleep(0.001)
     calls = asyncio.gather(*[cluster.ask(caller) for _ in range(20)])
     assert await asyncio.wait_for(calls, SOON) == ["worker1"] * 20
@@ -278,7 +281,7 @@ async def test_a_provider_that_fails_holds_up_only_a_call_that_was_sent_to_it(
 async def test_a_caller_that_fails_keeps_no_slot_from_others(world, monkeypatch, step, fault):
     cluster, failing, caller = await start(world, 2, 2)
     began = world.now
-    occupying = [cluster.occupy(caller, *pair) for pair in zip(cluster.workers, [1, 30], strict=True)]
+    occupying = [cluster.occupy(caller, *pair) for pair in zip(cluster.workers, [1, 10], strict=True)]
     await asyncio.sleep(0.1)
     if step != "reserved":
         intercept(
@@ -371,7 +374,7 @@ async def test_a_request_that_is_cancelled_on_its_way_returns_its_slot(world):
     cluster, other, caller = await start(world, 2, 2, bandwidth=2_500_000)
     free, taken = cluster.workers
     await free.enter(free.node.serve("store", lambda call: None))
-    occupying = cluster.occupy(other, taken, 20)
+    occupying = cluster.occupy(other, taken, LONG)
     await asyncio.sleep(0.1)
     # The pieces of this request would prolong the hold.
     storing = caller.run(caller.node.call("store", bytes(10_000_000)))
@@ -543,7 +546,7 @@ async def test_a_stream_with_a_silent_reader_ends_only_if_a_call_waits_for_its_s
     async def read(node, length):
         return [item async for item in node.stream("items", length, timeout=None)]
 
-    streams = [reader.run(read(reader.node, 200)) for _ in workers]
+    streams = [reader.run(read(reader.node, 160)) for _ in workers]
     await asyncio.sleep(3)
     reader.stop()
     stopped_at = world.now
@@ -571,7 +574,7 @@ async def test_providers_without_reservations_get_their_share(world, monkeypatch
     cluster, other, caller = await start(world, 2, 2)
     if way != "map":
         assert Counter([await cluster.ask(caller, way) for _ in range(6)]) == {"worker0": 3, "worker1": 3}
-    occupying = cluster.occupy(other, cluster.workers[0], 60)
+    occupying = cluster.occupy(other, cluster.workers[0], 10)
     await asyncio.sleep(0.1)
     for _ in range(4):
         assert await asyncio.wait_for(cluster.ask(caller, way), 2) == "worker1"

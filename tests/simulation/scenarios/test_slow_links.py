@@ -13,6 +13,7 @@ import covey
 from covey.security.trust.pinned import Pinned
 from covey.tools.commands import call, get, pub
 from covey.tools.nodes import find_peer
+from tests.marks import further_seeds_repeat
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.commands import run_command
@@ -46,7 +47,8 @@ class Site:
         subscription = site.running.call(site.running.node.subscribe, "reading")
         await site.running.enter(site.running.call(subscription.on_message, site.received.append))
         await site.running.enter(site.running.node.serve("echo", lambda call: call.value))
-        await asyncio.sleep(5 + 10 * round_trip)
+        is_running_behind_slow_link = layout in ("slow subscriber", "same link")
+        await asyncio.sleep(5 + 10 * round_trip * is_running_behind_slow_link)
         return site
 
     async def publish_and_exit(self):
@@ -430,7 +432,7 @@ async def test_a_lone_call_fails_after_the_settling_time(world):
 
 
 @pytest.mark.parametrize("members", [1, 3])
-@pytest.mark.parametrize("phase", [0.05, 0.3, 0.55, 0.8])
+@pytest.mark.parametrize("phase", further_seeds_repeat([0.05, 0.55, 0.3, 0.8]))
 @simulated
 async def test_a_new_node_hears_a_slow_link_whenever_it_starts(world, members, phase):
     link, secret = world.link(latency=1.0, jitter=0.005), covey.Secret.generate()

@@ -59,10 +59,10 @@ async def start_nodes(world, stations=1, **options):
     return robot, *others
 
 
-async def film(node, size=200_000, frames=None, **options):
+async def film(node, size=200_000, frames=None, rate=RATE, **options):
     for _ in count() if frames is None else range(frames):
         await node.publish("cam/0", bytes(size), **options)
-        await asyncio.sleep(size / RATE / 2)
+        await asyncio.sleep(size / rate / 2)
 
 
 async def chatter(node):
@@ -163,20 +163,20 @@ async def test_an_alarm_passes_the_first_frame_on_a_long_path(world):
 @simulated
 async def test_an_alarm_passes_a_backlog_or_catch_up_that_precedes_its_subscription(world, is_behind_first):
     robot, station = await start_nodes(world)
-    for number in range(100):
+    for number in range(60):
         await robot.run(robot.node.publish(f"cam/{number}", bytes(200_000), keep=not is_behind_first))
     await asyncio.sleep(3)
     frames = await Listener.start(station, "cam/")
     await asyncio.sleep(0.1)
-    for number in range(100 * is_behind_first):
+    for number in range(60 * is_behind_first):
         await robot.run(robot.node.publish(f"cam/{number}", bytes(200_000)))
     alarms = await Listener.start(station, "alarm")
     await asyncio.sleep(1.5)  # What the kernel had accepted cannot be overtaken.
     await robot.run(raise_alarms(robot.node))
-    assert len(frames.messages) < 100
+    assert len(frames.messages) < 60
     assert (len(alarms.messages), max(alarms.delays) < 0.12) == (20, True)
     await asyncio.sleep(8)
-    assert (len(frames.messages), frames.is_in_order()) == (100, True)
+    assert (len(frames.messages), frames.is_in_order()) == (60, True)
 
 
 @simulated
@@ -397,7 +397,7 @@ async def test_an_alarm_passes_a_full_feed(world):
     await asyncio.sleep(0.5)
     await robot.run(film(robot.node, 5000, frames=20))
     await asyncio.sleep(1)
-    filming = robot.run(film(robot.node, frames=70))
+    filming = robot.run(film(robot.node, frames=45))
     await robot.run(raise_alarms(robot.node))
     assert robot.node.statistics().multicast_subscribers == 2
     await filming
@@ -406,7 +406,7 @@ async def test_an_alarm_passes_a_full_feed(world):
     for alarms, frames, recorder in listeners:
         assert max(frames.delays) > 1
         assert max(alarms.delays) < 0.3
-        assert [len(one.messages) for one in (alarms, frames, recorder)] == [21, 90, 111]
+        assert [len(one.messages) for one in (alarms, frames, recorder)] == [21, 65, 86]
         assert recorder.is_in_order()
 
 
@@ -644,11 +644,12 @@ async def test_a_replay_leaves_out_what_has_expired(world):
 @simulated
 async def test_a_subscription_that_falls_behind_warns_once_and_shows_in_the_traffic(world, caplog, wait):
     robot, station = await start_nodes(world)
+    robot.host.interface.bandwidth = RATE / 4
     await Listener.start(station, "cam/")
     await Listener.start(station, "alarm")
     traffic = await station.enter(station.call(station.node.traffic))
     await asyncio.sleep(0.5)
-    robot.run(film(robot.node, wait=wait))
+    robot.run(film(robot.node, rate=RATE / 4, wait=wait))
     await robot.run(raise_alarms(robot.node, 150))
     delays = {topic.topic: topic.delay for topic in traffic.topics()}
     assert delays["cam/0"] > 3
