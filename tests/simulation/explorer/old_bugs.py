@@ -25,14 +25,16 @@ class Bug(NamedTuple):
     """The violation by which the explorer reports it."""
     aim: str
     """Options with which the explorer finds it within a few seeds. Empty if it needs a rare coincidence."""
+    first_seed: int
+    """Where a search begins, because earlier seeds lack a condition or need more CPU time."""
 
 
 OLD_BUGS = {}
 
 
-def _bug(promise, aim=""):
+def _bug(promise, aim="", first_seed=1):
     def register(inject):
-        OLD_BUGS[inject.__name__.replace("_", "-")] = Bug(inject, promise, aim)
+        OLD_BUGS[inject.__name__.replace("_", "-")] = Bug(inject, promise, aim, first_seed)
         return inject
 
     return register
@@ -91,12 +93,12 @@ def stopped_peer_is_kept_half_as_long():
     _wrap("covey.mesh.peers.failure_detector:FailureDetector.__init__", halve)
 
 
-@_bug("exits", "--drills hearsay")
+@_bug("exits", "--drills hearsay", first_seed=2)
 def indirect_acks_are_ignored():
     _disable("covey.mesh.peers.failure_detector:FailureDetector.handle_indirect_ack")
 
 
-@_bug("listeners", "--nodes 2 --trial change-of-interest")
+@_bug("listeners", "--nodes 2 --trial change-of-interest", first_seed=8)
 def resumed_peer_keeps_an_old_subscription_flag():
     _reword(
         "covey.mesh.zre.core:ZreCore._resume_session", "self.outbound.send_subscription_flag(record)", "pass"
@@ -139,7 +141,7 @@ def replay_starts_too_early():
     _wrap("covey.mesh.topics.subscribing.native:NativeProtocol.subscribe", forget_position)
 
 
-@_bug("count", "--nodes 2 --trial first-catch-up")
+@_bug("count", "--nodes 2 --trial first-catch-up", first_seed=6)
 def losses_count_twice():
     path = "covey.mesh.topics.inbox:Inbox.lose"
     _wrap(path, lambda lose, subscription, count, *rest: lose(subscription, 2 * count, *rest))
@@ -153,7 +155,7 @@ def message_overtakes_its_loss_report():
     _wrap("covey.mesh.topics.subscribing.delivery:Delivery.count", count_later)
 
 
-@_bug("count", "--nodes 2 --trial first-catch-up")
+@_bug("count", "--nodes 2 --trial first-catch-up", first_seed=6)
 def losses_in_a_first_catch_up_are_not_counted():
     def count_unless_first(count, delivery, stream, *arguments):
         if stream.is_complete:
@@ -162,17 +164,17 @@ def losses_in_a_first_catch_up_are_not_counted():
     _wrap("covey.mesh.topics.subscribing.delivery:Delivery.count", count_unless_first)
 
 
-@_bug("waiting", "--drills full-queue")
+@_bug("waiting", "--drills full-queue", first_seed=3)
 def full_queue_drops_waited_messages():
     _replace("covey.mesh.topics.log.batch:WAITED", 0)
 
 
-@_bug("delivery", "--drills full-queue")
+@_bug("delivery", "--drills full-queue", first_seed=3)
 def full_queue_drops_kept_values():
     _disable("covey.mesh.topics.log.log:Log.is_kept", False)
 
 
-@_bug("delivery", "--nodes 2 --trial first-catch-up")
+@_bug("delivery", "--nodes 2 --trial first-catch-up", first_seed=6)
 def kept_values_do_not_undo_last_words():
     _disable("covey.mesh.topics.log.log:Log.repeat_kept", [])
 
@@ -183,7 +185,7 @@ def last_words_follow_a_goodbye():
     _wrap(path, lambda publish, publication, has_failed: publish(publication, has_failed=True))
 
 
-@_bug("latest", "--drills latest")
+@_bug("latest", "--drills latest", first_seed=2)
 def latest_holds_the_oldest_message():
     def keep_first(put_many, subscription, messages, *arguments, **options):
         waiting = dict(subscription._newest)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 import covey
 from covey.mesh.topics.subscribing.connection import CLOCK_INTERVAL
 from covey.mesh.topics.subscribing.old_nodes import OldProtocol
+from tests.marks import further_seeds_repeat
 from tests.mesh.topics.ends import connected_subscribers, use_old_protocol
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
@@ -559,7 +560,7 @@ async def test_kept_values_survive_a_flood_that_follows_a_catch_up(world):
 async def test_last_words_arrive_although_a_burst_before_them_is_discarded(world, multicast, words, is_full):
     lan, streams = world.link(), {}
     publisher = await world.host("publisher", lan).start_node(multicast=multicast)
-    publisher.host.interface.bandwidth = 1e7
+    publisher.host.interface.bandwidth = 5e6
     for name in "ab":
         subscriber = await world.host(name, lan).start_node()
         subscription, received = await listen(subscriber, "")
@@ -620,8 +621,11 @@ async def test_each_subscription_gets_last_words_once_on_a_slow_link(world, monk
 @pytest.mark.parametrize("has_failed", [False, True])
 @pytest.mark.parametrize(
     ("late", "delays", "has_slow_peer"),
-    [(HELLO, range(360, 520, 20), False), (b"XSUB", range(200, 1100, 50), True)],
-    ids=["hello", "handshake"],
+    [
+        pytest.param(HELLO, range(360, 520, 20), False, id="hello"),
+        pytest.param(b"XSUB", (200, 400, 450, 500, 750, 1050), True, id="handshake"),
+        pytest.param(b"XSUB", range(200, 1100, 50), True, id="in small steps", marks=pytest.mark.repetition),
+    ],
 )
 @simulated
 async def test_a_subscription_that_reaches_a_leaving_publisher_is_served_in_full_or_not_at_all(
@@ -825,7 +829,7 @@ async def test_a_truncated_catch_up_is_not_counted_as_a_loss_of_another_subscrip
 
 
 @pytest.mark.parametrize("late", [HELLO, b"XSUB"], ids=["hello", "handshake"])
-@pytest.mark.parametrize("delay", [0.6, 1, 1.2, 1.3, 1.4, 2, 3])
+@pytest.mark.parametrize("delay", further_seeds_repeat([0.6, 1.3, 1.4, 3, 1, 1.2, 2], first=4))
 @simulated
 async def test_a_subscriber_that_reconnects_to_a_leaving_publisher_gets_everything_or_warns(
     world, caplog, late, delay

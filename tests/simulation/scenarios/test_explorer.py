@@ -83,7 +83,8 @@ def test_a_run_does_not_depend_on_addresses_in_memory(monkeypatch):
 @pytest.mark.parametrize("name", [name for name, bug in OLD_BUGS.items() if bug.aim])
 def test_an_injected_bug_is_found(explore_forked, name):
     bug = OLD_BUGS[name]
-    output = explore_forked("--seeds", "1-100", *bug.aim.split(), "--undo", name, "--first", status=1)
+    seeds = f"{bug.first_seed}-100"
+    output = explore_forked("--seeds", seeds, *bug.aim.split(), "--undo", name, "--first", status=1)
     assert f"    {bug.promise}: " in output
 
 

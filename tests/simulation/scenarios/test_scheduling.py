@@ -15,12 +15,13 @@ from covey.mesh.services.client import Caller
 from covey.mesh.services.messages import Grant, Release, Request, Reserve
 from covey.mesh.services.provider import Provider
 from covey.mesh.services.sender import Sender
+from tests.marks import further_seeds_repeat
 from tests.simulation import simulated
 
 SOON = 0.1
 """Seconds of a few round trips, with the wait for a node that does not respond."""
 LONG = 4
-"""Seconds of a call that keeps a provider occupied for longer than a slot is held or a peer may be silent."""
+"""Seconds of a call that outlasts a held slot, and the silence after which its provider is evasive."""
 WAYS = ["call", "stream", "map"]
 
 
@@ -213,7 +214,8 @@ async def test_short_calls_of_several_callers_need_few_reservations(world, monke
 
 
 @pytest.mark.parametrize(
-    ("seed", "blocks", "load"), [(1, False, 0.7), (2, True, 0.7), (5, True, 0.7), (3, False, 0.9)]
+    ("seed", "blocks", "load"),
+    further_seeds_repeat([(1, False, 0.7), (5, True, 0.7), (3, False, 0.9), (2, True, 0.7)], first=3),
 )
 @simulated
 async def test_independent_callers_wait_about_as_long_as_in_one_queue(world, seed, blocks, load):

@@ -577,7 +577,7 @@ async def test_all_readers_agree_on_the_last_words_of_nodes_that_die_together(
     with world.cut(display, others) if end == "kill unseen" else nullcontext():
         for victim in reversed(victims):
             victim.host.crash() if end == "crash" else victim.kill()
-        await asyncio.sleep(15)
+        await asyncio.sleep(15 if end == "kill unseen" else 0)
     await asyncio.sleep(25)
     current = (await house.get())[-1]
     assert [received[-1].data for received in running] == [current] * 2
