@@ -8,6 +8,7 @@ from covey.discovery.announce.wire import Suspicion
 from covey.discovery.beacon.pace import BeaconSettings
 from covey.mesh.events import Evasive, Exited
 from covey.tools.simulate.cluster import Cluster
+from tests.marks import further_seeds_repeat
 
 pytestmark = pytest.mark.integration
 both_layouts = pytest.mark.parametrize("routed", [False, True], ids=["link", "routed"])
@@ -131,10 +132,11 @@ def test_a_longer_beacon_interval_slows_the_ring_down():
 
 @both_layouts
 @pytest.mark.parametrize("latency", [0.0, 0.15], ids=["lan", "wan"])
-def test_loss_and_a_liar_cause_no_exit_and_hide_no_failure(routed, latency):
+@pytest.mark.parametrize("rounds", further_seeds_repeat([7, 15], first=1))
+def test_loss_and_a_liar_cause_no_exit_and_hide_no_failure(routed, latency, rounds):
     mesh = Mesh(routed=routed, latency=latency)
     mesh.network.loss = 0.3
-    for _ in range(15):
+    for _ in range(rounds):
         mesh.lie(mesh.hosts[0], mesh.hosts[1])
         mesh.run(1.1)
     assert not mesh.exits
@@ -144,9 +146,10 @@ def test_loss_and_a_liar_cause_no_exit_and_hide_no_failure(routed, latency):
 
 
 @both_layouts
-def test_outages_of_two_seconds_cause_no_exit(routed):
+@pytest.mark.parametrize("rounds", further_seeds_repeat([4, 10], first=1))
+def test_outages_of_two_seconds_cause_no_exit(routed, rounds):
     mesh = Mesh(routed=routed)
-    for host in mesh.hosts[:10]:
+    for host in mesh.hosts[:rounds]:
         host.is_plugged_in = False
         mesh.run(2.0)
         host.is_plugged_in = True
@@ -156,7 +159,7 @@ def test_outages_of_two_seconds_cause_no_exit(routed):
 
 
 @both_layouts
-@pytest.mark.parametrize("seconds", [3.3, 6.0, 20.0])
+@pytest.mark.parametrize("seconds", further_seeds_repeat([3.3, 20.0, 6.0]))
 def test_a_node_is_back_soon_after_a_longer_outage_and_learns_what_it_missed(routed, seconds):
     mesh = Mesh(routed=routed)
     mesh.hosts[0].is_plugged_in = False
@@ -205,9 +208,10 @@ def test_two_liars_cannot_pass_off_stopped_processes_as_a_mass_failure(routed):
 
 
 @both_layouts
-def test_starved_nodes_cause_no_exit(routed):
+@pytest.mark.parametrize("rounds", further_seeds_repeat([30, 60], first=1))
+def test_starved_nodes_cause_no_exit(routed, rounds):
     mesh = Mesh(routed=routed)
-    for _ in range(60):
+    for _ in range(rounds):
         for host in mesh.network.random.sample(mesh.hosts, 5):
             if mesh.network.is_running(host):
                 mesh.freeze(host, mesh.network.random.uniform(0.2, 5.0))
@@ -257,10 +261,11 @@ def test_nodes_without_the_ring_keep_their_pace_in_a_mixed_mesh(routed):
 
 
 @both_layouts
-def test_churn_causes_no_false_event(routed):
+@pytest.mark.parametrize("rounds", further_seeds_repeat([10, 20], first=1))
+def test_churn_causes_no_false_event(routed, rounds):
     mesh = Mesh(routed=routed)
     random = mesh.network.random
-    for _ in range(20):
+    for _ in range(rounds):
         host = random.choice([node for node in mesh.network.living if mesh.network.is_running(node)])
         fault = random.choice(["kill", "vanish", "leave", "freeze"])
         if fault == "freeze":

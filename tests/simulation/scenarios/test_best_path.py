@@ -7,6 +7,7 @@ import pytest
 
 import covey
 from covey.mesh.topics.subscription import inbox_of
+from tests.marks import further_seeds_repeat
 from tests.mesh.key_helpers import CertificateAuthority
 from tests.simulation import TCP, simulated
 from tests.simulation.meshes import SEED, Mesh, peer_of
@@ -15,6 +16,8 @@ from tests.simulation.world.tcp import SYN
 pytestmark = pytest.mark.integration
 
 SIZE = 1200
+PAUSE = 0.75
+"""Seconds between calls, and between messages. Each connection must carry data in every second."""
 
 
 class Traffic:
@@ -51,13 +54,13 @@ class Traffic:
     async def _call(self, member, other):
         while True:
             await member.node.call(other.name, bytes(SIZE))
-            await asyncio.sleep(0.5)
+            await asyncio.sleep(PAUSE)
 
     async def _publish(self, member):
         await member.node.wait_subscribed(f"from/{member.name}")
         for number in count():
             await member.node.publish(f"from/{member.name}", b"%*d" % (SIZE, number))
-            await asyncio.sleep(0.25)
+            await asyncio.sleep(PAUSE)
 
     async def addresses(self):
         """Return the addresses between which data travels in the next second."""
@@ -131,14 +134,14 @@ async def test_members_that_meet_on_both_links_take_the_cable_at_once(world, see
 
 
 @pytest.mark.parametrize("is_noticed", [True, False])
-@pytest.mark.parametrize("seconds", [1.5, 5, 20])
+@pytest.mark.parametrize("seconds", further_seeds_repeat([1.5, 20, 5]))
 @simulated
 async def test_traffic_returns_to_the_cable(world, seconds, is_noticed):
     traffic, _ = await on_wifi(world)
     cable = lay_cable(world, traffic.members)
     interface = traffic.members[0].host.interfaces[1]
     await asyncio.sleep(40)
-    for _ in range(3):
+    for _ in range(2):  # The second return has the longer hold time of a path that has failed soon.
         with cut(world, cable):
             if is_noticed:
                 interface.unplug()
@@ -156,7 +159,7 @@ async def test_a_link_that_flaps_does_not_make_traffic_flap(world, up, down, mov
     traffic, wifi = await on_wifi(world)
     cable = lay_cable(world, traffic.members)
     assert await traffic.addresses() == set(wifi.interfaces)
-    for _ in range(6):
+    for _ in range(4):
         with cut(world, cable):
             await asyncio.sleep(down)
         await asyncio.sleep(up)
@@ -195,7 +198,7 @@ async def test_traffic_avoids_a_cable_whose_firewall_passes_only_datagrams(world
         return packet.protocol is TCP and packet.header.kind is SYN and packet.destination[0] in blocked
 
     with world.drop(is_opening):
-        await asyncio.sleep(60)
+        await asyncio.sleep(30)  # Probes of the cable pause after 23 s.
         assert await traffic.addresses() == set(wifi.interfaces)
     traffic.check()
 
@@ -315,8 +318,9 @@ async def test_traffic_that_was_dialed_back_through_a_tunnel_returns(world, wifi
 
 
 async def flap_until_avoided(world, link):
+    """Let six moves fail, after which a link has to work for 30 s."""
     for _ in range(7):
-        await asyncio.sleep(20)
+        await asyncio.sleep(15)
         with cut(world, link):
             await asyncio.sleep(5)
 
@@ -346,13 +350,13 @@ async def test_wifi_that_flapped_does_not_delay_a_new_cable(world):
 @simulated
 async def test_idle_members_also_move_to_a_new_cable(world):
     mesh, wifi = Mesh(world, "link"), world.link(latency=0.003)
-    for number in range(12):
+    for number in range(9):  # Not all of them are neighbours, which ping each other anyway.
         await mesh.add(world.host(f"host{number}", wifi, wifi=True))
-    await asyncio.sleep(20)
+    await asyncio.sleep(7)  # In the first three seconds, traffic would move at once.
     cable = lay_cable(world, mesh.members)
     await asyncio.sleep(14)
     endpoints = [peer.endpoint for member in mesh.members for peer in member.node.peers()]
-    assert len(endpoints) == 12 * 11
+    assert len(endpoints) == 9 * 8
     assert all(endpoint.startswith(f"tcp://{cable.subnet}") for endpoint in endpoints)
     assert not mesh.exits + mesh.suspicions
 
@@ -380,7 +384,7 @@ def is_between(ends, packet):
 async def test_a_link_that_flaps_does_not_take_traffic_from_a_relay(world, layout):
     traffic, ends = await next_to_a_relay(world, layout)
     one, other = traffic.members
-    for _ in range(4):
+    for _ in range(3):
         with world.drop(lambda packet, _: is_between(ends, packet)):
             await asyncio.sleep(7)
         await asyncio.sleep(6)

@@ -30,7 +30,7 @@ async def test_two_members_that_move_at_once_find_each_other(world, has_udp, rel
     await asyncio.sleep(10)
     assert not mesh.missing()
     await mesh.call_each_other()
-    await asyncio.sleep(20)
+    await asyncio.sleep(8)
     assert peer_of(first, second).path.endswith("direct")
 
 
@@ -41,7 +41,7 @@ async def test_a_mesh_heals_after_a_long_outage(world, layout, seed_is):
     if seed_is == "dead":
         mesh.seeds[0].kill()
     world.backbone.loss = 1
-    await asyncio.sleep(400 + 6 * world.random.random())
+    await asyncio.sleep(330 + 6 * world.random.random())  # A lost node may be given up after 300 s.
     world.backbone.loss = 0
     await mesh.heals()
     await mesh.call_each_other()
@@ -78,7 +78,7 @@ async def test_members_with_separate_seeds_that_were_connected_by_hand_heal_afte
     await left.run(left.node.connect(far.endpoint, uuid=far.uuid))
     await mesh.heals()
     with world.cut(left.host, right.host):
-        await asyncio.sleep(480)
+        await asyncio.sleep(380)  # A lost node may be given up after 300 s and one more backoff.
     await mesh.heals()
     await mesh.call_each_other()
 

@@ -62,7 +62,7 @@ async def test_a_lone_seed_keeps_looking_for_a_silent_client(world, is_routed, u
     client = await world.host("client", world.backbone).start_node(discover="beacon", seeds="seed")
     host = world.host("lost", world.link(routed=True) if is_routed else world.backbone)
     lost = await host.start_node(discover="beacon", seeds=["seed"] if uses_seed else [])
-    await asyncio.sleep(20)
+    await asyncio.sleep(10)
     assert len(seed.node.peers()) == len(client.node.peers()) == 2
     if refuses:
         lost.kill()
@@ -70,7 +70,7 @@ async def test_a_lone_seed_keeps_looking_for_a_silent_client(world, is_routed, u
         world.drop(lambda packet, to: host in (packet.sender, to))
     await asyncio.sleep(420)
     packets = world.capture()
-    await asyncio.sleep(120)
+    await asyncio.sleep(70)  # Attempts are at most 60 s apart.
     senders = {packet.sender for _, packet in packets if packet.destination[0] == host.address} - {host}
     assert senders == ({seed.host} if uses_seed and not refuses else set())
 

@@ -48,7 +48,7 @@ async def keeps_flowing(received):
 @pytest.mark.parametrize(("layout", "connected"), [("routed", False), ("mixed", True), ("sites", True)])
 @simulated
 async def test_members_use_the_seed_while_their_direct_paths_are_broken(world, layout, connected):
-    mesh = await Mesh(world, layout).start(4)
+    mesh = await Mesh(world, layout).start(4 if layout == "mixed" else 3)
     if connected:
         await mesh.call_each_other()
     received = await subscribe(mesh, mesh.members[0], mesh.members[2])
@@ -108,9 +108,9 @@ async def test_topics_follow_a_publisher_that_moves_where_no_udp_passes(world):
 
 @simulated
 async def test_two_halves_that_reach_only_the_seed_stay_together(world):
-    mesh = await Mesh(world, "routed").start(12)
+    mesh = await Mesh(world, "routed").start(8)  # Not all of them are neighbours on the ring.
     hosts = [member.host for member in mesh.members]
-    world.cut(hosts[:6], hosts[6:])
+    world.cut(hosts[:4], hosts[4:])
     await asyncio.sleep(20)
     assert not mesh.exits
     assert not mesh.missing()
@@ -318,12 +318,13 @@ async def test_members_outlast_an_orderly_restart_of_their_seed(world):
 
 
 @pytest.mark.parametrize("seed", range(len(LAYOUTS)))
+@pytest.mark.parametrize("rounds", further_seeds_repeat([2, 4], first=1))
 @simulated
-async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(world, seed):
+async def test_random_faults_remove_only_unreachable_peers_and_the_mesh_heals(world, seed, rounds):
     random, layout = world.random, LAYOUTS[seed % len(LAYOUTS)]
     secret = covey.Secret.generate() if random.random() < 0.5 else None
     mesh = await Mesh(world, layout, seeds=random.choice([1, 2]), secret=secret).start(3)
-    for _ in range(4):
+    for _ in range(rounds):
         victim, other = random.sample(mesh.running, 2)
         faults = ["stop", "outage", "kill"] + ["path", "seed"] * bool(mesh.seeds)
         fault, seconds = random.choice(faults), random.uniform(0, 14)

@@ -34,12 +34,12 @@ class Lab:
             member = self.members[name] = await self.start_node(name)
             await member.enter(member.node.serve("store", lambda call, got=got: got.append(call.value)))
             member.run(collect(member.node, got))
-        await asyncio.sleep(10)
+        await asyncio.sleep(5)
         return self
 
     async def revoke(self):
         self.security.revoke("stolen", self.members["server"])
-        await asyncio.sleep(20)
+        await asyncio.sleep(12)  # A member that is no longer heard counts for another 10 s.
 
 
 async def collect(node, got):

@@ -20,6 +20,8 @@ from tests.simulation.meshes import Mesh, names
 from tests.waiting import until
 
 SECRETS = pytest.mark.parametrize("secret", [None, covey.Secret.generate()], ids=["open", "secret"])
+OUTLAST_RECORD = 70
+"""Seconds after which a seed has dropped a record that nobody refreshes. It lasts 60, and a sweep follows within 5."""
 
 
 async def start_seed(world, **options):
@@ -68,11 +70,11 @@ async def test_a_neighbour_stays_published(world, change, secret):
         await gateway.host.start_node(seeds="seed", secret=secret)
     elif change == "other gateway":
         await world.host("other", lan).start_node(seeds="seed", secret=secret)
-        await asyncio.sleep(90)
+        await asyncio.sleep(OUTLAST_RECORD)
         await gateway.exit()
     else:
         neighbour.host.interface.change_address()
-    await asyncio.sleep(90)
+    await asyncio.sleep(OUTLAST_RECORD)
     new = await world.host("new", world.link(routed=True)).start_node(seeds="seed", secret=secret)
     await until(lambda: "neighbour" in names(new), timeout=5)
 
@@ -90,7 +92,7 @@ def sent(monkeypatch):
     return counts
 
 
-@pytest.mark.parametrize("outage", [0, 70])
+@pytest.mark.parametrize("outage", [0, OUTLAST_RECORD])
 @pytest.mark.parametrize(
     ("member_nat", "newcomer_nat"),
     [(None, None), ("cone", None), ("symmetric", None), (None, "cone"), (None, "symmetric")],
@@ -128,7 +130,7 @@ async def test_members_of_a_protected_mesh_are_referred(world, tmp_path, monkeyp
     member = await add("member")
     await asyncio.sleep(10)
     world.cut(member.host, mesh.seed_hosts)
-    await asyncio.sleep(70)
+    await asyncio.sleep(OUTLAST_RECORD)
     await add("new")
     await mesh.heals(within=10)
 
@@ -140,7 +142,7 @@ async def test_a_newcomer_meets_the_neighbour_of_a_gateway_that_has_lost_its_see
     await mesh.add(world.host("neighbour", lan), gossip_connect=())
     await asyncio.sleep(10)
     world.cut([member.host for member in mesh.members[1:]], mesh.seed_hosts)
-    await asyncio.sleep(70)
+    await asyncio.sleep(OUTLAST_RECORD)
     await mesh.add(world.host("new", world.link(nat=True)))
     await mesh.heals(within=10)
 
@@ -151,7 +153,7 @@ async def test_a_newcomer_without_seeds_meets_a_member_that_has_lost_its_seed(wo
     await mesh.add(world.host("gateway", lan), gossip_connect=(), seeds="seed0")
     await asyncio.sleep(10)
     world.cut(mesh.members[0].host, mesh.seed_hosts)
-    await asyncio.sleep(90)
+    await asyncio.sleep(OUTLAST_RECORD)
     await mesh.add(world.host("new", lan), gossip_connect=(), discover=MEDIA)
     await mesh.heals()
 
@@ -163,7 +165,7 @@ async def test_a_peer_introduces_two_members_although_it_can_connect_to_neither(
     member = await mesh.add(world.host("member", world.link(nat=True)))
     await asyncio.sleep(10)
     world.cut(member.host, mesh.seed_hosts)
-    await asyncio.sleep(70)
+    await asyncio.sleep(OUTLAST_RECORD)
     world.cut(common, host)
     await mesh.add(host)
     await mesh.heals()
@@ -193,7 +195,7 @@ async def test_a_hinted_member_is_tried_again(world, outage):
     member = await mesh.add(world.host("member", world.link(nat=True)))
     await asyncio.sleep(10)
     world.cut(member.host, mesh.seed_hosts)
-    await asyncio.sleep(70)
+    await asyncio.sleep(OUTLAST_RECORD)
     with world.cut(host, member.host):
         await mesh.add(host)
         await asyncio.sleep(outage)

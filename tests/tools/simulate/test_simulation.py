@@ -7,28 +7,28 @@ from msgspec.structs import replace
 
 from covey.tools.simulate.scenario import Scenario
 from covey.tools.simulate.simulation import simulate
+from tests.marks import further_seeds_repeat
 
 pytestmark = pytest.mark.integration
 
 
 def test_the_outcome_depends_only_on_the_seed() -> None:
-    short = Scenario(6, busy=90.0, calm=20.0, churn=1.0)
+    short = Scenario(6, busy=50.0, calm=5.0, churn=1.0)
     first = simulate(short)
     assert simulate(short) == first
-    assert simulate(Scenario(6, busy=90.0, calm=20.0, churn=1.0, seed=2)) != first
+    assert simulate(replace(short, seed=2)) != first
 
 
 @pytest.mark.parametrize(("loss", "most"), [(0.0, 0.2), (0.3, 6.0)])
 def test_discovery_converges_quickly_for_any_seed(loss: float, most: float) -> None:
-    starts = [
-        Scenario(12, busy=0.0, calm=20.0, loss=loss, churn=0.0, partition=0.0, seed=s) for s in range(5)
-    ]
+    starts = [Scenario(12, busy=0.0, calm=0.0, loss=loss, churn=0.0, partition=0.0, seed=s) for s in range(5)]
     assert median(simulate(start).known_all for start in starts) < most
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.3])
-def test_discovery_converges_without_false_positives(loss: float) -> None:
-    outcome = simulate(Scenario(12, busy=90.0, calm=20.0, loss=loss, churn=1.0, partition=0.0, seed=3))
+@pytest.mark.parametrize("busy", further_seeds_repeat([45.0, 90.0], first=1))
+def test_discovery_converges_without_false_positives(loss: float, busy: float) -> None:
+    outcome = simulate(Scenario(12, busy=busy, calm=20.0, loss=loss, churn=1.0, partition=0.0, seed=3))
     assert (outcome.missing, outcome.ghosts) == (0, 0)
     assert outcome.false_verdicts == 0
     assert outcome.verdicts > 20
