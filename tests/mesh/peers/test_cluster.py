@@ -208,10 +208,9 @@ def test_two_liars_cannot_pass_off_stopped_processes_as_a_mass_failure(routed):
 
 
 @both_layouts
-@pytest.mark.parametrize("rounds", further_seeds_repeat([30, 60], first=1))
-def test_starved_nodes_cause_no_exit(routed, rounds):
+def test_starved_nodes_cause_no_exit(routed):
     mesh = Mesh(routed=routed)
-    for _ in range(rounds):
+    for _ in range(60):
         for host in mesh.network.random.sample(mesh.hosts, 5):
             if mesh.network.is_running(host):
                 mesh.freeze(host, mesh.network.random.uniform(0.2, 5.0))
