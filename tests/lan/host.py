@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from .forking import can_fork
 from .holder import Holder
 from .isolation import inside
-from .link import Direction, Link
+from .link import Direction, Link, settle
 from .program import Completed, Program, ProgramFailed
 
 if TYPE_CHECKING:
@@ -184,7 +184,7 @@ class Host:
         link.rules.clear()
         link.apply_rules(self._lan.switch)
         self._lan.switch.run(f"ip link set {link.port} up")
-        link.settle(self._lan.switch)
+        settle(self._lan.switch, link)
 
     def drop(
         self, percent: float, *, match: str = "", direction: Direction = "both", interface: str = "eth0"
@@ -257,7 +257,11 @@ class Host:
     def configure(self, interface: str, address: IPv4Interface) -> None:
         """Give an interface an address and bring it up; `eth0` carries the default route."""
         self._assign(interface, address)
-        self.links[interface].settle(self._lan.switch)
+        settle(self._lan.switch, self.links[interface])
+
+    def boot(self) -> None:
+        """Bring up the loopback interface and `eth0`, without waiting for the bridge."""
+        self._assign(self.interface, self._address, "link set lo up")
 
     def _assign(self, interface: str, address: IPv4Interface, *first: str) -> None:
         """Run all steps in one `ip` process, so that a busy machine does not turn them into an outage."""

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
-from .holder import Holder
+from .holder import Holder, LanError
 from .packets import packet_socket
 
-__all__ = ["Direction", "Link"]
+__all__ = ["Direction", "Link", "settle"]
 
 Direction = Literal["sent", "received", "both"]
 """Seen from the host. A frame dropped on sending is lost for everyone; receivers drop frames independently."""
@@ -101,21 +103,8 @@ class Link:
                 numbers = (outer.fileno(), inner.fileno())
                 command = [sys.executable, "-IS", str(_FORWARDER), *map(str, numbers), str(seconds)]
                 self.forwarder = subprocess.Popen(command, pass_fds=numbers)
-        self.settle(switch)
+        settle(switch, self)
         self.apply_rules(switch)
-
-    def settle(self, switch: Holder) -> None:
-        """Wait until the bridge forwards: a new link drops frames for a few milliseconds.
-
-        Raises:
-            LanError: it does not within a few seconds.
-        """
-        switch.run(
-            f"for _ in $(seq 500); do\n"
-            f"  if bridge link show dev {self.bridge_side} | grep -q 'state forwarding'; then exit 0; fi\n"
-            f"  sleep 0.01\n"
-            f"done\necho {self.bridge_side} does not come up; exit 1"
-        )
 
     def close(self) -> None:
         """Stop delaying."""
@@ -123,3 +112,19 @@ class Link:
             self.forwarder.kill()
             self.forwarder.wait()
             self.forwarder = None
+
+
+def settle(switch: Holder, *links: Link) -> None:
+    """Wait until the bridges forward: a new link drops frames for a few milliseconds.
+
+    Raises:
+        LanError: they do not within a few seconds.
+    """
+    waiting = {link.bridge_side for link in links}
+    for _ in range(500):
+        ports = json.loads(switch.run("bridge -json link show"))
+        waiting -= {port["ifname"] for port in ports if port.get("state") == "forwarding"}
+        if not waiting:
+            return
+        time.sleep(0.02)
+    raise LanError(f"these ports do not come up: {', '.join(sorted(waiting))}")

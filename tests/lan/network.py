@@ -13,7 +13,7 @@ from .capture import Capture
 from .holder import Holder
 from .host import Host
 from .isolation import isolate
-from .link import Link
+from .link import Link, settle
 
 __all__ = ["Lan"]
 
@@ -28,7 +28,6 @@ mount --bind {names} /etc/hosts
 mount -t tmpfs run /run
 mount -t sysfs sysfs /sys || true
 for scope in all default; do echo 0 > /proc/sys/net/ipv6/conf/$scope/accept_dad || true; done
-ip link set lo up
 """
 
 
@@ -82,6 +81,10 @@ class Lan:
 
     def plug(self, host: Host, interface: str, network: str, mac: str | None = None) -> None:
         """Connect a new interface of a host to a bridge, which is created if necessary."""
+        self._change_links(self._add_link(host, interface, network, mac))
+
+    def _add_link(self, host: Host, interface: str, network: str, mac: str | None = None) -> list[str]:
+        """Record a link, and return the commands of `ip` that create it."""
         commands = []
         if network not in self._bridges:
             self._bridges.add(network)
@@ -94,8 +97,11 @@ class Lan:
             f"link add {port} type veth peer name {interface} address {mac} netns {host.holder.pid}"
         )
         commands.append(f"link set {port} master {network} up")
-        self.switch.run("ip -batch - <<'LINKS'\n" + "\n".join(commands) + "\nLINKS")
         host.links[interface] = Link(port, network)
+        return commands
+
+    def _change_links(self, commands: Sequence[str]) -> None:
+        self.switch.run("ip -batch - <<'LINKS'\n" + "\n".join(commands) + "\nLINKS")
 
     async def aclose(self) -> None:
         """Stop all programs gracefully, then `close`."""
@@ -126,9 +132,13 @@ class Lan:
                 host.holder.send(_HOST.format(name=name, names=names.name))
             for holder in (self.switch, *(host.holder for host in self.hosts)):
                 holder.collect()
+        # Starting processes is most of the cost of a LAN, so all links share one `ip` and one wait.
+        self._change_links(
+            [step for host in self.hosts for step in self._add_link(host, host.interface, "br0")]
+        )
         for host in self.hosts:
-            self.plug(host, host.interface, "br0")
-            host.configure(host.interface, host.network_address)
+            host.boot()
+        settle(self.switch, *(host.links[host.interface] for host in self.hosts))
         self.publish_names()
 
     def _names_file(self) -> str:

@@ -24,3 +24,8 @@ def source_of(release, tmp_path_factory):
     folder.mkdir()
     subprocess.run(["tar", "-x", "--no-same-owner", "-C", folder], input=archive.stdout, check=True)
     return folder / "src"
+
+
+def variables_for(source):
+    """Return the variables with which a host's program imports covey from there. Without any, it can be forked."""
+    return {} if source == _ROOT / "src" else {"PYTHONPATH": str(source)}

@@ -14,6 +14,7 @@ from covey.mqtt.sessions.access import SecretPasswords, password_of
 from covey.security.secret import Secret, Successor
 from covey.tools.commands import agent, mqtt
 from tests.conftest import LanFactory
+from tests.waiting import until
 
 COVEY = [sys.executable, "-m", "covey"]
 
@@ -152,12 +153,13 @@ def test_meshes_that_cannot_meet_are_different_sites(tmp_path, monkeypatch):
 async def test_a_broker_with_plain_starts_although_the_tls_port_is_in_use(lan, tmp_path):
     (kitchen,) = lan(["kitchen"]).hosts
     await asyncio.to_thread(Secret.generate().save, tmp_path / "secret")
-    line = ["env", f"XDG_CONFIG_HOME={tmp_path}", *COVEY, "mqtt", "--secret-file", str(tmp_path / "secret")]
-    line = ["sh", "-c", 'exec "$@" 2>&1', "sh", *line, "--plain", "--port"]
-    await (await kitchen.start([*line, "1883"])).read_until("port 8883 by TLS")
-    second = await kitchen.start([*line, "1884"])
-    await second.read_until("clients cannot use TLS")
-    await second.read_until("can connect to port 1884")
+    line = [*COVEY, "mqtt", "--secret-file", str(tmp_path / "secret"), "--plain", "--port"]
+    variables = {"XDG_CONFIG_HOME": str(tmp_path)}
+    first = await kitchen.start([*line, "1883"], env=variables)
+    await until(lambda: "port 8883 by TLS" in first.errors())
+    second = await kitchen.start([*line, "1884"], env=variables)
+    await until(lambda: "can connect to port 1884" in second.errors())
+    await until(lambda: "clients cannot use TLS" in second.errors())
 
 
 def rotated(days_ago):

@@ -57,12 +57,18 @@ def require(*programs):
             missing(f"{program} is not installed")
 
 
+def words_of(line):
+    """Split a command line. covey runs without the script in PATH, so that it can be forked."""
+    program, *arguments = shlex.split(line)
+    return covey_command(*arguments) if program == "covey" else [program, *arguments]
+
+
 async def start(host, line):
-    return await host.start(shlex.split(line))
+    return await host.start(words_of(line))
 
 
 async def run(host, line, status=0):
-    done = await host.run(shlex.split(line), check=False, timeout=120, env={"LC_ALL": "C.UTF-8"})
+    done = await host.run(words_of(line), check=False, timeout=120)
     assert status in (None, done.status), done.output + done.errors
     return done.output
 
@@ -278,7 +284,7 @@ async def test_nothing_is_denied_while_a_seed_has_never_answered(lan):
     host, absent = lan(hosts=2).hosts
     await start(host, f"covey agent --dns 8653 --http 8670 --seed {absent.address}")
     await resolves(host, "h1.lab.internal", host.address)
-    done = await host.run(["covey", "find", "web", "--seed", absent.address], check=False, timeout=120)
+    done = await host.run(covey_command("find", "web", "--seed", absent.address), check=False, timeout=120)
     assert (done.status, "may be missing" in done.errors, "nobody" in done.errors) == (1, True, False)
     assert (await get(host, 8670, "/prometheus/web"))[0] == 503
     await prints(host, "dig @127.0.0.1 -p 8653 web.lab.internal", "SERVFAIL")
@@ -292,9 +298,9 @@ async def test_ansible_gets_machines_by_tag_whatever_their_names(lan, tmp_path):
     await start(good, "covey agent --tag gpu=a100")
     await run(hostile, f"{sys.executable} -c \"import socket; socket.sethostname('{{{{6*7}}}}[1:9] $(id)')\"")
     tags = ["gpu=a100", "{{ lookup('pipe', 'touch marker') }}", "$(touch marker)", "a\n[all:vars]"]
-    await hostile.start(["covey", "agent", *(f"--tag={tag}" for tag in tags)])
+    await hostile.start(covey_command("agent", *(f"--tag={tag}" for tag in tags)))
     await run(admin, "covey find --tag gpu=a100 --count 2 --wait 60")
-    line = "ansible -i inventory.sh tag_gpu_a100 -m debug -a var=ansible_host --one-line"
+    line = "env LC_ALL=C.UTF-8 ansible -i inventory.sh tag_gpu_a100 -m debug -a var=ansible_host --one-line"
     printed = await prints(admin, line, good.address, hostile.address)
     found = re.findall(r'^(\S+) \| SUCCESS.*"ansible_host": "(.*?)"', printed, re.M)
     assert sorted(found) == [("6-7-1-9-id", hostile.address), ("h2", good.address)]

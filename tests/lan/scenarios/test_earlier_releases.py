@@ -12,7 +12,7 @@ import pytest
 
 from covey import Secret
 from tests.lan.behind_nat import two_sites
-from tests.lan.releases import source_of
+from tests.lan.releases import source_of, variables_for
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.waiting import until
 
@@ -64,7 +64,7 @@ def start_mesh(sources, tmp_path):
                 )
             arguments = name, ",".join(hosts.keys() - {name}), mode, str(tmp_path), json.dumps(options)
             members[name] = await host.start(
-                [sys.executable, str(PROGRAM), *arguments], env={"PYTHONPATH": str(sources[name])}
+                [sys.executable, str(PROGRAM), *arguments], env=variables_for(sources[name])
             )
         for name, report in (await command(members, "listen")).items():
             assert Path(report["source"]).is_relative_to(sources[name])

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.lan.programs import any_topics
-from tests.lan.releases import CURRENT, source_of
+from tests.lan.releases import CURRENT, source_of, variables_for
 from tests.waiting import until
 
 pytestmark = [pytest.mark.lan, pytest.mark.xdist_group("earlier topics")]
@@ -65,7 +65,7 @@ def start(lan, tmp_path_factory):
     async def start_one(name, release):
         source = source_of(release, tmp_path_factory)
         arguments = [sys.executable, any_topics.__file__, name]
-        member = Member(await next(hosts).start(arguments, env={"PYTHONPATH": str(source)}))
+        member = Member(await next(hosts).start(arguments, env=variables_for(source)))
         features = await member.features()
         assert Path(features["source"]).is_relative_to(source)
         member.has_properties = features["has_properties"]

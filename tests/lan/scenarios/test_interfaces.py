@@ -165,7 +165,8 @@ async def test_machines_on_several_link_local_networks_all_meet(
 ):
     hosts = dict(zip("abc", triangle(lan, without_ipv6=without_ipv6, rp_filter=rp_filter), strict=True))
     nodes = {
-        name: await host.start(["python", "-c", CALL_THE_OTHERS, name, *pins]) for name, host in hosts.items()
+        name: await host.start([sys.executable, "-c", CALL_THE_OTHERS, name, *pins])
+        for name, host in hosts.items()
     }
     for name, node in nodes.items():
         called = await node.read_json(event="called")
@@ -177,9 +178,9 @@ async def test_an_earlier_release_is_called_on_a_link_that_only_its_own_routes_t
 ):
     earlier = {"PYTHONPATH": str(source_of("3a331db8", tmp_path_factory))}
     a, b, c = triangle(lan, without_ipv6="abc", rp_filter=2)
-    caller = await a.start(["python", "-c", CALL_THE_OTHERS, "a"])
-    await b.start(["python", "-c", CALL_THE_OTHERS, "b"])
-    await c.start(["python", "-c", CALL_THE_OTHERS, "c"], env=earlier)
+    caller = await a.start([sys.executable, "-c", CALL_THE_OTHERS, "a"])
+    await b.start([sys.executable, "-c", CALL_THE_OTHERS, "b"])
+    await c.start([sys.executable, "-c", CALL_THE_OTHERS, "c"], env=earlier)
     assert (await caller.read_json(event="called"))["answers"] == ["b", "c"]
 
 

@@ -51,6 +51,7 @@ async def test_a_case_with_its_own_variants_gives_figures(name: str, implementat
     assert summary.rows[0].median > 0
 
 
+@pytest.mark.usefixtures("forked_workers")
 async def test_the_order_rotates_each_round() -> None:
     reported: list[str] = []
     summary = await run_case(plan("push-pull", "pyzmq", "zmq.asyncio", rounds=2), reported.append)

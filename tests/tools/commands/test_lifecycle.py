@@ -145,17 +145,11 @@ async def test_sighup_reloads_the_agents_file(loopback, tmp_path):
         "agent", "--mesh", uuid.uuid4().hex, "--interface", loopback, "--config", str(path)
     )
     pipe = asyncio.subprocess.PIPE
-    agent = await asyncio.create_subprocess_exec(
-        *command, stdout=pipe, stderr=pipe, env=covey_environment(), start_new_session=True
-    )
-    try:
+    async with python_process(command, covey_environment(), stdout=pipe, stderr=pipe) as agent:
         await agent.stdout.readline()
         agent.send_signal(signal.SIGHUP)
         while b"was reloaded" not in (line := await agent.stderr.readline()):
             assert line
-    finally:
-        agent.terminate()
-        await agent.communicate()
 
 
 async def test_process_1_reaps_orphans_but_not_its_own_children(loopback):

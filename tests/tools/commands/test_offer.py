@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import signal
 import sys
-from asyncio.subprocess import DEVNULL, PIPE, STDOUT
+from asyncio.subprocess import PIPE
 from contextlib import asynccontextmanager
 
 import pytest
 
-from covey.system.processes import running
 from covey.tools.main import run
-from tests.tools.cli import covey_command, run_covey
+from tests.lan.forking import python_process
+from tests.tools.cli import covey_command, covey_environment, run_covey
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,10 @@ async def offering(loopback, tmp_path, script, is_slow=False):
     command = [sys.executable, "-P", "-c", SLOW_START] if is_slow else covey_command()
     command += ["offer", "web", "80", "--drain", "0", "--interface", loopback, "--", *program]
     try:
-        async with asyncio.timeout(60), running(command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT) as offer:
+        async with (
+            asyncio.timeout(60),
+            python_process(command, covey_environment(), stdout=PIPE, stderr=PIPE) as offer,
+        ):
             await offer.stdout.readuntil(b"ready")
             yield offer
     finally:
@@ -107,7 +110,7 @@ async def test_sighup_is_forwarded_and_only_a_second_signal_kills(loopback, tmp_
             offer.send_signal(number)
             await offer.stdout.readuntil(f"got {number.name}".encode())
         offer.send_signal(signal.SIGINT)
-        assert b"killing" in await offer.stdout.read()
+        assert b"killing" in await offer.stderr.read()
         assert await offer.wait() == 137
 
 

@@ -60,7 +60,7 @@ class Running:
 def options(loopback: str, tmp_path: Path) -> list[str]:
     """Return the options of a secret mesh that only this test uses."""
     path = str(tmp_path / "lab.secret")
-    assert run_covey("secret", "new", path).returncode == 0
+    covey.Secret.generate().save(path)
     return ["--interface", loopback, "--mesh", f"test-{os.getpid()}", "--secret-file", path]
 
 

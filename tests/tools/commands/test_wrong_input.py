@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from covey.security.secret import Secret
 from tests.tools.cli import covey_command, covey_environment, run_covey
 
 pytestmark = pytest.mark.integration
@@ -23,7 +24,7 @@ VERBS = [
     ("sub",),
     ("call", "service"),
     ("serve", "service", "cat"),
-    ("demo",),
+    ("demo", "--nodes", "2"),
 ]
 
 
@@ -48,7 +49,7 @@ def taken_port(loopback: str) -> Iterator[None]:
 @pytest.mark.parametrize("verb", VERBS, ids=lambda verb: verb[0])
 def test_an_unknown_interface_lists_the_available_ones(verb: tuple[str, ...], tmp_path: Path) -> None:
     path = tmp_path / "lab.secret"
-    assert run_covey("secret", "new", str(path)).returncode == 0
+    Secret.generate().save(path)
     complaint = complaint_of(*verb, "--interface", "nope0", "--secret-file", str(path))
     assert "nope0" in complaint
     assert "127.0.0.1" in complaint
@@ -65,7 +66,7 @@ def test_a_missing_secret_file_is_reported_with_advice(verb: tuple[str, ...], tm
 @pytest.mark.parametrize("verb", VERBS, ids=lambda verb: verb[0])
 def test_secret_that_others_can_read_is_refused(verb: tuple[str, ...], tmp_path: Path) -> None:
     path = tmp_path / "lab.secret"
-    assert run_covey("secret", "new", str(path)).returncode == 0
+    Secret.generate().save(path)
     path.chmod(0o644)
     assert f"chmod 600 {path}" in complaint_of(*verb, "--interface", "lo", "--secret-file", str(path))
 

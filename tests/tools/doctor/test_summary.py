@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import pytest
 
 from covey.tools.doctor.facts import Finding, Verdict, fault, note, ok, warning
 from covey.tools.doctor.summary import in_use, verdict_line
+from tests.tools.cli import run_covey
 
 UNUSED = [
     *(note(check, "absent") for check in ("tipc", "igmp", "dns", "flooding")),
@@ -40,9 +38,7 @@ def test_the_verdict_follows_the_worst_finding(findings, words):
 @pytest.mark.parametrize("options", [[], ["--all"]])
 def test_the_report_names_the_mesh_and_ends_with_the_verdict(loopback, options):
     words = ["doctor", "--interface", loopback, "--wait", "0.2", "--mesh", "lab", *options]
-    output = subprocess.run(
-        [sys.executable, "-m", "covey", *words], capture_output=True, text=True, check=False
-    ).stdout
+    output = run_covey(*words).stdout
     assert "the mesh 'lab' is open" in output
     assert ("DNS at" in output) == bool(options)
     assert output.splitlines()[-1].startswith("verdict: ")
