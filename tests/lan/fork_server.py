@@ -25,6 +25,8 @@ _MODULES = (
     "covey.discovery.beacon.sealed",
     "covey.security.mesh_trust",
     "covey.tools.commands.agent",
+    "covey.tools.commands.doctor",
+    "covey.tools.doctor.network",
     "covey.tools.main",
     "covey.tools.options",
     "covey.tools.input",
