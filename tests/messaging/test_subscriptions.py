@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.messaging.subscriptions import PrefixSet, SubscriptionTable
+from tests.properties import max_examples
 
 topics = st.binary(max_size=4).map(lambda raw: bytes(byte % 3 for byte in raw))
 peers = st.integers(0, 3)
@@ -14,7 +15,7 @@ steps = st.lists(st.tuples(st.sampled_from(["add", "remove", "gone"]), topics, p
 
 
 @pytest.mark.integration
-@settings(max_examples=300, deadline=None)
+@max_examples(300)
 @given(steps, st.lists(topics, min_size=1, max_size=10))
 def test_the_table_agrees_with_a_set_of_pairs(
     script: list[tuple[str, bytes, int]], asked: list[bytes]
@@ -46,7 +47,7 @@ def test_the_table_agrees_with_a_set_of_pairs(
 
 
 @pytest.mark.integration
-@settings(max_examples=300, deadline=None)
+@max_examples(300)
 @given(st.lists(st.tuples(st.booleans(), topics), max_size=60), topics)
 def test_prefixes_agree_with_a_list(script: list[tuple[bool, bytes]], message: bytes) -> None:
     prefixes = PrefixSet()

@@ -1,11 +1,12 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
 from covey.transports.radio_datagram import decode_datagram, encode_datagram
+from tests.properties import max_examples
 from tests.transports.pgm.pcap import CAPTURES
 
 
@@ -37,7 +38,7 @@ def test_refuses_truncated_datagrams(datagram: bytes) -> None:
         decode_datagram(datagram)
 
 
-@settings(max_examples=300)
+@max_examples(300)
 @given(st.binary(max_size=300))
 def test_arbitrary_bytes_are_read_or_refused(datagram: bytes) -> None:
     try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import heapq
+import math
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -47,10 +48,13 @@ class ReceiverHost:
     unread: list[tuple[str, bytes]] = field(default_factory=list)
     is_stalled: bool = False
     """Whether it is starved of CPU."""
+    due_at: float = math.inf
+    """When it next has work. Until then the network skips it, as most events concern only one of many receivers."""
 
     def hear(self, packet: bytes, origin: str, now: float) -> None:
         if not self.is_stalled:
             self.receiver.receive_datagram(packet, origin, now)
+            self.due_at = now
         elif len(self.unread) < self.buffer:
             self.unread.append((origin, packet))
 
@@ -138,11 +142,15 @@ class SimNet:
 
     def pump(self) -> None:
         """Let every host send what it has."""
+        self._recheck_receivers()
+        self._pump(self._due_receivers())
+
+    def _pump(self, receivers: list[ReceiverHost]) -> None:
         for sender in self.senders:
             while (out := sender.sender.next_datagrams(self.now)) is not None:
                 for start in range(0, len(out.data), out.segment):
                     self._to_group(sender.address, out.data[start : start + out.segment])
-        for receiver in self._awake():
+        for receiver in receivers:
             for upstream in receiver.receiver.datagrams_to_send():
                 if upstream.destination is None:
                     self._to_group(receiver.address, upstream.data)
@@ -153,19 +161,25 @@ class SimNet:
                 receiver.events.append(event)
                 if isinstance(event, Delivered):
                     receiver.delivered += len(event.messages)
+            timer = receiver.receiver.next_timer()
+            receiver.due_at = math.inf if timer is None else timer
 
-    def _awake(self) -> list[ReceiverHost]:
-        return [receiver for receiver in self.receivers if not receiver.is_stalled]
+    def _recheck_receivers(self) -> None:
+        """Make all receivers due that are not stalled, because the test may have changed any of them."""
+        for receiver in self.receivers:
+            receiver.due_at = math.inf if receiver.is_stalled else self.now
+
+    def _due_receivers(self) -> list[ReceiverHost]:
+        return [receiver for receiver in self.receivers if receiver.due_at <= self.now]
 
     def _next(self, limit: float) -> float:
-        times = [limit]
+        times = [receiver.due_at for receiver in self.receivers]
+        times.append(limit)
         if self._queue:
             times.append(self._queue[0][0])
         if self._calls:
             times.append(self._calls[0][0])
-        timers = [sender.sender.next_timer() for sender in self.senders]
-        timers += [receiver_host.receiver.next_timer() for receiver_host in self._awake()]
-        times += [timer for timer in timers if timer is not None]
+        times += [timer for sender in self.senders if (timer := sender.sender.next_timer()) is not None]
         return max(min(times), self.now)
 
     def run(self, seconds: float, until: Callable[[], bool] | None = None) -> None:
@@ -181,15 +195,17 @@ class SimNet:
             self._deliver()
             while self._calls and self._calls[0][0] <= self.now:
                 heapq.heappop(self._calls)[2]()
+                self._recheck_receivers()
             for sender in self.senders:
                 timer = sender.sender.next_timer()
                 if timer is not None and timer <= self.now:
                     sender.sender.handle_timer(self.now)
-            for receiver in self._awake():
+            receivers = self._due_receivers()
+            for receiver in receivers:
                 timer = receiver.receiver.next_timer()
                 if timer is not None and timer <= self.now:
                     receiver.receiver.handle_timer(self.now)
-            self.pump()
+            self._pump(receivers)
 
     def _deliver(self) -> None:
         while self._queue and self._queue[0][0] <= self.now:

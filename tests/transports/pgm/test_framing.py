@@ -3,12 +3,13 @@ from __future__ import annotations
 import random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.transports.pgm.constants import NO_BOUNDARY
 from covey.transports.pgm.framing import Message, Packer, Unpacker
 from covey.transports.pgm.packet import Data, decode_packet
+from tests.properties import max_examples
 from tests.transports.pgm.pcap import read_capture
 
 CAPACITY = 1426
@@ -54,7 +55,7 @@ def test_messages_survive_the_round_trip(sent: list[Message], capacity: int, pac
 
 
 @pytest.mark.integration
-@settings(max_examples=300)
+@max_examples(300)
 @given(messages, st.integers(0, 200), st.integers(1, 5))
 def test_after_a_loss_messages_are_whole_or_absent(sent: list[Message], at: int, count: int) -> None:
     expected = [one_frame_is_bare(message) for message in sent]

@@ -3,7 +3,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import PgmError
@@ -30,6 +30,7 @@ from covey.transports.pgm.packet import (
     unpack_address,
     unwrap,
 )
+from tests.properties import max_examples
 from tests.transports.pgm.pcap import PGM_CAPTURES, Captured, read_capture
 
 V4, V6 = bytes((10, 0, 0, 1)), bytes(range(16))
@@ -124,7 +125,7 @@ def _with_checksum(packet: bytes) -> bytes:
 
 
 @pytest.mark.integration
-@settings(max_examples=500)
+@max_examples(500)
 @given(
     sample=st.sampled_from(SAMPLES),
     changes=st.lists(st.tuples(st.integers(0, 200), st.integers(0, 255)), min_size=1, max_size=6),

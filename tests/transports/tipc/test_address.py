@@ -3,7 +3,7 @@ from __future__ import annotations
 import string
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import EndpointError
@@ -20,6 +20,7 @@ from covey.transports.tipc.address import (
     parse_for_bind,
     parse_for_connect,
 )
+from tests.properties import max_examples
 
 NODE = Scope.NODE
 READINGS = [
@@ -107,14 +108,14 @@ def test_refuses_another_scheme() -> None:
 
 @pytest.mark.integration
 @given(addresses)
-@settings(max_examples=200)
+@max_examples(200)
 def test_prints_what_it_reads(address: TipcAddress) -> None:
     assert parse(str(address)) == address
 
 
 @pytest.mark.integration
 @given(st.text(string.digits + "{}<>,.:@* nodeclustr", max_size=40))
-@settings(max_examples=300)
+@max_examples(300)
 def test_only_endpoint_errors_escape(text: str) -> None:
     try:
         parse(f"tipc://{text}")

@@ -1,12 +1,13 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import EndpointError, OptionError, ProtocolError
 from covey.transports.tipc.address import ServiceAddress, ServiceRange
 from covey.transports.tipc.multicast import MAX_DATAGRAM, decode, encode, parse_multicast
+from tests.properties import max_examples
 
 
 def test_a_datagram_is_a_length_prefixed_group_and_a_body() -> None:
@@ -14,13 +15,13 @@ def test_a_datagram_is_a_length_prefixed_group_and_a_body() -> None:
 
 
 @given(st.binary(max_size=255), st.binary(max_size=300))
-@settings(max_examples=200)
+@max_examples(200)
 def test_reads_what_it_writes(group: bytes, body: bytes) -> None:
     assert decode(memoryview(encode(group, body))) == (group, body)
 
 
 @given(st.binary(max_size=40))
-@settings(max_examples=200)
+@max_examples(200)
 def test_only_protocol_errors_escape(datagram: bytes) -> None:
     try:
         decode(datagram)

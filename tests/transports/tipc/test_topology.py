@@ -3,7 +3,7 @@ from __future__ import annotations
 import struct
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
@@ -18,6 +18,7 @@ from covey.transports.tipc.topology import (
     decode_event,
     encode_subscription,
 )
+from tests.properties import max_examples
 
 
 def event(kind: int, lower: int, upper: int, port: int, node: int, service: int) -> bytes:
@@ -51,7 +52,7 @@ def test_refuses_malformed_events(packet: bytes) -> None:
 
 @pytest.mark.integration
 @given(st.binary(min_size=46, max_size=50))
-@settings(max_examples=1000)
+@max_examples(1000)
 def test_only_protocol_errors_escape(packet: bytes) -> None:
     try:
         decode_event(packet)

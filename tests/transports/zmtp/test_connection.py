@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import (
@@ -26,6 +26,7 @@ from covey.transports.zmtp.connection import ConnectionState
 from covey.transports.zmtp.constants import GREETING_SIZE
 from covey.transports.zmtp.frames import Message, encode_command
 from covey.transports.zmtp.greeting import Greeting
+from tests.properties import max_examples
 from tests.transports.zmtp.wire_pair import End, WirePair, config
 
 
@@ -92,7 +93,7 @@ def test_every_truncation_of_a_handshake_waits_or_fails_cleanly(name: str) -> No
 
 @pytest.mark.integration
 @pytest.mark.parametrize("name", MECHANISMS)
-@settings(max_examples=150, deadline=None)
+@max_examples(150)
 @given(st.data())
 def test_a_mutated_handshake_raises_only_covey_errors(name: str, data: st.DataObject) -> None:
     flight = data.draw(st.integers(0, 7))
@@ -129,14 +130,14 @@ def test_no_bit_of_a_sealed_handshakes_frame_headers_can_be_changed(name: str) -
             assert deceived.peer is None
 
 
-@settings(max_examples=150, deadline=None)
+@max_examples(150)
 @given(st.sampled_from(MECHANISMS), st.binary(max_size=200))
 def test_garbage_instead_of_a_greeting_raises_only_covey_errors(name: str, data: bytes) -> None:
     End(config(), securities(name)[1]).take(data)
 
 
 @pytest.mark.integration
-@settings(max_examples=150, deadline=None)
+@max_examples(150)
 @given(st.sampled_from(MECHANISMS), st.binary(max_size=300))
 def test_garbage_as_traffic_raises_only_covey_errors(name: str, data: bytes) -> None:
     wire = pair(name, takes_subscriptions=True)

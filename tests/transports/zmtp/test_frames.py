@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from random import Random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
@@ -21,6 +21,7 @@ from covey.transports.zmtp.frames import (
     split_frame,
     wire_size,
 )
+from tests.properties import max_examples
 
 NO_LIMIT = 1_000_000
 
@@ -50,7 +51,7 @@ def cut(stream: bytes, sizes: list[int]) -> Iterator[bytes]:
 
 
 @pytest.mark.integration
-@settings(max_examples=200, deadline=None)
+@max_examples(200)
 @given(messages, st.lists(st.integers(0, 400), max_size=30), st.integers(1, 20))
 def test_any_chunking_decodes_to_the_same_messages(sent: list[Message], sizes: list[int], limit: int) -> None:
     decoder = FrameDecoder(collect)
@@ -97,7 +98,7 @@ def test_a_small_read_is_decoded_like_its_single_bytes(seed):
         assert outcome([stream], max_size) == outcome([bytes([byte]) for byte in stream], max_size)
 
 
-@settings(max_examples=200, deadline=None)
+@max_examples(200)
 @given(st.binary(max_size=300), st.integers(-1, 300))
 def test_garbage_raises_only_protocol_errors(data: bytes, max_size: int) -> None:
     try:

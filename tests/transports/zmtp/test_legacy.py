@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import CoveyError, HandshakeFailed, ProtocolError
@@ -17,6 +17,7 @@ from covey.transports.zmtp.frames import Message
 from covey.transports.zmtp.greeting import Greeting
 from covey.transports.zmtp.legacy import V1Decoder, encode_v1, split_v1, v1_overhead
 from tests.messaging.helpers import soon
+from tests.properties import max_examples
 from tests.transports.zmtp.wire_pair import End, config
 
 SIGNATURE = b"\xff\0\0\0\0\0\0\0\x01\x7f"
@@ -27,7 +28,7 @@ messages = st.lists(st.one_of(bodies, st.lists(bodies, min_size=2, max_size=4)),
 
 
 @pytest.mark.integration
-@settings(max_examples=200, deadline=None)
+@max_examples(200)
 @given(messages, st.integers(1, 50), st.integers(1, 5))
 def test_any_chunking_of_1_0_frames_decodes_to_the_same(sent: list[Message], step: int, limit: int) -> None:
     stream = b"".join(encode_v1(sent))
@@ -42,7 +43,7 @@ def test_any_chunking_of_1_0_frames_decodes_to_the_same(sent: list[Message], ste
 
 
 @pytest.mark.integration
-@settings(max_examples=200, deadline=None)
+@max_examples(200)
 @given(st.binary(max_size=100))
 def test_garbage_raises_only_protocol_errors(data: bytes) -> None:
     try:
@@ -156,7 +157,7 @@ def test_subscriptions_to_a_3_0_peer_are_messages() -> None:
     assert b"".join(end.core.encode_subscription(b"AB", subscribe=True)) == b"\x00\x03\x01AB"
 
 
-@settings(max_examples=150, deadline=None)
+@max_examples(150)
 @given(
     st.sampled_from([b"", SIGNATURE, SIGNATURE + b"\x00", SIGNATURE + b"\x01" + PUSH]), st.binary(max_size=80)
 )
