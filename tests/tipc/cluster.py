@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import ctypes
 import itertools
@@ -12,11 +13,14 @@ import struct
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
 from typing import Self
+
+from tests.lan import Program
+from tests.lan.host import environment
 
 __all__ = ["Cluster", "Node", "node_address", "wait_until_nodes"]
 
@@ -56,23 +60,30 @@ class Node:
     name: str
     device: str
 
-    def command(self, argv: Sequence[str]) -> list[str]:
-        """Return `argv` as a command that runs on this node."""
-        return ["ip", "netns", "exec", self.name, *argv]
-
     def run(self, *argv: str) -> str:
         """Run a tool on this node."""
-        return run(*self.command(argv))
+        with self.entered():
+            return run(*argv)
 
     def spawn(self, argv: Sequence[str]) -> subprocess.Popen[str]:
         """Start a program on this node, with pipes for its input and output."""
-        return subprocess.Popen(
-            self.command(argv), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1
-        )
+        command = ["ip", "netns", "exec", self.name, *argv]
+        return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
 
     def spawn_python(self, source: str, *arguments: str) -> subprocess.Popen[str]:
-        """Start a program in our interpreter on this node."""
-        return self.spawn([sys.executable, "-u", "-c", source, *arguments])
+        """Start a program that needs only the standard library on this node."""
+        return self.spawn([sys.executable, "-S", "-u", "-c", source, *arguments])
+
+    @contextlib.asynccontextmanager
+    async def forked_python(self, *arguments: str) -> AsyncIterator[Program]:
+        """Run Python on this node, and kill it at the end. It has covey imported, which takes seconds in the guest."""
+        with self.spawn(["sh", "-c", "echo entered; read nothing"]) as holder:
+            await asyncio.to_thread(holder.stdout.readline)
+            program = await Program.fork(holder.pid, [sys.executable, *arguments], environment(), os.getcwd())
+            try:
+                yield program
+            finally:
+                await program.close()
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
@@ -94,9 +105,8 @@ class Node:
 
     def heal(self) -> None:
         """Remove the netem rule."""
-        subprocess.run(
-            self.command(["tc", "qdisc", "del", "dev", self.device, "root"]), capture_output=True, check=False
-        )
+        with contextlib.suppress(RuntimeError):  # There may be none.
+            self.run("tc", "qdisc", "del", "dev", self.device, "root")
 
 
 class Cluster:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import compileall
 import contextlib
 import os
+import random
 import re
 import shlex
 import shutil
@@ -48,7 +49,7 @@ MEMORY_MIB = 1024
 BOOT_SECONDS = 120.0
 RUN_SECONDS = 120.0
 KILL_SECONDS = 60.0
-POLL_SECONDS = 0.05
+POLL_SECONDS = 0.1
 
 # modprobe -d avoids the link that /lib/modules would need on the host; usermodehelper needs the same. The watchdog ends
 # a guest whose parent was killed before it could clean up.
@@ -163,6 +164,8 @@ class TestKernel:
             stderr=subprocess.STDOUT,
             start_new_session=True,
         )
+        # The kernel and its processes never run at the same time, and they switch faster on one processor.
+        os.sched_setaffinity(self.pid, [random.choice([*os.sched_getaffinity(0)])])
 
     def _command_line(self, init: Path) -> list[str]:
         return [
@@ -171,6 +174,7 @@ class TestKernel:
             "rootfstype=hostfs",
             "ro",
             f"init={init}",
+            "initcall_blacklist=raid6_select_algo",  # It would benchmark RAID algorithms for most of a second.
             "con=null",
             "con0=fd:0,fd:1",
             f"uml_dir={self.directory}",
@@ -188,8 +192,8 @@ class TestKernel:
         Raises:
             KernelError: it did not boot in time, or its time is up (it is killed then).
         """
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            self._process.wait(POLL_SECONDS)
+        time.sleep(POLL_SECONDS)
+        if self._process.poll() is not None:
             return False
         now = time.monotonic()
         if now > self.deadline or (now > self._boot_deadline and not (self.share / "booted").exists()):

@@ -72,12 +72,13 @@ def test_a_guest_that_takes_too_long_is_killed_and_leaves_nothing() -> None:
 def test_results_of_the_guest_are_reported_as_if_run_here(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(SAMPLE_CONFTEST)
     (tmp_path / "test_sample.py").write_text(SAMPLE_TESTS)
-    (tmp_path / "pytest.ini").write_text(f"[pytest]\npythonpath = {PROJECT}\n")
+    (tmp_path / "pytest.ini").write_text(
+        f"[pytest]\naddopts = --disable-plugin-autoload\npythonpath = {PROJECT}\n"
+    )
     argv = [sys.executable, "-m", "pytest", "-v", "-rs", "-p", "no:cacheprovider", "--rootdir", str(tmp_path)]
     done = subprocess.run(
         [
             *argv,
-            "--disable-plugin-autoload",
             "-c",
             str(tmp_path / "pytest.ini"),
             "--deselect",

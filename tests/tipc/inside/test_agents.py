@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import json
-import sys
-from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 import covey
+from tests.lan import Program
 from tests.tipc.cluster import Cluster, Node, wait_until_nodes
 from tests.tipc.inside.conftest import TOLERANCE_MS
-
-COVEY = [sys.executable, "-m", "covey"]
 
 
 @pytest.fixture(scope="module")
@@ -27,27 +22,17 @@ def secret_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-@contextlib.asynccontextmanager
-async def running(node: Node, *argv: str) -> AsyncIterator[Process]:
+def running(node: Node, *argv: str) -> AbstractAsyncContextManager[Program]:
     """Run `covey` on a node, and kill it afterwards."""
-    process = await asyncio.create_subprocess_exec(*node.command([*COVEY, *argv]), stdout=PIPE)
-    try:
-        yield process
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
-        await process.communicate()
+    return node.forked_python("-m", "covey", *argv)
 
 
-async def until(process: Process, *kinds: str) -> dict[str, dict[str, Any]]:
+async def until(program: Program, *kinds: str) -> dict[str, dict[str, Any]]:
     """Read events until one of each kind has come, in any order; return the last of each."""
-    assert process.stdout is not None
     found: dict[str, dict[str, Any]] = {}
     async with asyncio.timeout(120):
         while not found.keys() >= set(kinds):
-            line = await process.stdout.readline()
-            assert line, f"no {kinds}, and no more events"
-            event = json.loads(line)
+            event = await program.read_json(timeout=120)
             found[event["event"]] = event
     return found
 
@@ -103,7 +88,7 @@ async def test_a_published_message_is_printed_by_the_other_agent(cluster: Cluste
         running(there, "sub", "temp/", "--count", "1", *mesh) as sub,
         running(here, "pub", "temp/kitchen", "21.5", "--wait", "30", *mesh) as pub,
     ):
-        receipt, _ = await pub.communicate()
-        assert pub.returncode == 0, receipt
-        assert (await sub.communicate())[0] == b"temp/kitchen 21.5\n"
-        assert sub.returncode == 0
+        receipt = await pub.finish(timeout=120)
+        assert receipt.status == 0, receipt
+        printed = await sub.finish(timeout=120)
+        assert (printed.status, printed.output) == (0, "temp/kitchen 21.5\n")

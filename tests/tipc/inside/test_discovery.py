@@ -85,12 +85,10 @@ async def test_members_of_a_secret_mesh_prove_their_keys_and_ignore_others(here:
 
 async def test_a_killed_process_departs(here: Node, there: Node) -> None:
     uuid = uuid4()
-    async with member(here) as (_, seen):
-        process = there.spawn_python(MEMBER, str(uuid))
+    async with member(here) as (_, seen), there.forked_python("-c", MEMBER, str(uuid)) as program:
         await until(seen, lambda found: found.uuid == uuid)
-        process.kill()
+        program.kill()
         await until(seen, lambda found: found.is_departure)
-        process.communicate()
 
 
 async def test_a_cut_link_is_a_departure_and_heals(cluster: Cluster, here: Node, there: Node) -> None:

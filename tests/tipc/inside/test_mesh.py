@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import subprocess
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -13,6 +11,7 @@ import pytest
 
 import covey
 from covey.mesh.events import Entered, Exited, Whisper
+from tests.lan import Program
 from tests.tipc.cluster import Cluster, Node, wait_until_nodes
 from tests.waiting import event_of
 
@@ -55,15 +54,10 @@ def secret(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, covey.Secret]
 
 
 @contextlib.asynccontextmanager
-async def remote(there: Node, path: str) -> AsyncIterator[subprocess.Popen[str]]:
-    process = there.spawn([sys.executable, "-u", "-c", REMOTE, path])
-    assert process.stdout is not None
-    try:
-        assert await asyncio.to_thread(process.stdout.readline) == "up\n"
-        yield process
-    finally:
-        process.kill()
-        process.communicate()
+async def remote(there: Node, path: str) -> AsyncIterator[Program]:
+    async with there.forked_python("-c", REMOTE, path) as program:
+        assert await program.readline(timeout=120) == "up"
+        yield program
 
 
 @pytest.mark.usefixtures("here")
@@ -73,7 +67,7 @@ async def test_a_secret_mesh_forms_talks_and_notices_death(
     path, key = secret
     async with covey.Node("here", mesh="lab", secret=key) as node, node.subscribe("to/here") as inbox:
         events = node.events()
-        async with remote(there, path) as process:
+        async with remote(there, path) as program:
             entered = await event_of(events, Entered)
             assert isinstance(entered, Entered)
             assert entered.peer.endpoint.startswith("tipc://")
@@ -86,7 +80,7 @@ async def test_a_secret_mesh_forms_talks_and_notices_death(
             whisper = await event_of(events, Whisper)
             assert isinstance(whisper, Whisper)
             assert whisper.frames[0] == b"heard published here"
-            process.kill()
+            program.kill()
             assert (await event_of(events, Exited)).reason == "withdrawn"
 
 
@@ -96,12 +90,8 @@ async def test_an_orderly_exit_is_a_goodbye_and_publishes_no_last_words(secret, 
     with Cluster(addresses=has_ip) as cluster, cluster.nodes[0].entered():
         async with covey.Node("here", mesh="lab", secret=key) as node, node.subscribe("will") as wills:
             events = node.events()
-            process = cluster.nodes[1].spawn_python(LEAVING, path)
-            try:
+            async with cluster.nodes[1].forked_python("-c", LEAVING, path):
                 assert (await event_of(events, Exited)).reason == "goodbye"
-            finally:
-                process.kill()
-                process.communicate()
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.5):
                     await anext(aiter(wills))
@@ -134,13 +124,8 @@ async def test_an_open_mesh_forms_too(there: Node) -> None:
 @pytest.mark.usefixtures("here")
 async def test_a_newcomer_finds_and_calls_a_member_after_a_rotation(there: Node) -> None:
     program = Path(__file__).parents[2] / "lan" / "programs" / "rotated_member.py"
-    process = there.spawn([sys.executable, "-u", str(program), "{}"])
-    assert process.stdout is not None
-    try:
-        assert "rotated" in await asyncio.to_thread(process.stdout.readline)
+    async with there.forked_python(str(program), "{}") as member:
+        assert "rotated" in await member.readline(timeout=120)
         async with covey.Node(secret=covey.Secret(b"\1" * 32)) as node:
             await node.wait_for_service("echo", timeout=60)
             assert await node.call("echo", 7, timeout=60) == 7
-    finally:
-        process.kill()
-        process.communicate()

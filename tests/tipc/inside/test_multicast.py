@@ -15,7 +15,8 @@ from covey.transports.tipc.multicast import TipcGroupLink
 from covey.transports.zmtp.events import PeerProperties
 from tests.tipc.cluster import Node
 
-MESSAGES = 10_000
+MESSAGES = 3_000
+"""Several times a member's flow-control window, which holds about 780 small messages."""
 LARGE = bytes(1000)
 
 
