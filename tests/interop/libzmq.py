@@ -128,25 +128,24 @@ class LibzmqSocket:
 
     async def send(self, *frames: bytes, repeat: int = 1, **extra: int | str) -> None:
         """Send a message, `repeat` times; zeromq.js' RADIO and SERVER want a `group` or `routingId`."""
-        plain = [frame.decode("latin-1") for frame in frames]
-        await self._ask("send", 30.0, frames=plain, repeat=repeat, extra=extra)
+        await self._ask("send", 30.0, frames=[frame.hex() for frame in frames], repeat=repeat, extra=extra)
 
     async def send_pattern(
         self, size: int, *, count: int = 1, frames: int = 1, seed: int = 0, prefix: tuple[bytes, ...] = ()
     ) -> None:
         """Send `count` messages of `frames` equal frames, `pattern(size, seed + number)`, behind a prefix."""
-        head = [frame.decode("latin-1") for frame in prefix]
+        head = [frame.hex() for frame in prefix]
         await self._ask("send_pattern", 60.0, size=size, count=count, frames=frames, seed=seed, prefix=head)
 
     async def recv(self, timeout: float = 60) -> list[bytes]:
         """Return the frames of the next message, or raise TimeoutError."""
         frames = await self._ask("recv", timeout, timeout=timeout)
-        return [frame.encode("latin-1") for frame in frames]
+        return [bytes.fromhex(frame) for frame in frames]
 
     async def recv_many(self, count: int, timeout: float = 60) -> list[list[bytes]]:
         """Return the next messages."""
         messages = await self._ask("recv_many", timeout, count=count, timeout=timeout)
-        return [[frame.encode("latin-1") for frame in message] for message in messages]
+        return [[bytes.fromhex(frame) for frame in message] for message in messages]
 
     async def digest(self, count: int = 1, timeout: float = 60.0) -> list[dict[str, Any]]:
         """Receive messages and return `sizes` and `sha256` of each, as `payloads.digest` computes them."""

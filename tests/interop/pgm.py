@@ -57,7 +57,7 @@ class PgmProcess:
             count=count,
             frames=frames,
             seed=seed,
-            prefix=[frame.decode("latin-1") for frame in prefix],
+            prefix=[frame.hex() for frame in prefix],
             pause=pause,
         )
 

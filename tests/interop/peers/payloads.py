@@ -9,7 +9,7 @@ from typing import Any
 def pattern(size: int, seed: int = 0) -> bytes:
     """Return `size` pseudorandom bytes derived from the seed."""
     block = hashlib.sha256(seed.to_bytes(8, "big")).digest()
-    return (block * (size // len(block) + 1))[:size]
+    return block * (size // len(block)) + block[: size % len(block)]
 
 
 def digest(frames: list[bytes]) -> dict[str, Any]:

@@ -77,7 +77,7 @@ class Peer:
 
     async def do_send_pattern(self, request: Request) -> None:
         owner = self.owners[request["link"]]
-        prefix = [frame.encode("latin-1") for frame in request["prefix"]]
+        prefix = [bytes.fromhex(frame) for frame in request["prefix"]]
         for number in range(request["count"]):
             frames = prefix + [pattern(request["size"], request["seed"] + number)] * request["frames"]
             owner.outbox.append(frames if len(frames) > 1 else frames[0])

@@ -2,7 +2,7 @@
 
 Each request is one line `{"id": 1, "op": ..., ...}`; each gets one answer, `{"id": 1, "ok": value}` or
 `{"id": 1, "error": text, "errno": number}`. Each socket has its own thread, so requests to different
-sockets run concurrently, and those to one socket in order. Bytes travel as latin-1 text.
+sockets run concurrently, and those to one socket in order. Frames travel in hex, and options as latin-1 text.
 
 Requests to the process: `versions`; `open` (socket, type, options); `curve_keypair`; `authenticate`
 (passwords, keys), which starts a ZAP handler: without keys it accepts any CURVE key.
@@ -63,13 +63,13 @@ class Worker:
         number = getattr(zmq, option.upper())
         self._socket.setsockopt(number, value.encode("latin-1") if isinstance(value, str) else value)
 
-    def _messages(self, request: Request) -> Iterator[list[bytes]]:
+    def _messages(self, request: Request, *, copy: bool = True) -> Iterator[list[Any]]:
         deadline = time.monotonic() + request["timeout"]
         for _ in range(request.get("count", 1)):
             left = max(0.0, deadline - time.monotonic())
             if not self._socket.poll(int(left * 1000)):
                 raise TimeoutError("no message came")
-            yield self._socket.recv_multipart()
+            yield self._socket.recv_multipart(copy=copy)
 
     def do_set(self, request: Request) -> None:
         self._set(request["option"], request["value"])
@@ -92,24 +92,24 @@ class Worker:
         self._socket.disconnect(request["endpoint"])
 
     def do_send(self, request: Request) -> None:
-        frames = [frame.encode("latin-1") for frame in request["frames"]]
+        frames = [bytes.fromhex(frame) for frame in request["frames"]]
         for _ in range(request.get("repeat", 1)):
             self._socket.send_multipart(frames)
 
     def do_send_pattern(self, request: Request) -> None:
-        prefix = [frame.encode("latin-1") for frame in request["prefix"]]
+        prefix = [bytes.fromhex(frame) for frame in request["prefix"]]
         for number in range(request["count"]):
             body = pattern(request["size"], request["seed"] + number)
             self._socket.send_multipart(prefix + [body] * request["frames"])
 
     def do_recv(self, request: Request) -> list[str]:
-        return [frame.decode("latin-1") for message in self._messages(request) for frame in message]
+        return [frame.hex() for message in self._messages(request) for frame in message]
 
     def do_recv_many(self, request: Request) -> list[list[str]]:
-        return [[frame.decode("latin-1") for frame in message] for message in self._messages(request)]
+        return [[frame.hex() for frame in message] for message in self._messages(request)]
 
     def do_digest(self, request: Request) -> list[Any]:
-        return [digest(message) for message in self._messages(request)]
+        return [digest(message) for message in self._messages(request, copy=False)]
 
     def do_echo(self, request: Request) -> int:
         echoed = 0

@@ -2,7 +2,7 @@
 // where MODULES is the `node_modules` folder that holds zeromq.
 //
 // Each request is one line {"id": 1, "op": ..., ...}; each gets one answer, {"id": 1, "ok": value} or
-// {"id": 1, "error": text, "errno": number}. Bytes travel as latin-1 text. A send to a RADIO or SERVER carries
+// {"id": 1, "error": text, "errno": number}. Frames travel in hex. A send to a RADIO or SERVER carries
 // "extra", {"group": ...} or {"routingId": ...}.
 "use strict"
 
@@ -62,7 +62,7 @@ async function receiveMany(request, use) {
   return results
 }
 
-const latin1 = (frames) => frames.map((frame) => frame.toString("latin1"))
+const hex = (frames) => frames.map((frame) => frame.toString("hex"))
 
 const operations = {
   versions: () => ({ libzmq: zmq.version, has: Object.keys(zmq.capability).filter((key) => zmq.capability[key]) }),
@@ -89,21 +89,21 @@ const operations = {
   connect: ({ socket, endpoint }) => sockets.get(socket).socket.connect(endpoint),
   disconnect: ({ socket, endpoint }) => sockets.get(socket).socket.disconnect(endpoint),
   send: async ({ socket, frames, repeat, extra }) => {
-    const parts = frames.map((frame) => Buffer.from(frame, "latin1"))
+    const parts = frames.map((frame) => Buffer.from(frame, "hex"))
     const behind = Object.keys(extra).length ? [extra] : []
     for (let left = repeat ?? 1; left > 0; left -= 1) {
       await sockets.get(socket).socket.send(parts.length === 1 ? parts[0] : parts, ...behind)
     }
   },
   send_pattern: async ({ socket, count, size, frames, seed, prefix }) => {
-    const head = prefix.map((frame) => Buffer.from(frame, "latin1"))
+    const head = prefix.map((frame) => Buffer.from(frame, "hex"))
     for (let number = 0; number < count; number += 1) {
       const body = pattern(size, seed + number)
       await sockets.get(socket).socket.send([...head, ...Array(frames).fill(body)])
     }
   },
-  recv: async (request) => latin1(framesOf((await receiveMany(request, (message) => message))[0])),
-  recv_many: (request) => receiveMany(request, (message) => latin1(framesOf(message))),
+  recv: async (request) => hex(framesOf((await receiveMany(request, (message) => message))[0])),
+  recv_many: (request) => receiveMany(request, (message) => hex(framesOf(message))),
   digest: (request) => receiveMany(request, (message) => digest(framesOf(message))),
   echo: async (request) => {
     const { type } = sockets.get(request.socket)
