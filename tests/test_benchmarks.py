@@ -32,7 +32,7 @@ def test_the_fan_out_benchmark_runs_every_program() -> None:
 @pytest.mark.needs("zenoh")
 def test_the_traffic_benchmark_runs_every_program() -> None:
     programs = "covey,zenoh,zenoh-asyncio,nats,covey-authority,covey-blocking"
-    rows = table_of("traffic", "small-array", "call", "--rounds=1", "--programs", programs)[2:]
+    rows = table_of("traffic", "small-array", "call", "--smoke", "--rounds=1", "--programs", programs)[2:]
     assert [sum("(" in cell for cell in row) for row in rows] == [5, 5]
 
 

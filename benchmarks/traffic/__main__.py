@@ -29,7 +29,7 @@ from benchmarks.fan_out.workers import Worker, cpu_time_of
 from covey.mqtt.tls import own_certificate
 from tests.lan import Lan
 
-from .cases import CASES, Answers, Calls, Stream
+from .cases import CASES, Answers, Calls, Stream, shortened
 from .programs import NATS_PORT, PROGRAMS, Program, Site
 
 
@@ -158,7 +158,12 @@ def main() -> None:
         "--programs", default="covey,zenoh,zenoh-asyncio,nats", help=f"of {', '.join(PROGRAMS)}"
     )
     parser.add_argument("--rounds", type=int, default=5, help="after one that warms up; default: %(default)s")
+    parser.add_argument(
+        "--smoke", action="store_true", help="send little, only to check that the programs run"
+    )
     arguments = parser.parse_args()
+    if arguments.smoke:
+        CASES.update({name: shortened(case) for name, case in CASES.items()})
     names = arguments.programs.split(",")
     if unknown := {*arguments.cases} - {*CASES} | {*names} - {*PROGRAMS}:
         parser.error(f"unknown case or program: {', '.join(sorted(unknown))}")

@@ -124,3 +124,10 @@ CASES: dict[str, Stream | Calls | Answers] = {
 SPLIT_PREFIXES = [
     prefix for case in CASES.values() if isinstance(case, Stream) for prefix in case.split_prefixes()
 ]
+
+
+def shortened(case: Stream | Calls | Answers) -> Stream | Calls | Answers:
+    """Return a case that is too short for a measurement, but takes the same steps."""
+    if isinstance(case, Stream):
+        return case._replace(bursts=2)
+    return case._replace(count=case.count // 10)

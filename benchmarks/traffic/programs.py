@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import covey
 import covey.blocking
+from covey.mesh import preload
 from covey.mqtt.tls import client_context
 from tests.mesh.key_helpers import CertificateAuthority
 
@@ -88,6 +89,7 @@ class Covey(Program):
 
     def __init__(self, site: Site, *, has_authority: bool = False) -> None:
         super().__init__(site)
+        preload.load_at_once()  # Otherwise each process would import these modules during the first rounds.
         roles = ("sender", "receiver")
         if has_authority:
             authority = CertificateAuthority(site.folder)
