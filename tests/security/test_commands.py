@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import OptionError, ProtocolError
@@ -16,6 +16,7 @@ from covey.security.commands import (
     printable,
     split_command,
 )
+from tests.properties import max_examples
 
 
 def test_a_command_is_a_length_prefixed_name_and_data() -> None:
@@ -133,7 +134,7 @@ def test_refuses_to_write_impossible_names(name: str) -> None:
 
 
 @pytest.mark.integration
-@settings(max_examples=300)
+@max_examples(300)
 @given(st.binary(max_size=80))
 def test_any_bytes_decode_or_raise_protocol_error(data: bytes) -> None:
     try:

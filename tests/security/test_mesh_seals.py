@@ -5,7 +5,7 @@ from __future__ import annotations
 from uuid import UUID, uuid4
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.announce.wire import MAX_BODY
@@ -22,6 +22,7 @@ from covey.security.mesh_seals import (
     is_sealed_announcement,
 )
 from covey.security.secret import Secret
+from tests.properties import max_examples
 
 SECRET = Secret(bytes(range(32)))
 SEALER = BeaconSealer(SECRET, "lab")
@@ -81,7 +82,7 @@ def test_every_flipped_byte_and_truncation_is_refused() -> None:
 
 
 @pytest.mark.integration
-@settings(max_examples=300)
+@max_examples(300)
 @given(st.binary(max_size=120) | st.binary(min_size=104, max_size=104).map(lambda body: b"CVY\x01" + body))
 def test_arbitrary_input_is_refused_quietly(datagram: bytes) -> None:
     assert SEALER.open(datagram) is None
@@ -187,7 +188,7 @@ def test_a_changed_byte_is_detected() -> None:
         assert record_sealer().open(changed, b"place") is None
 
 
-@settings(max_examples=200)
+@max_examples(200)
 @given(st.binary(max_size=200))
 def test_arbitrary_records_raise_no_error(raw: bytes) -> None:
     assert record_sealer().open(raw, b"place") is None

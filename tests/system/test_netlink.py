@@ -3,11 +3,12 @@ from __future__ import annotations
 import struct
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
 from covey.system.netlink import attributes, messages
+from tests.properties import max_examples
 
 
 def test_reads_attributes_and_their_padding() -> None:
@@ -33,7 +34,7 @@ def test_refuses_a_message_whose_length_does_not_fit(length: int) -> None:
 
 
 @given(st.binary(max_size=200))
-@settings(max_examples=200)
+@max_examples(200)
 def test_only_protocol_errors_escape(data: bytes) -> None:
     for read in (attributes, lambda data: list(messages(data))):
         try:

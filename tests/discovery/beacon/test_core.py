@@ -4,7 +4,7 @@ import random
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.announce.announcer import Announcer
@@ -18,6 +18,7 @@ from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
 from covey.discovery.sighting import Place, Sighting
 from covey.system.interface import Flag, Interface
+from tests.properties import max_examples
 
 LAN = Flag.UP | Flag.BROADCAST | Flag.MULTICAST
 ETH0 = BeaconRoute(Mode.BROADCAST, Interface("eth0", 2, LAN, 1, 4, "10.0.0.1", 24), "10.0.0.255")
@@ -227,7 +228,7 @@ def test_forged_nodes_neither_exhaust_memory_nor_silence_us() -> None:
 
 @pytest.mark.integration
 @given(st.lists(st.binary(max_size=60), max_size=20))
-@settings(max_examples=200)
+@max_examples(200)
 def test_survives_garbage(datagrams: list[bytes]) -> None:
     core = started()
     for datagram in datagrams:

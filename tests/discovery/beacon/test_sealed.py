@@ -3,7 +3,7 @@ from __future__ import annotations
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.beacon import Beacon, BeaconSettings, OpenBeacons
@@ -17,6 +17,7 @@ from covey.errors import OptionError
 from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
 from covey.system.interface import Flag, Interface
+from tests.properties import max_examples
 
 ETH0 = BeaconRoute(
     Mode.BROADCAST, Interface("eth0", 2, Flag.UP | Flag.BROADCAST, 1, 4, "10.0.0.1", 24), "10.0.0.255"
@@ -108,7 +109,7 @@ def test_a_secret_mesh_needs_a_public_key() -> None:
 
 
 @given(st.binary(max_size=120), st.integers(0, 107), st.integers(1, 255))
-@settings(max_examples=100)
+@max_examples(100)
 def test_garbage_and_flipped_bytes_are_foreign(garbage: bytes, position: int, flip: int) -> None:
     codec = sealed()
     assert codec.decode(garbage) is Discard.FOREIGN

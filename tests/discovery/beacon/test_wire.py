@@ -3,10 +3,11 @@ from __future__ import annotations
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.beacon.codec import Beacon, decode, encode
+from tests.properties import max_examples
 
 UUID_A = UUID("00112233445566778899aabbccddeeff")
 KEYS = st.integers(1, 2**255 - 20).map(lambda key: key.to_bytes(32, "little"))
@@ -26,7 +27,7 @@ def test_version_3_carries_the_key() -> None:
 
 @pytest.mark.integration
 @given(uuid=st.uuids(), port=st.integers(0, 65535), key=st.none() | KEYS)
-@settings(max_examples=200)
+@max_examples(200)
 def test_decodes_what_it_encodes(uuid: UUID, port: int, key: bytes | None) -> None:
     beacon = Beacon(uuid, port, key)
     assert decode(encode(beacon)) == beacon
@@ -34,7 +35,7 @@ def test_decodes_what_it_encodes(uuid: UUID, port: int, key: bytes | None) -> No
 
 @pytest.mark.integration
 @given(st.binary(max_size=80) | st.binary(max_size=60).map(lambda rest: b"ZRE" + rest))
-@settings(max_examples=300)
+@max_examples(300)
 def test_garbage_is_refused_without_an_error(datagram: bytes) -> None:
     beacon = decode(datagram)
     assert beacon is None or encode(beacon) == datagram

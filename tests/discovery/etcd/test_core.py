@@ -4,7 +4,7 @@ import json
 from uuid import UUID, uuid4
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.etcd.core import EtcdCore
@@ -14,6 +14,7 @@ from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
 from covey.security.mesh_seals import RecordSealer
 from covey.security.secret import Secret
+from tests.properties import max_examples
 
 OWN = Announcement(UUID(int=1), 4000, bytes(32))
 
@@ -105,7 +106,7 @@ def test_a_mesh_with_a_slash_stays_within_its_prefix() -> None:
 
 
 @pytest.mark.integration
-@settings(max_examples=300)
+@max_examples(300)
 @given(
     st.binary(max_size=300), st.sampled_from([b"", b'{"uuid": ', b"CVR\x01", b'{"endpoint": 7, "uuid": []}'])
 )

@@ -4,7 +4,7 @@ import base64
 import json
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.etcd.wire import (
@@ -20,6 +20,7 @@ from covey.discovery.etcd.wire import (
     watch_request,
 )
 from covey.errors import ProtocolError
+from tests.properties import max_examples
 
 
 def b64(text: bytes) -> str:
@@ -89,7 +90,7 @@ _JSON = st.recursive(
 
 
 @pytest.mark.integration
-@settings(max_examples=300)
+@max_examples(300)
 @given(_JSON | st.binary(max_size=64))
 def test_malformed_answers_raise_only_protocol_errors(answer: object) -> None:
     text = answer if isinstance(answer, bytes) else json.dumps(answer).encode()

@@ -3,13 +3,14 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.gossip.core import GossipCore
 from covey.discovery.gossip.store import MAX_BYTES
 from covey.discovery.gossip.wire import ControlMessage, Message, Publish, decode, encode
 from tests.discovery.gossip.network import TTL, Network
+from tests.properties import max_examples
 
 ANN, BOB = b"ann", b"bob"
 
@@ -305,7 +306,7 @@ def test_repeated_hellos_get_a_rate_limited_resync() -> None:
 
 @pytest.mark.integration
 @given(st.lists(st.tuples(st.booleans(), st.binary(max_size=30)), max_size=20))
-@settings(max_examples=200)
+@max_examples(200)
 def test_survives_garbage(frames: list[tuple[bool, bytes]]) -> None:
     core = hub(ANN)
     for is_client, data in frames:

@@ -3,7 +3,7 @@ from __future__ import annotations
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.beacon import SealedBeacons
@@ -23,6 +23,7 @@ from covey.errors import ProtocolError
 from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
 from covey.security.z85 import encode_z85
+from tests.properties import max_examples
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=60)
 MESSAGES = st.sampled_from(
@@ -39,7 +40,7 @@ def test_messages_match_the_grammar() -> None:
 
 @pytest.mark.integration
 @given(MESSAGES)
-@settings(max_examples=200)
+@max_examples(200)
 def test_decodes_what_it_encodes(message: Message) -> None:
     assert decode(encode(message)) == message
 
@@ -69,7 +70,7 @@ def test_refuses_what_is_no_gossip(frame: bytes) -> None:
 
 @pytest.mark.integration
 @given(st.binary(max_size=40), st.booleans())
-@settings(max_examples=300)
+@max_examples(300)
 def test_garbage_raises_nothing_but_malformed_gossip(data: bytes, is_signed: bool) -> None:
     frame = b"\xaa\xa0\x02\x01" + data if is_signed else data
     try:
@@ -161,7 +162,7 @@ def test_a_node_keeps_its_key_and_others_get_their_own() -> None:
 
 @pytest.mark.integration
 @given(st.text(max_size=60), st.text(max_size=200), st.booleans())
-@settings(max_examples=200)
+@max_examples(200)
 def test_garbage_never_raises(key: str, value: str, is_ours: bool) -> None:
     key = f"covey-{key}" if is_ours else NODE.hex
     for codec in (OpenTuples(), sealed()):

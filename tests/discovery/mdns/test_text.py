@@ -3,7 +3,7 @@ from __future__ import annotations
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.beacon import Beacon, SealedBeacons
@@ -12,6 +12,7 @@ from covey.discovery.medium import Announcement
 from covey.discovery.record import Discard
 from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
+from tests.properties import max_examples
 
 NODE = UUID("00112233445566778899aabbccddeeff")
 KEY = bytes(range(32))
@@ -66,7 +67,7 @@ def test_a_sealed_goodbye_in_a_record_is_malformed() -> None:
     st.integers(0, 65535),
     st.dictionaries(st.sampled_from(["uuid", "sealed", "mesh", "x"]), st.binary(max_size=160), max_size=4),
 )
-@settings(max_examples=200)
+@max_examples(200)
 def test_garbage_never_raises(port: int, properties: dict[str, bytes]) -> None:
     for codec in (OpenText(), OpenText("lab"), sealed()):
         assert isinstance(codec.decode(port, properties), Beacon | Discard)

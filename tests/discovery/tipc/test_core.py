@@ -4,7 +4,7 @@ from math import inf
 from uuid import UUID, uuid4
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.discovery.beacon import OpenBeacons, SealedBeacons
@@ -24,6 +24,7 @@ from covey.discovery.tipc.core import (
 from covey.security.mesh_seals import BeaconSealer
 from covey.security.secret import Secret
 from covey.transports.tipc.address import ServiceRange, SocketAddress, parse_for_bind, parse_for_connect
+from tests.properties import max_examples
 
 NODE = UUID("12345678-9abc-4ef0-8123-456789abcdef")
 
@@ -287,7 +288,7 @@ def test_a_goodbye_beacon_is_not_an_introduction() -> None:
 
 @pytest.mark.integration
 @given(st.lists(st.binary(max_size=120), max_size=6), st.booleans())
-@settings(max_examples=200)
+@max_examples(200)
 def test_arbitrary_datagrams_are_harmless(datagrams: list[bytes], is_sealed: bool) -> None:
     one, other = Member(1, sealed() if is_sealed else None), Member(2, uuid=uuid4())
     one.core.published(other.address, other.instance, 0.0)

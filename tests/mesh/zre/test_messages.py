@@ -5,7 +5,7 @@ from __future__ import annotations
 from uuid import UUID
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
@@ -27,6 +27,7 @@ from covey.mesh.zre.messages import (
     decode,
     encode,
 )
+from tests.properties import max_examples
 
 EVERY_MESSAGE: list[Message] = [
     Hello("tcp://10.0.0.1:49152", ("a", "b" * 300), 255, "näme", {"X-K": "v" * 1000, "": ""}),
@@ -114,7 +115,7 @@ def test_bytes_after_the_last_field_are_ignored() -> None:
 
 
 @pytest.mark.integration
-@settings(max_examples=300, deadline=None)
+@max_examples(300)
 @given(st.binary(max_size=80), st.integers(0, 11))
 def test_any_bytes_raise_at_most_a_protocol_error(tail: bytes, number: int) -> None:
     for first in (tail, b"\xaa\xa1" + bytes((number,)) + b"\x02" + tail):
@@ -125,7 +126,7 @@ def test_any_bytes_raise_at_most_a_protocol_error(tail: bytes, number: int) -> N
 
 
 @pytest.mark.integration
-@settings(max_examples=200, deadline=None)
+@max_examples(200)
 @given(
     st.text(max_size=60),
     st.lists(st.text(max_size=20), max_size=5),

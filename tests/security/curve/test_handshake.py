@@ -4,7 +4,7 @@ import contextlib
 import os
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import (
@@ -21,6 +21,7 @@ from covey.security.curve.keys import CurveKeys
 from covey.security.curve.mechanism import CurveClientMechanism, CurveServerMechanism
 from covey.security.curve.security import CurveClient, CurveServer, GuestServer
 from covey.security.mechanism import Mechanism, MechanismState, Sealing, Security
+from tests.properties import max_examples
 from tests.security.helpers import REFUSALS, accept, are_ready, decide, drain, refuse, run_handshake
 
 SERVER = CurveKeys.generate()
@@ -344,7 +345,7 @@ def test_a_replayed_handshake_yields_no_session() -> None:
 
 
 @pytest.mark.integration
-@settings(max_examples=200)
+@max_examples(200)
 @given(
     st.lists(
         st.tuples(

@@ -3,7 +3,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import (
@@ -21,6 +21,7 @@ from covey.security.mechanism import MechanismState, Sealing, Security
 from covey.security.noise import ciphers
 from covey.security.noise.mechanism import NoiseClientMechanism, NoiseServerMechanism, gate_key, gate_tag
 from covey.security.noise.security import NoiseClient, NoiseServer
+from tests.properties import max_examples
 from tests.security.helpers import REFUSALS, accept, are_ready, decide, drain, refuse, run_handshake
 
 CLIENT = CurveKeys.generate()
@@ -445,7 +446,7 @@ def test_invalid_arguments_are_refused() -> None:
 
 
 @pytest.mark.integration
-@settings(max_examples=200)
+@max_examples(200)
 @given(
     st.sampled_from([xx, ik, xxpsk3]),
     st.lists(

@@ -11,6 +11,7 @@ from covey.security.noise import records
 from covey.security.noise.ciphers import MAX_NONCE, MAX_RECORD_CONTENT, suite_by_names
 from covey.security.noise.handshakestate import CipherState
 from covey.security.noise.records import NoiseOpener, NoiseSealer
+from tests.properties import max_examples
 
 SUITES = {name: suite_by_names(name, "BLAKE2s") for name in ("ChaChaPoly", "AESGCM", "AEGIS")}
 KEY = bytes(range(32))
@@ -86,7 +87,7 @@ def test_an_empty_flush_produces_no_record() -> None:
     assert opened(opener, b"") == b""
 
 
-@settings(max_examples=100)
+@max_examples(100)
 @given(st.lists(st.binary(min_size=1, max_size=300), max_size=8), st.integers(1, 50))
 def test_chunks_of_any_size_round_trip(flushes: list[bytes], chunk: int) -> None:
     sealer, opener = pair()
@@ -201,7 +202,7 @@ def test_nonces_do_not_wrap() -> None:
             use(b"", b"")
 
 
-@settings(max_examples=200)
+@max_examples(200)
 @given(st.binary(max_size=200))
 def test_any_bytes_open_or_raise_protocol_error(data: bytes) -> None:
     opener, contents = pair()[1], list[memoryview]()

@@ -4,10 +4,11 @@ import json
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.tools.doctor.rules import SamplePacket, blocking_chains
+from tests.properties import max_examples
 
 BEACON = SamplePacket("udp", 5670, "10.0.0.2", "10.0.0.255", "eth0", kind="broadcast")
 SYN = SamplePacket("tcp", 40000, "10.0.0.2", "10.0.0.1", "eth0")
@@ -188,7 +189,7 @@ _JSON = st.recursive(
 
 
 @pytest.mark.integration
-@settings(max_examples=300)
+@max_examples(300)
 @given(_JSON)
 def test_no_ruleset_raises_an_exception(value: object) -> None:
     assert isinstance(blocking_chains(json.dumps({"nftables": value}), (BEACON, SYN)), list)

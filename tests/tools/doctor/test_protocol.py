@@ -3,11 +3,12 @@ from __future__ import annotations
 import json
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from covey.errors import ProtocolError
 from covey.tools.doctor.protocol import decode, encode, proof, uuids_in
+from tests.properties import max_examples
 
 
 def test_a_proof_needs_the_secret_and_the_nonce() -> None:
@@ -27,7 +28,7 @@ def test_an_invalid_uuid_list_is_refused(wrong: dict[str, object]) -> None:
 
 
 @pytest.mark.integration
-@settings(max_examples=200)
+@max_examples(200)
 @given(
     st.binary(max_size=64)
     | st.dictionaries(st.text(max_size=4), st.integers()).map(lambda d: json.dumps(d).encode())
