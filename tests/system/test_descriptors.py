@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from textwrap import dedent, indent
 
 import pytest
 
-from tests.lan import Program
 from tests.lan.host import environment
 
 pytestmark = pytest.mark.integration
@@ -90,43 +90,41 @@ PATHS = {
 }
 
 
-async def run(body: str, soft: int, hard: int, selector: str = "DefaultSelector") -> str:
-    """Run the body of a coroutine, and return what it logged."""
+def run(body: str, soft: int, hard: int, selector: str = "DefaultSelector") -> str:
+    """Run the body of a coroutine, and return what it logged.
+
+    Only a new interpreter shows an import that fails for lack of a descriptor, so the program is not forked.
+    """
     program = PROGRAM.format(body=indent(dedent(body), "    "), limits=(soft, hard), selector=selector)
-    # Only a new interpreter would show an import that fails for lack of a descriptor.
-    may_import_late = "exhaust()" in body and "_load()" not in body
-    python = [sys.executable, "-B"] if may_import_late else [sys.executable]
-    process = await Program.start_python([*python, "-c", program], environment())
-    try:
-        done = await process.finish()
-    finally:
-        await process.close()
-    assert done.status == 0, done.errors
-    return done.errors
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=60, env=environment()
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stderr
 
 
-async def test_more_connections_than_the_soft_limit_leave_select_usable() -> None:
-    assert "open files" not in await run(MANY_CONNECTIONS, 1024, 4096)
+def test_more_connections_than_the_soft_limit_leave_select_usable() -> None:
+    assert "open files" not in run(MANY_CONNECTIONS, 1024, 4096)
 
 
-async def test_a_small_program_keeps_its_limit() -> None:
-    assert "open files" not in await run(
+def test_a_small_program_keeps_its_limit() -> None:
+    assert "open files" not in run(
         'async with covey.Node(interface="lo"):\n    assert limit() == 1024', 1024, 4096
     )
 
 
 @pytest.mark.parametrize("path", PATHS)
-async def test_the_soft_limit_is_raised_when_the_application_has_used_it_up(path: str) -> None:
-    assert "open files" not in await run(PATHS[path].format(must_release=False), 128, 4096)
+def test_the_soft_limit_is_raised_when_the_application_has_used_it_up(path: str) -> None:
+    assert "open files" not in run(PATHS[path].format(must_release=False), 128, 4096)
 
 
 @pytest.mark.parametrize("path", PATHS)
-async def test_the_hard_limit_is_reported_once_with_its_remedy(path: str) -> None:
-    logged = await run(PATHS[path].format(must_release=True), 128, 128)
+def test_the_hard_limit_is_reported_once_with_its_remedy(path: str) -> None:
+    logged = run(PATHS[path].format(must_release=True), 128, 128)
     assert logged.count("limit of 128 open files") == 1
     assert "LimitNOFILE" in logged
 
 
-async def test_the_limit_stays_if_the_event_loop_uses_select() -> None:
-    logged = await run(CONNECT.format(must_release=True), 1024, 4096, "SelectSelector")
+def test_the_limit_stays_if_the_event_loop_uses_select() -> None:
+    logged = run(CONNECT.format(must_release=True), 1024, 4096, "SelectSelector")
     assert "not based on select()" in logged

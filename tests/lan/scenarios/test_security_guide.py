@@ -12,8 +12,8 @@ import pytest
 
 from tests.conftest import LanFactory
 from tests.lan import Host
+from tests.lan.host import environment
 from tests.lan.program import Completed, Program
-from tests.tools.cli import covey_command
 
 pytestmark = pytest.mark.lan
 
@@ -57,36 +57,44 @@ class Story:
         for name in hosts:
             (homes / name).mkdir()
 
-    async def run(self, name: str, command: str) -> Completed | Program:
-        """Run a command of the guide on its machine; one that ends in & is left running."""
+    def _script(self, name: str, command: str) -> list[str]:
+        """Return a shell's command line. A forked covey could connect before a member has read a new list."""
         home = self.homes / name
-        variables = {
+        words = {
             "HOME": str(home),
             "HOMES": str(self.homes),
             "PATH": f"{self.homes / 'bin'}:{os.environ['PATH']}",
+            "PYTHONPATH": environment()["PYTHONPATH"],
         }
-        program = await self.hosts[name].start(_arguments(command.removesuffix("&")), env=variables, cwd=home)
-        return program if command.endswith("&") else await program.finish()
+        return [
+            "env",
+            "-u",
+            "XDG_CONFIG_HOME",
+            "-C",
+            str(home),
+            *(f"{k}={v}" for k, v in words.items()),
+            "sh",
+            "-c",
+            command,
+        ]
+
+    async def run(self, name: str, command: str) -> Completed | Program:
+        """Run a command of the guide on its machine; one that ends in & is left running.
+
+        The owner answers all prompts, including the comparison of the words that `--yes` would skip.
+        """
+        host = self.hosts[name]
+        if command.endswith("&"):
+            return await host.start(self._script(name, "exec " + command.removesuffix("&")))
+        script = self._script(name, command.replace(" --yes", ""))
+        typed = [word for prompt in PROMPTS if prompt in command for word in PROMPTS[prompt]]
+        if typed:
+            script = [sys.executable, str(TYPIST), *typed, "--", *script]
+        program = await host.start(script)
+        return await program.finish()
 
 
-def _arguments(command: str) -> list[str]:
-    """Return the program for a command. One that needs neither a terminal nor a shell can be forked.
-
-    The owner answers all prompts, including the comparison of the words that `--yes` would skip.
-    """
-    script = ["sh", "-c", command.replace(" --yes", "")]
-    if typed := [word for prompt in PROMPTS if prompt in command for word in PROMPTS[prompt]]:
-        return [sys.executable, str(TYPIST), *typed, "--", *script]
-    program, *arguments = shlex.split(command)
-    if program == "covey" and ">" not in arguments:
-        return covey_command(*arguments)
-    return script
-
-
-async def test_the_guide_creates_joins_restricts_and_revokes(
-    lan: LanFactory, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv("XDG_CONFIG_HOME")
+async def test_the_guide_creates_joins_restricts_and_revokes(lan: LanFactory, tmp_path: Path) -> None:
     commands = _LINE.findall(GUIDE.read_text())
     counts = [len([1 for host, _ in commands if host == name]) for name in ("owner", "kitchen", "cellar")]
     assert counts == [9, 7, 5]

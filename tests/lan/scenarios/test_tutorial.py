@@ -13,8 +13,7 @@ PROGRAMS = dict(re.findall(r"^```python\n# (\S+)\n(.*?)^```$", TUTORIAL, re.M | 
 COMMANDS = re.findall(r"^(\w+)\$ (.+)$", TUTORIAL, re.M)
 
 
-async def test_the_tutorial_works_as_written(lan, tmp_path, monkeypatch):
-    monkeypatch.delenv("XDG_CONFIG_HOME")
+async def test_the_tutorial_works_as_written(lan, tmp_path):
     hosts = {host.name: host for host in lan(["office", "greenhouse"]).hosts}
     for name, source in PROGRAMS.items():
         (tmp_path / name).write_text(source)
@@ -28,11 +27,11 @@ async def test_the_tutorial_works_as_written(lan, tmp_path, monkeypatch):
         if code is not None:
             arguments[-1] = code
         arguments += options
-        python_options = ["-m", "covey"] if program == "covey" else ["-u"]
-        (home := tmp_path / host).mkdir(exist_ok=True)
-        return await hosts[host].start(
-            [sys.executable, *python_options, *arguments], env={"HOME": str(home)}, cwd=tmp_path
-        )
+        # Every command gets a new interpreter. A forked `covey get` could ask before the greenhouse has published.
+        module = ["-m", "covey"] if program == "covey" else []
+        home = ["env", "-u", "XDG_CONFIG_HOME", f"HOME={tmp_path / host}"]
+        (tmp_path / host).mkdir(exist_ok=True)
+        return await hosts[host].start([*home, sys.executable, "-u", *module, *arguments], cwd=tmp_path)
 
     invite = await start("covey invite --new")
     code = (await invite.read_until("covey join ")).split()[-1]

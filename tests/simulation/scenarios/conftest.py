@@ -1,5 +1,13 @@
 import pytest
 
+from tests.simulation.world.hashes import restore_hashes
+
+
+@pytest.fixture(scope="module", autouse=True)
+def original_hashes_afterwards():
+    yield
+    restore_hashes()
+
 
 @pytest.fixture
 def own_timeouts_only(monkeypatch):

@@ -41,7 +41,8 @@ async def test_a_mesh_heals_after_a_long_outage(world, layout, seed_is):
     if seed_is == "dead":
         mesh.seeds[0].kill()
     world.backbone.loss = 1
-    await asyncio.sleep(330 + 6 * world.random.random())  # A lost node may be given up after 300 s.
+    # A lost node may be given up 300 s after its exit, at the next attempt, which can be another 60 s away.
+    await asyncio.sleep(400 + 6 * world.random.random())
     world.backbone.loss = 0
     await mesh.heals()
     await mesh.call_each_other()

@@ -13,6 +13,8 @@ _numbers = None
 """The number of each object, by its address; None while no world runs."""
 _numbered = []
 """Keeps those objects alive, so that no address is used again."""
+_own_hashes = {}
+"""The `__hash__` that each changed class had defined itself; None if it had inherited one."""
 
 
 @contextmanager
@@ -28,12 +30,24 @@ def hashes_by_number():
         _numbered.clear()
 
 
+def restore_hashes():
+    """Give the classes their own hashes back, so that later tests without a world run covey as users do."""
+    _replace_hashes.cache_clear()
+    while _own_hashes:
+        kind, own_hash = _own_hashes.popitem()
+        if own_hash is None:
+            del kind.__hash__
+        else:
+            kind.__hash__ = own_hash
+
+
 @cache
 def _replace_hashes(module):
-    """This is never undone, because each change of a class makes Python discard the code specialized for it."""
+    """This outlasts a world, because each change of a class makes Python discard the code specialized for it."""
     for kind in classes_of(module):
         # Classes keep their hashes, because tables that exist already have them as keys.
         if _is_hashed_by_address(kind) and not issubclass(kind, type):
+            _own_hashes[kind] = vars(kind).get("__hash__")
             kind.__hash__ = _hash
 
 

@@ -86,15 +86,11 @@ async def test_the_map_has_room_for_every_node(browser: Browser, nodes: int, mac
             assert await page.run(OVERLAPPING) == 0
 
 
-# Both meshes have more nodes than the map shows with rates (12), and more links than it draws on a phone (25).
 @pytest.mark.slow
-@pytest.mark.parametrize(("nodes", "topics"), [(20, 20), pytest.param(60, 40, marks=pytest.mark.repetition)])
-async def test_every_view_is_accessible_and_fits_every_width(
-    browser: Browser, nodes: int, topics: int
-) -> None:
+async def test_every_view_is_accessible_and_fits_every_width(browser: Browser) -> None:
     if not await asyncio.to_thread(AXE.exists):
         missing("no axe-core in build/js")
-    async with serve(fake_mesh(nodes, topics)) as url:
+    async with serve(fake_mesh(60, 40)) as url:
         page = await browser.open(url)
         await page.until("document.querySelector('.map .node')")
         await page.run(await asyncio.to_thread(AXE.read_text))
