@@ -158,12 +158,12 @@ class NodeTopicHost(TopicHost):
         is_silent = record is not None and record.announces_silence
         return is_silent and connections.membership.size > connections.config.small_mesh
 
-    def warn_of_old_release(self, uuid: UUID) -> None:
+    def mark_outdated(self, uuid: UUID) -> None:
         if uuid not in self._old_nodes:
             self._old_nodes[uuid] = None
             _log.warning(
-                "node %r runs an earlier release of covey; until it is upgraded, messages that are lost between it "
-                "and this node may go uncounted",
+                "node %r runs an earlier release of covey; it exchanges no topics with this node until "
+                "you upgrade it",
                 self.peer_name(uuid.bytes),
             )
 

@@ -36,7 +36,7 @@ Interest
     The subscriber sends all its patterns (INTEREST) to each unconnected publisher, and again when they change
     (`subscribing/interests.py`). These are the nodes that would learn them from `Open`. No pattern is broadcast, and
     the publisher names no topic. The subscriber connects without a solicitation if the patterns do not fit into a
-    datagram, if it is eager or watches traffic, or if the publisher is of an earlier release or does not answer.
+    datagram, if it is eager or watches traffic, or if the publisher does not answer.
 
 Answer
     The publisher solicits the subscriber if it has a permitted topic that matches, a keeper that may store one, or a

@@ -28,7 +28,7 @@ _MAX_WAIT = 30.0
 """The number of questions that may wait for their messages, and for how many seconds. Each takes a task, and any peer
 can ask about a message that never comes."""
 _STRAGGLER_TIME = 2.0
-"""Seconds for which further answers are awaited after a confirmation. Earlier releases never answer."""
+"""Seconds for which further answers are awaited after a confirmation. A holder may be stopped or cut off."""
 
 
 class Holder(Protocol):

@@ -5,7 +5,7 @@ do not count if their author has a successor, and a deletion spares what other r
 future shows that a clock was set back, and ranks lowest. Nodes that were found dead at the same time are ordered by
 when they set their last words.
 
-The marks are reserved properties, so that they pass unchanged through replays, keepers and earlier releases.
+The marks are reserved properties, so that they pass unchanged through replays and keepers.
 """
 
 from __future__ import annotations

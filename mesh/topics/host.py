@@ -140,8 +140,8 @@ class TopicHost:
         """Return whether a peer has never published, in a mesh with too many nodes for connecting to all of them."""
         return False
 
-    def warn_of_old_release(self, uuid: UUID) -> None:
-        """Warn once that topics have fewer guarantees with a node."""
+    def mark_outdated(self, uuid: UUID) -> None:
+        """Record that a node is too old to exchange topics with this one."""
 
     def answers_interests(self, uuid: UUID) -> bool:
         """Return whether a peer exchanges datagrams with this node, and solicits subscribers."""

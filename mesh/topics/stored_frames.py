@@ -12,7 +12,7 @@ import msgspec
 
 from ..peer import Peer
 from .message import TopicMessage, message_of
-from .properties import KEEP, split
+from .properties import KEEP
 from .wire import HEAD, STAMP, Kind
 
 if TYPE_CHECKING:
@@ -28,17 +28,13 @@ _SENT = Struct("!Q")
 """The time of publication by the keeper's clock."""
 
 
-def stored_frame(subscription_id: int, message: StoredMessage, *, is_legacy: bool) -> bytes:
-    """Encode a STORED frame; a legacy subscriber gets it without flags and properties."""
-    encoding = message.encoding
-    data = message.data
-    if is_legacy:
-        encoding, data, *_ = split(encoding, data)
+def stored_frame(subscription_id: int, message: StoredMessage) -> bytes:
+    """Encode a STORED frame."""
     topic = message.topic.encode()
     name = message.name.encode()[:_MAX_NAME_BYTES]
     origin = _STORED.pack(message.uuid.bytes, len(name)) + name + _SENT.pack(message.sent)
-    head = HEAD.pack(Kind.MESSAGE, len(topic)) + topic + STAMP.pack(message.published, encoding)
-    return bytes((Kind.STORED,)) + _ID.pack(subscription_id) + origin + head + data
+    head = HEAD.pack(Kind.MESSAGE, len(topic)) + topic + STAMP.pack(message.published, message.encoding)
+    return bytes((Kind.STORED,)) + _ID.pack(subscription_id) + origin + head + message.data
 
 
 def read_stored(frame: bytes, at: int) -> tuple[Peer, int, bytes]:

@@ -4,8 +4,8 @@ A node that forgets a topic sends a tombstone. Some subscribers hold it and forw
 keepers that connect later. Where nodes have their own keys, it is signed, so it can only delete what its author
 published.
 
-It ends with its author's name, by which a keeper knows the values of earlier runs. The name has a signature of its own,
-because earlier releases get the frame without it.
+It ends with its author's name, by which a keeper knows the values of earlier runs. The name is optional, and has a
+signature of its own.
 """
 
 from __future__ import annotations
@@ -134,12 +134,6 @@ class TombstoneLog:
             self._late_replicas.add(subscriber)
         return frames
 
-    def without_name(self, frame: bytes) -> bytes:
-        """Return a TOMBSTONE frame as earlier releases read it."""
-        _, rest = self._split_proof(frame[_HEAD.size :])
-        topic, _, _ = rest.partition(_BEFORE_NAME)
-        return frame[: len(frame) - len(rest)] + topic
-
     def accept(
         self, frame: bytes, sender: Peer, may_receive: Callable[[Peer, bytes], bool]
     ) -> Tombstone | None:
@@ -162,9 +156,7 @@ class TombstoneLog:
 
         known = self._held.get((publisher, topic))
         if known is not None and known.until >= until:
-            adds_name = has_name and known.until == until and known.frame == self.without_name(known.frame)
-            if not adds_name:
-                return None  # The one that is held deletes at least as much.
+            return None  # The one that is held deletes at least as much.
         if self._signatures is not None:
             key = self._signatures.signer_of(publisher, proof, _PURPOSE, head + topic)
             if key is None:

@@ -19,8 +19,6 @@ The frames that deliver messages are in `log/frames.py`.
     in whispers (`confirmations.py`)
     CONFIRM   82  time(8) topic                                 asks whether a keeper holds a message
     CONFIRMED 83  time(8) held(1)
-
-The other kinds are for nodes of earlier releases (`old_wire.py`).
 """
 
 from __future__ import annotations
@@ -36,8 +34,6 @@ PROPERTY: Final = "X-Covey-Topics"
 PROTOCOL: Final = b"1"
 NODE_PROPERTY: Final = "X-Covey-Node"
 """Handshake property with a subscriber's UUID, 16 bytes."""
-FLAGS_PROPERTY: Final = "X-Covey-Topic-Flags"
-"""Handshake property of subscribers that understand the flags in the encoding byte (`properties.py`)."""
 FEEDS_PROPERTY: Final = "X-Covey-Topic-Feeds"
 """Handshake property of subscribers that may be asked to join a multicast feed."""
 MAX_SUBSCRIPTIONS: Final = 10_000
@@ -62,33 +58,13 @@ one."""
 
 
 class Kind(enum.IntEnum):
-    """The first byte of a frame. 0 and 1 are ZeroMQ's subscriptions, and earlier releases use the gaps."""
+    """The first byte of a frame. 0 and 1 are ZeroMQ's subscriptions, and the gaps are reserved."""
 
     MESSAGE = 2
-    KEPT = 3
-    CURRENT = 4
-    MISSED = 5
-    CLOCK = 6
-    WILL = 7
-    FORGET = 8
     STORED = 9
-    RECENT = 10
     COMPLETE = 11
-    BLOCK = 12
-    COUNTERS = 13
-    NODE = 14
-    WAITING = 15
-    HELLO = 16
-    SUBSCRIBE = 17
-    UNSUBSCRIBE = 18
-    ASK_CLOCK = 19
-    ENTERING = 22
     HISTORY = 23
-    FORGOTTEN = 26
     TOMBSTONE = 27
-    LEAVING = 42
-    EXACT = 46
-    SYNCHRONIZED = 47
     ANSWER = 81
     CONFIRM = 82
     CONFIRMED = 83
@@ -103,8 +79,7 @@ STAMP = Struct("!QB")
 REPORT = Struct("!BIQ")
 """Kind, subscription and time."""
 WITH_NUMBER = Struct("!BI")
-WITH_LONG_NUMBER = Struct("!BQ")
-"""A kind followed by a 4-byte or an 8-byte number."""
+"""A kind followed by a 4-byte number."""
 
 
 def nearby_name(uuid: UUID) -> str:

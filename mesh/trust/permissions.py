@@ -69,36 +69,16 @@ REQUIRED_PERMISSIONS: Final[Mapping[type | Kind, Action | str | None]] = {
     group_messages.Want: Action.GROUP,
     # Topics, from publishers: `topics/wire.py` defines the topic's position in each frame.
     Kind.MESSAGE: Action.PUBLISH,
-    Kind.BLOCK: Action.PUBLISH,
-    Kind.KEPT: Action.PUBLISH,
-    Kind.RECENT: Action.PUBLISH,
-    Kind.WILL: Action.PUBLISH,
     Kind.STORED: Action.PUBLISH,
     Kind.HISTORY: Action.PUBLISH,
-    Kind.FORGET: Action.PUBLISH,
-    Kind.FORGOTTEN: Action.PUBLISH,
-    Kind.MISSED: Action.PUBLISH,
-    Kind.COUNTERS: Action.PUBLISH,
     Kind.TRAFFIC: Action.PUBLISH,
     Kind.CONFIRM: None,  # It asks only about a message of its sender, which has passed the check.
     Kind.CONFIRMED: None,
     Kind.TOMBSTONE: None,  # Every member may pass it on; the node that signed it must be permitted to publish.
-    Kind.NODE: None,
-    Kind.CURRENT: None,
     Kind.COMPLETE: None,
-    Kind.CLOCK: None,
-    Kind.LEAVING: None,  # It only makes subscribers discard messages of its own sender.
-    Kind.WAITING: None,
     Kind.ANSWER: None,
     # Topics, from subscribers
-    Kind.SUBSCRIBE: Action.SUBSCRIBE,
-    Kind.HELLO: None,
     Kind.INTEREST: None,  # Only permitted topics count for the answer.
-    Kind.ENTERING: None,
-    Kind.UNSUBSCRIBE: None,
-    Kind.ASK_CLOCK: None,
-    Kind.SYNCHRONIZED: None,
-    Kind.EXACT: None,
 }
 """What a peer's certificate must permit for each request; None if every member may send it."""
 _MAX_REPORTED_LENGTH = 100

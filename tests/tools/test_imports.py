@@ -24,8 +24,8 @@ print(*sys.modules)
 _UNUSED = """
     covey.mesh.catalog.catalog covey.mesh.completeness.provider_queries covey.mesh.services.jobs
     covey.mesh.services.provider covey.mesh.services.runner covey.mesh.topics.multicast.choice
-    covey.mesh.topics.publishing.adapters covey.mesh.topics.publishing.held covey.mesh.topics.publishing.old_nodes
-    covey.mesh.topics.publishing.reporter covey.mesh.topics.storage covey.mesh.topics.subscribing.old_nodes
+    covey.mesh.topics.publishing.adapters covey.mesh.topics.publishing.held
+    covey.mesh.topics.publishing.reporter covey.mesh.topics.storage covey.mesh.topics.subscribing.plain
     covey.mesh.topics.subscribing.traffic covey.mesh.topics.subscription covey.messaging.named_peers
     covey.security.group.messages covey.transports.inproc
     aiohttp numpy pydantic rich sqlite3

@@ -1,4 +1,4 @@
-"""Serves subscribers that know no positions: plain SUB sockets here, and nodes of earlier releases in `old_nodes.py`.
+"""Serves plain SUB sockets, which know no positions.
 
 Such a subscriber has one cursor for all its patterns, which ends with its connection. The adapter reads the batches on
 its behalf, translates them, and acknowledges them at once.
@@ -7,10 +7,8 @@ its behalf, translates them, and acknowledges them at once.
 from __future__ import annotations
 
 import asyncio
-from abc import abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from itertools import count
-from uuid import UUID
 
 from covey.errors import ProtocolError
 from covey.messaging.pipe import Pipe
@@ -38,16 +36,24 @@ _FLUSH_BYTES = 128 << 10
 not be dropped any more."""
 
 
-def is_old_deletion(row: Row) -> bool:
+def _is_old_deletion(row: Row) -> bool:
     """Return whether a row deletes an earlier value. A new subscriber that knows no deletions would take it for one."""
     return bool(row.flags & EARLIER) and is_deletion_content(row.flags & ENCODING, row.data)
 
 
-class Adapter(Recipient):
-    """A subscriber whose protocol has no positions. Implements `Outlet`."""
+class ZmqSubscriber(Recipient):
+    """A plain SUB socket. It subscribes to prefixes, and gets each message as two frames, topic and data.
 
-    def __init__(self, uuid: UUID, pipe: Pipe, content: Content) -> None:
-        super().__init__(uuid)
+    Implements `Outlet`.
+
+    Args:
+        tell_missed: tells the peer how many messages were dropped, if it understands that.
+    """
+
+    is_plain = True
+
+    def __init__(self, pipe: Pipe, content: Content, tell_missed: Callable[[Pipe], None]) -> None:
+        super().__init__(ANONYMOUS)
         self.pipe = pipe
         self._content = content
         self._log = content.log
@@ -55,10 +61,10 @@ class Adapter(Recipient):
         self._cursor.attach(self)
         self._reader = Reader()
         self._is_sending = False
-
-    @abstractmethod
-    def _translate(self, columns: Columns, steps: Sequence[slice | Gap]) -> None:
-        """Write the messages and gaps of a batch."""
+        self._tell_missed = tell_missed
+        self._ids: dict[bytes, int] = {}
+        """The key of each prefix in `patterns`."""
+        self._next_id = count(1)
 
     def wake(self, cursor: Cursor) -> None:
         """Do nothing, because there is only one cursor."""
@@ -107,23 +113,6 @@ class Adapter(Recipient):
         self._write_batches(float("inf"))
         self.flush()
 
-
-class ZmqSubscriber(Adapter):
-    """A plain SUB socket. It subscribes to prefixes, and gets each message as two frames, topic and data.
-
-    Args:
-        tell_missed: tells the peer how many messages were dropped, if it understands that.
-    """
-
-    is_plain = True
-
-    def __init__(self, pipe: Pipe, content: Content, tell_missed: Callable[[Pipe], None]) -> None:
-        super().__init__(ANONYMOUS, pipe, content)
-        self._tell_missed = tell_missed
-        self._ids: dict[bytes, int] = {}
-        """The key of each prefix in `patterns`."""
-        self._next_id = count(1)
-
     def receive(self, requests: list[Message]) -> None:
         """Apply subscriptions and cancellations, and ignore other messages."""
         for request in requests:
@@ -155,7 +144,10 @@ class ZmqSubscriber(Adapter):
         names = {topic.name for topic in topics}
         batches = log.catch_up(self, pattern, Start(log.now(), lookback))
         rows = [
-            row for batch in batches for row in batch.rows() if row.name in names and not is_old_deletion(row)
+            row
+            for batch in batches
+            for row in batch.rows()
+            if row.name in names and not _is_old_deletion(row)
         ]
         log.start_counting(self._cursor, topics)
         for batch in log.unnumbered(rows):

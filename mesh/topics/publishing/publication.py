@@ -5,7 +5,7 @@
 | `batching.py` | the hot path from `Node.publish` into the log |
 | `xpub.py` | the socket: connections, permissions, and subscribers that are gone |
 | `session.py` | a subscribing node, with a cursor for each subscription |
-| `adapters.py`, `old_nodes.py` | plain SUB sockets, and nodes of earlier releases |
+| `adapters.py` | plain SUB sockets |
 | `recipient.py`, `recipients.py`, `content.py` | what those share, and who has yet to connect |
 | `prospects.py` | answers subscribers without a connection, and solicits them |
 | `wills.py`, `will_confirmation.py` | last words |
@@ -18,7 +18,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -167,8 +166,7 @@ class Publication:
         tombstone = self.socket.content.tombstones.create(topic.encoded, until)
         replicas = [one for one in self._recipients.subscribers.values() if _may_hold(one, topic.encoded)]
         for recipient in replicas[:REPLICAS]:
-            # A node of an earlier release is a subscriber even while the revocation list is unknown.
-            self._host.list_gate.when_open(partial(_send_tombstone, recipient, tombstone, topic.encoded))
+            recipient.send_control(tombstone)
         self.socket.prospects.replicate(tombstone, topic.encoded, max(0, REPLICAS - len(replicas)))
 
     # -- last words
@@ -322,14 +320,9 @@ def _lacks_waited(recipient: Recipient) -> bool:
     return any(one.waited_until and not recipient.has_confirmed(one, one.messages_until) for one in cursors)
 
 
-def _send_tombstone(recipient: Recipient, tombstone: bytes, topic: bytes) -> None:
-    if recipient.may_receive(topic):
-        recipient.send_control(tombstone)
-
-
 def _may_hold(recipient: Recipient, topic: bytes) -> bool:
     """Return whether a subscriber can pass the tombstone of a topic on to keepers."""
-    if recipient.is_plain or recipient.is_legacy:
+    if recipient.is_plain:
         return False
     is_closing = isinstance(recipient, Session) and recipient.is_dismissed
     return not is_closing and recipient.may_receive(topic)

@@ -53,13 +53,9 @@ class Recipient(CursorOwner, ABC):
         delays: by subscription, the nanoseconds that its messages take, and the monotonic time of that report.
         was_cut_off: whether this node has closed its connection, or given it up, because it has stopped answering.
         is_plain: whether it is a plain SUB socket, and not a node.
-        is_legacy: whether it understands no flags in the encoding byte.
-        reads_deletions: whether it knows the messages that delete a topic's value, and does not take them for values.
     """
 
     is_plain = False
-    is_legacy = False
-    reads_deletions = False
 
     def __init__(self, uuid: UUID) -> None:
         super().__init__()
@@ -183,9 +179,6 @@ class Recipient(CursorOwner, ABC):
     def is_sending_to(self, subscription_id: int) -> bool:
         """Return whether such frames are still waiting."""
         return False
-
-    def request_backpressure(self) -> None:
-        """Make the subscriber slow this node down instead of dropping stored messages."""
 
     def begin_closing(self) -> None:
         """Send as much as the kernel takes from now on."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
-from itertools import islice
 from operator import attrgetter
 from uuid import UUID
 
@@ -14,7 +13,7 @@ from ..log.batch import ENCODING
 from ..log.cursor import Cursor
 from ..log.log import Log
 from .batching import CountedTopic
-from .recipient import ANONYMOUS, Recipient
+from .recipient import Recipient
 from .session import Session
 from .summaries import NewestKept, Receivers
 
@@ -72,11 +71,7 @@ class Recipients:
         topic = self.topics[name]
         attached = [(owner, cursor) for owner, cursor in recipients_of(topic) if cursor.outlet is not None]
         owners = dict.fromkeys(owner for owner, _ in attached)
-        nodes = tuple(
-            (b"" if owner.uuid == ANONYMOUS else owner.uuid.bytes, owner.dropped[topic.name])
-            for owner in owners
-            if not owner.is_plain
-        )
+        nodes = tuple((owner.uuid.bytes, owner.dropped[topic.name]) for owner in owners if not owner.is_plain)
         fed = {
             owner
             for owner, cursor in attached
@@ -134,14 +129,9 @@ class Recipients:
             known.update(uuid for uuid, session in self.sessions.items() if session.patterns)
         solicited = self.solicited()
         known.difference_update(solicited)
-        missing = [
+        return [
             uuid for uuid in peers if uuid not in known and (uuid in solicited or uuid not in self.waiting)
         ]
-        # The oldest nodes do not say who they are, so each anonymous connection stands for any one of them.
-        anonymous = sum(one.uuid == ANONYMOUS for one in subscribed)
-        older = (uuid for uuid in missing if not self._host.answers_interests(uuid))
-        matched = set(islice(older, anonymous))
-        return [uuid for uuid in missing if uuid not in matched]
 
 
 def _is_opening(recipient: Recipient) -> bool:

@@ -83,7 +83,6 @@ class Session(Recipient):
         is_dismissed: whether it was notified that it needs no connection, so that further `Open`s are ignored.
     """
 
-    reads_deletions = True
     _has_watched = False
 
     def __init__(

@@ -31,7 +31,7 @@ from ..log.batch import Reason
 from ..log.frames import CURSORS_PROPERTY, Clock, Hello, encode, read_request
 from ..log.log import Log
 from ..tombstones import TombstoneLog
-from ..wire import FLAGS_PROPERTY, NODE_PROPERTY, PROPERTY, PROTOCOL, Kind
+from ..wire import NODE_PROPERTY, PROPERTY, PROTOCOL, Kind
 from .batching import Batcher, CountedTopic
 from .closing import close_in_order
 from .content import Content
@@ -280,7 +280,7 @@ class PublisherSocket(Socket):
     # -- connections
 
     def pipe_opened(self, pipe: Pipe) -> None:
-        """Give a connection its adapter. A node that knows cursors gets its session with its first request."""
+        """Give a plain socket its adapter. A node gets its session with its first request."""
         properties = pipe.properties
         if properties is None:
             return
@@ -289,12 +289,9 @@ class PublisherSocket(Socket):
             from .adapters import ZmqSubscriber
 
             self._add(pipe, ZmqSubscriber(pipe, self.content, self.tell_missed))
-        elif CURSORS_PROPERTY not in metadata:
-            from .old_nodes import OldSubscriber
-
-            is_legacy = FLAGS_PROPERTY not in metadata
-            self._add(pipe, OldSubscriber(_node_of(pipe), pipe, self.content, is_legacy=is_legacy))
-            self._host.warn_of_old_release(_node_of(pipe))
+        elif _is_outdated(pipe):
+            self._host.mark_outdated(_node_of(pipe))
+            return
         if not isinstance(pipe.link, StreamLink):
             return
         pipe.link.reserve_send_buffer()  # The final numbers need room.
@@ -310,7 +307,7 @@ class PublisherSocket(Socket):
         self.recipients.subscribers[pipe] = recipient
 
     def _greet(self, pipe: Pipe, request: Message) -> Session:
-        """Handle the first request of a node that knows cursors, and return its session."""
+        """Handle the first request of a node, and return its session."""
         hello = read_request(request) if isinstance(request, bytes) else None
         uuid = _node_of(pipe)
         if not isinstance(hello, Hello) or uuid == ANONYMOUS:
@@ -342,6 +339,8 @@ class PublisherSocket(Socket):
         try:
             recipient = self.recipients.subscribers.get(pipe)
             if recipient is None:
+                if _is_outdated(pipe):
+                    return []  # If its connection were closed, it would reconnect for ever.
                 recipient = self._greet(pipe, messages[0])
                 messages = messages[1:]
             subscriptions = len(recipient.patterns)
@@ -426,8 +425,6 @@ class PublisherSocket(Socket):
             recipient.pipe = None
             self.content.unwatch_all(recipient)
             self.log.remove_cursor(recipient.cursors[0])
-            if not recipient.is_plain and not self.closed:
-                self.batcher.expect_subscriber()
         self.content.stored.flushed(pipe)
         self.changed.wake_all()
 
@@ -557,6 +554,12 @@ def _clock_request(pipe: Pipe, request: Message) -> Clock | None:
             frame = read_request(request)
             return frame if isinstance(frame, Clock) else None
     return None
+
+
+def _is_outdated(pipe: Pipe) -> bool:
+    """Return whether a subscriber is a node that is too old to know cursors."""
+    metadata = {} if pipe.properties is None else pipe.properties.metadata
+    return metadata.get(PROPERTY) == PROTOCOL and CURSORS_PROPERTY not in metadata
 
 
 def _node_of(pipe: Pipe) -> UUID:

@@ -20,13 +20,7 @@ waiting for the publisher, so both would otherwise wait for ever."""
 
 
 class Requests(Protocol):
-    """The connection to a publisher.
-
-    Attributes:
-        has_acks: whether the publisher can pause single subscriptions.
-    """
-
-    has_acks: bool
+    """The connection to a publisher."""
 
     @property
     def link(self) -> StreamLink | None:
@@ -44,8 +38,7 @@ class Backpressure:
     A slow application pauses the publisher at the high-water mark. An idle one may be waiting for the publisher to
     finish, so it lets the publisher continue for as long as the subscription has spare room.
 
-    The whole connection is only paused as a last resort: if the publisher cannot pause single subscriptions, or if
-    the data in flight exceeds the subscription's hard limit.
+    The whole connection is only paused as a last resort, if the data in flight exceeds the subscription's hard limit.
     """
 
     def __init__(self, requests: Requests) -> None:
@@ -57,7 +50,6 @@ class Backpressure:
         self._paused: set[Inbox[Any]] = set()
         self._blocking: set[Inbox[Any]] = set()
         """The subscriptions that have paused reading from the connection."""
-        self._is_draining = False
 
     def apply(self, subscription: Inbox[Any]) -> None:
         """Check a subscription that has just received messages which must not be dropped."""
@@ -71,9 +63,7 @@ class Backpressure:
             # An idle check may have let the publisher continue.
             self._set_paused(subscription, paused=True)
 
-        # Only the connection can slow down a publisher of an earlier release. One that has left would not wait.
-        needs_blocking = not self._requests.has_acks and not self._is_draining
-        if subscription.is_full or needs_blocking:
+        if subscription.is_full:
             self._blocking.add(subscription)
             if (link := self._requests.link) is not None:
                 link.pause_reading()
@@ -118,7 +108,6 @@ class Backpressure:
 
     def drain(self) -> None:
         """Read as much as the subscriptions can hold, because the publisher has left and will not wait."""
-        self._is_draining = True
         self._blocking = {subscription for subscription in self._blocking if subscription.is_full}
         self._resume_reading()
 

@@ -20,8 +20,6 @@ class PublisherClock:
         """Nanoseconds to add to the publisher's time to get ours."""
         self.is_known = False
         """Whether there has been a sample."""
-        self.has_answered = False
-        """Whether the publisher has sent its time, even if that gave no sample."""
         self._round_trip = 0
         self._sampled_at = 0
         """Our Unix time at the sample that gave `shift`."""
@@ -50,7 +48,6 @@ class PublisherClock:
         trip = now - sent_at
         if theirs >= MAX_TIME or abs(trip) >= MAX_TIME:
             raise ValueError("the time of its clock is invalid")
-        self.has_answered = True
         if trip < 0:  # Our clock was set back in the meantime.
             return
         if not self.is_known or trip <= 2 * self._round_trip:

@@ -30,7 +30,6 @@ from ..log.frames import CURSORS_PROPERTY
 from ..message import TopicMessage
 from ..wire import (
     FEEDS_PROPERTY,
-    FLAGS_PROPERTY,
     LARGE,
     MAX_FRAME_BYTES,
     NODE_PROPERTY,
@@ -111,7 +110,6 @@ class Connection(Socket):
         metadata = {
             PROPERTY: PROTOCOL,
             CURSORS_PROPERTY: b"1",
-            FLAGS_PROPERTY: b"1",
             NODE_PROPERTY: manager.host.uuid.bytes,
             LISTENER: peer.uuid.bytes,
         }
@@ -381,12 +379,12 @@ class Connection(Socket):
         metadata = {} if pipe.properties is None else pipe.properties.metadata
         if CURSORS_PROPERTY in metadata:
             return NativeProtocol
-        from .old_nodes import OldProtocol, PlainProtocol
+        from .plain import OutdatedProtocol, PlainProtocol
 
         if metadata.get(PROPERTY) != PROTOCOL:
             return PlainProtocol
-        self._manager.host.warn_of_old_release(self.peer.uuid)
-        return OldProtocol
+        self._manager.host.mark_outdated(self.peer.uuid)
+        return OutdatedProtocol
 
     def pipe_interrupted(self, pipe: Pipe) -> None:
         """Handle a broken connection. The socket reconnects by itself."""

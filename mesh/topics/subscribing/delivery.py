@@ -170,14 +170,8 @@ class Delivery:
             self._peer.name,
         )
 
-    def forget(self, name: str, until: int) -> None:
-        """Handle the notice that the peer has forgotten what it published on a topic up to a timestamp."""
-        topic = name.encode()
-        if self._manager.access.may_receive(self._peer, topic):
-            self._manager.notify_forgotten(self._peer.uuid, topic, until)
-
     def forget_for(self, stream: Stream, name: str, until: int) -> None:
-        """Handle such a notice for one subscription, at its place among the messages."""
+        """Handle the notice that the peer has forgotten a topic up to a timestamp, at its place among the messages."""
         subscription = stream.subscription
         if self._may_receive(subscription, name.encode()):
             self._manager.forget_for(subscription, self._peer.uuid, name, until)
@@ -188,12 +182,12 @@ class Delivery:
             self._progress.leaving_at = time
             self._manager.note_successors(self._peer.uuid)
 
-    def read_message(self, frame: bytes, body: bytes | None = None) -> TopicMessage[Any]:
-        """Decode a MESSAGE frame, as keepers and earlier releases send it."""
+    def _read_message(self, frame: bytes) -> TopicMessage[Any]:
+        """Decode a MESSAGE frame, which is part of a STORED frame."""
         _, length = HEAD.unpack_from(frame)
         end = HEAD.size + length
         published, encoding = STAMP.unpack_from(frame, end)
-        data = frame[end + STAMP.size :] if body is None else body
+        data = frame[end + STAMP.size :]
         topic = frame[HEAD.size : end].decode()
         return message_of(topic, data, self._peer, published, self._progress.clock.shift, encoding)
 
@@ -217,7 +211,7 @@ class Delivery:
             )
         else:
             publisher, sent, content = read_stored(frame, WITH_NUMBER.size)
-            message = self.read_message(content)
+            message = self._read_message(content)
             if not is_wanted(message.topic.encode()):
                 return
             # Only the keeper's clock is known here, by which `sent` is the time of publication.

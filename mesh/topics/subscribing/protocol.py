@@ -1,4 +1,4 @@
-"""What all protocols share at the subscriber's end of a connection: `native.py`, and the adapters in `old_nodes.py`."""
+"""What all protocols share at the subscriber's end of a connection: `native.py` and `plain.py`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The two ends of topics without a node around them, and the stand-in for nodes of earlier releases."""
+"""The two ends of topics without a node around them."""
 
 from __future__ import annotations
 
@@ -90,13 +90,3 @@ def protocol_of(reader, publisher):
 def connected_subscribers(node):
     """Return the connections that subscribers have to a running node."""
     return [*node._running.topics.publisher.recipients.subscribers]
-
-
-def use_old_protocol(monkeypatch, *, has_flags=True):
-    """Make both ends take each other for an earlier release, so that their adapters talk to each other.
-
-    `test_old_nodes.py` checks each adapter against the real releases.
-    """
-    monkeypatch.setattr("covey.mesh.topics.subscribing.connection.CURSORS_PROPERTY", "X-Unknown")
-    if not has_flags:
-        monkeypatch.setattr("covey.mesh.topics.subscribing.connection.FLAGS_PROPERTY", "X-Other")

@@ -19,7 +19,7 @@ from covey.mesh.topics.message import message_of
 from covey.mesh.topics.properties import WAITED
 from covey.mesh.topics.publishing import closing, publication, recipient
 from tests.marks import further_seeds_repeat, linux_only
-from tests.mesh.topics.ends import Publisher, protocol_of, use_old_protocol
+from tests.mesh.topics.ends import Publisher, protocol_of
 from tests.waiting import until
 
 PEER = Peer(UUID(int=1), "a", "")
@@ -224,17 +224,6 @@ async def test_a_frozen_reader_gets_the_whole_queue(subscribe, reader, publisher
     link_of(reader).resume_reading()
     await publisher.flush()
     assert numbers(heard.take_all()) == [*range(40)]
-
-
-async def test_flush_works_with_a_subscriber_that_does_not_acknowledge(subscribe, publisher, monkeypatch):
-    use_old_protocol(monkeypatch)
-    heard, found = await subscribe("t"), []
-    publish_numbers(publisher, "t", 100, 100_000, WAITED)
-    await publisher.flush()
-    await publisher.socket.close(0)
-    while len(found) < 100:
-        found += await heard.next_many()
-    assert numbers(found) == [*range(100)]
 
 
 async def test_draining_gives_up_on_a_subscriber_that_makes_no_progress(

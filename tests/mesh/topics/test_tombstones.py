@@ -62,21 +62,18 @@ def test_a_tombstone_that_its_node_did_not_sign_is_ignored(trusts: list[Any]) ->
     assert take(tombstones, frame) == (uuid, b"t", 5)
 
 
-def test_a_tombstone_names_its_node_and_is_valid_without_the_name(trusts: list[Any]) -> None:
+def test_a_tombstone_names_its_node(trusts: list[Any]) -> None:
     robot, _, keeper = trusts
     for author, tombstones in (
         (TombstoneLog(robot.new_id(), robot, name=lambda: "röbot"), TombstoneLog(keeper.new_id(), keeper)),
         (TombstoneLog(UUID(int=7), name=lambda: "röbot"), TombstoneLog()),
     ):
         frame = author.create(b"t", 5)
-        nameless = author.without_name(frame)
-        assert nameless.endswith(b"t")
-        assert take(tombstones, nameless) == (author.uuid, b"t", 5)
         if author.is_signed:
             assert take(tombstones, frame.removesuffix(b"bot") + b"ver") is None
         assert tombstones.name_of(author.uuid) is None
         assert take(tombstones, frame) == (author.uuid, b"t", 5)
-        assert take(tombstones, nameless) is take(tombstones, frame) is None
+        assert take(tombstones, frame) is None
         assert tombstones.name_of(author.uuid) == "röbot"
 
 

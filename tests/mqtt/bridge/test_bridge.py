@@ -26,7 +26,6 @@ from tests.conftest import missing
 from tests.interop.test_mqtt import accepts
 from tests.lan import Program
 from tests.lan.host import environment
-from tests.mesh.topics.ends import use_old_protocol
 from tests.mqtt.helpers import Client, meet
 from tests.ports import free_port
 from tests.waiting import until
@@ -202,17 +201,11 @@ async def test_kept_values_are_retained_until_they_are_forgotten_or_their_node_i
     await becomes_retained(mosquitto, {})
 
 
-@pytest.mark.parametrize("is_legacy", [False, True])
-async def test_only_kept_values_are_retained_even_if_their_publisher_sends_no_flags(
-    mosquitto, bridges, robot, monkeypatch, is_legacy
-):
-    if is_legacy:  # A publisher omits the flags for a subscriber that does not ask for them.
-        use_old_protocol(monkeypatch, has_flags=False)
+async def test_only_kept_values_are_retained(mosquitto, bridges, robot):
     await robot.publish("robot/early", 1, keep=True)
     await bridges(mosquitto)
     await robot.wait_subscribed("robot/late", timeout=60)
-    if not is_legacy:
-        await robot.publish("robot/early", "not kept")
+    await robot.publish("robot/early", "not kept")
     await robot.publish("robot/pose", 1)
     await robot.publish("robot/late", 1, keep=True)
     await becomes_retained(mosquitto, {"robot/early": b"1", "robot/late": b"1"})

@@ -1,4 +1,4 @@
-"""Topics between nodes, in both their protocols, and with plain sockets."""
+"""Topics between nodes and with plain sockets."""
 
 import asyncio
 from collections import Counter
@@ -13,20 +13,12 @@ from covey.mesh.topics.publishing.recipients import Recipients
 from covey.mesh.topics.subscribing.native import NativeProtocol
 from covey.security.trust.patterns import Patterns
 from tests.mesh.timings import with_small_mesh
-from tests.mesh.topics.ends import use_old_protocol
 from tests.simulation import TCP, simulated
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
 
 SIZES = pytest.mark.parametrize("small_mesh", [0, 16], ids=["by interest", "small"])
-
-
-@pytest.fixture(params=[False, True], ids=["cursors", "old protocol"])
-def is_old(request, monkeypatch):
-    if request.param:
-        use_old_protocol(monkeypatch)
-    return request.param
 
 
 async def start(world, lan, name, *, small_mesh=16, **options):
@@ -63,12 +55,12 @@ def values_of(messages):
     return [message.value for message in messages]
 
 
-# In both protocols
+# Between nodes
 
 
 @SIZES
 @simulated
-async def test_kept_first_and_live_messages_arrive_in_order(world, caplog, is_old, small_mesh):
+async def test_kept_first_and_live_messages_arrive_in_order(world, small_mesh):
     publisher, subscriber = await start_pair(world, small_mesh=small_mesh)
     await publish(publisher, "t/state", ["old", "current"], keep=True, properties={"unit": "m"})
     await publish(publisher, "t/past", [0])
@@ -82,12 +74,11 @@ async def test_kept_first_and_live_messages_arrive_in_order(world, caplog, is_ol
     assert values_of(received) == ["current", *live]
     assert [message.kept for message in received[:2]] == [True, False]
     assert (received[0].properties, subscription.missed) == ({"unit": "m"}, 0)
-    assert caplog.text.count("runs an earlier release") == 2 * is_old
 
 
 @pytest.mark.parametrize("end", ["killed", "leaves", "withdraws", "forgets"])
 @simulated
-async def test_last_words_arrive_once_unless_they_were_deleted(world, is_old, end):
+async def test_last_words_arrive_once_unless_they_were_deleted(world, end):
     publisher, subscriber = await start_pair(world)
     _, received = await listen(subscriber, "status")
     await publisher.run(publisher.node.last_words("status", "offline", always=True))
@@ -107,7 +98,7 @@ async def test_last_words_arrive_once_unless_they_were_deleted(world, is_old, en
 
 
 @simulated
-async def test_a_keeper_stores_serves_and_forgets(world, tmp_path, is_old):
+async def test_a_keeper_stores_serves_and_forgets(world, tmp_path):
     publisher, keeper = await start_pair(world)
     await keeper.enter(keeper.call(keeper.node.keeper, "t/", tmp_path / "kept.db"))
     await publish(publisher, "t/stays", [1, 2], keep=True, wait=True)
@@ -125,9 +116,7 @@ async def test_a_keeper_stores_serves_and_forgets(world, tmp_path, is_old):
 
 @pytest.mark.parametrize("since", [None, 1])
 @simulated
-async def test_an_outage_does_not_cut_short_the_answer_of_a_keeper(
-    world, tmp_path, monkeypatch, is_old, since
-):
+async def test_an_outage_does_not_cut_short_the_answer_of_a_keeper(world, tmp_path, monkeypatch, since):
     monkeypatch.setattr("covey.mesh.topics.storage.store._PAGE_BYTES", 50_000)
     publisher, keeper = await start_pair(world)
     await keeper.enter(keeper.call(keeper.node.keeper, "t/", tmp_path / "kept.db"))
@@ -145,9 +134,7 @@ async def test_an_outage_does_not_cut_short_the_answer_of_a_keeper(
 
 
 @simulated
-async def test_a_keeper_withholds_queued_values_that_are_no_longer_permitted(
-    world, tmp_path, monkeypatch, is_old
-):
+async def test_a_keeper_withholds_queued_values_that_are_no_longer_permitted(world, tmp_path, monkeypatch):
     publisher, keeper = await start_pair(world)
     await keeper.enter(keeper.call(keeper.node.keeper, "t/", tmp_path / "kept.db"))
     await publisher.run(publisher.node.wait_subscribed("t/public"))
@@ -172,7 +159,7 @@ async def test_a_keeper_withholds_queued_values_that_are_no_longer_permitted(
 
 
 @simulated
-async def test_a_short_outage_is_replayed_without_repetition(world, is_old):
+async def test_a_short_outage_is_replayed_without_repetition(world):
     publisher, subscriber = await start_pair(world)
     _, received = await listen(subscriber, "t")
     for number in range(20):
@@ -185,7 +172,7 @@ async def test_a_short_outage_is_replayed_without_repetition(world, is_old):
 
 
 @simulated
-async def test_a_publisher_with_wait_outlasts_a_slow_link(world, is_old):
+async def test_a_publisher_with_wait_outlasts_a_slow_link(world):
     publisher, subscriber = await start_pair(world)
     subscription, received = await listen(subscriber, "t")
     await publisher.run(publisher.node.wait_subscribed("t"))
@@ -211,9 +198,6 @@ async def test_a_plain_socket_gets_kept_values_and_then_each_message_once(world)
 
     received = [await subscriber.run(plain.recv_multipart()) for _ in range(3)]
     assert received == [[b"t/*", b"kept"], [b"t/1", b"live"], [b"t/*", b"live"]]
-
-
-# Between nodes with cursors
 
 
 @SIZES

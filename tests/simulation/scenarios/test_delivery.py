@@ -12,9 +12,8 @@ from msgspec.structs import replace
 
 import covey
 from covey.mesh.topics.subscribing.connection import CLOCK_INTERVAL
-from covey.mesh.topics.subscribing.old_nodes import OldProtocol
 from tests.marks import further_seeds_repeat
-from tests.mesh.topics.ends import connected_subscribers, use_old_protocol
+from tests.mesh.topics.ends import connected_subscribers
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.layouts import limits
 from tests.simulation.meshes import HELLO, HELLO_SIZE, is_hello, watch_hellos
@@ -183,26 +182,6 @@ async def test_the_late_hello_of_a_replaced_connection_does_not_take_the_session
     await asyncio.sleep(2.9)
     await pair.outage(80)
     assert await pair.check() > 0
-
-
-@simulated
-async def test_a_session_survives_a_second_hello_on_one_connection(world, monkeypatch, caplog):
-    """Older releases send the requests that a broken connection has left queued, and then start over."""
-    use_old_protocol(monkeypatch)
-    pair, begin = await Pair.start(world), OldProtocol.begin
-
-    def begin_twice(*arguments, **options):
-        monkeypatch.setattr(OldProtocol, "begin", begin)
-        begin(*arguments, **options)
-        begin(*arguments, **options)
-
-    pair.subscribe()
-    await asyncio.sleep(3)
-    monkeypatch.setattr(OldProtocol, "begin", begin_twice)
-    pair.publisher.host.reset_connections()
-    await until(lambda: OldProtocol.begin is begin, interval=0.1)
-    assert await pair.check() == 0
-    assert "unexpected" not in caplog.text
 
 
 async def overflow(pair):
@@ -587,12 +566,9 @@ async def test_last_words_arrive_although_a_burst_before_them_is_discarded(world
     assert publisher.node.statistics().publish_dropped == sum(one.missed for one in streams)
 
 
-@pytest.mark.parametrize("is_old", [False, True])
 @pytest.mark.parametrize("frames", [5, 50])
 @simulated
-async def test_each_subscription_gets_last_words_once_on_a_slow_link(world, monkeypatch, frames, is_old):
-    if is_old:
-        use_old_protocol(monkeypatch)
+async def test_each_subscription_gets_last_words_once_on_a_slow_link(world, frames):
     lan = world.link()
     robot = await world.host("robot", lan).start_node()
     dashboard = await world.host("dashboard", lan).start_node()

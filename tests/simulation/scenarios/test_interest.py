@@ -9,10 +9,8 @@ import os
 import time
 
 import pytest
-from msgspec.structs import replace
 
 import covey
-from covey.discovery.announce.announcer import Announcer
 from covey.mesh.connections.publishers import topics_endpoint
 from covey.mesh.members.topic_host import NodeTopicHost
 from covey.security.trust.authority import Authority
@@ -243,26 +241,6 @@ async def test_interests_that_do_not_fit_into_a_datagram_connect_to_all_publishe
     await publish(a, "x" * 2000)
     await asyncio.sleep(1)
     assert values == [1]
-
-
-@pytest.mark.parametrize("old", [0, 1])
-@simulated
-async def test_a_node_that_knows_no_solicitations_connects_and_is_connected_to(world, monkeypatch, old):
-    update = Announcer.update
-
-    def update_as_before(announcer, advertisement):
-        update(announcer, replace(advertisement, answers_interests=advertisement.name != f"n{old}"))
-
-    monkeypatch.setattr(Announcer, "update", update_as_before)
-    lan = world.link()
-    a, b = [await start(world.host(f"n{n}", lan), small_mesh=1000 * (n == old)) for n in range(2)]
-    await work(a)
-    await work(b)
-    await asyncio.sleep(10)
-    assert connections(world) == 2
-    assert await publish(a, "to/n1/x") == 1
-    await asyncio.sleep(0.001)
-    assert b.values == [1]
 
 
 @simulated

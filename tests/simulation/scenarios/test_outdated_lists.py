@@ -5,9 +5,7 @@ import asyncio
 import pytest
 
 import covey
-from covey.mesh.topics.subscribing.manager import SubscriptionManager
 from covey.mesh.trust import list_check
-from tests.mesh.topics.ends import use_old_protocol
 from tests.simulation import simulated
 from tests.simulation.explorer.security import MESH, Certificates
 
@@ -129,27 +127,3 @@ async def test_waiting_for_a_list_does_not_distort_the_age_of_messages(world, tm
     await cron.run(cron.node.publish("drive", "stop"))
     command = await asyncio.wait_for(server.run(anext(commands)), 5)
     assert command.value == "stop"
-
-
-@simulated
-async def test_a_subscriber_of_an_earlier_release_gets_no_tombstone_while_a_list_is_awaited(
-    world, tmp_path, monkeypatch
-):
-    use_old_protocol(monkeypatch)
-    lab = await Lab(world, tmp_path).start()
-    check_list = list_check.check_list
-    monkeypatch.setattr(
-        list_check, "check_list", lambda gate, discovery, _: check_list(gate, discovery, lambda: True)
-    )
-    tombstones = []
-    monkeypatch.setattr(
-        SubscriptionManager, "handle_tombstone", lambda _, frame, _peer: tombstones.append(frame)
-    )
-    cron = await lab.start_node("cron")
-    await cron.run(publish(cron.node))
-    await asyncio.sleep(1)
-    await cron.run(cron.node.forget("secret"))
-    await asyncio.sleep(1)
-    assert not tombstones
-    await asyncio.sleep(5)
-    assert tombstones

@@ -2,13 +2,10 @@
 
 import asyncio
 import time
-from unittest.mock import Mock
 
 import pytest
 
 from covey.mesh.events import Whisper
-from covey.mesh.topics.subscribing import old_nodes
-from tests.mesh.topics.ends import use_old_protocol
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.meshes import SEED, Mesh
 
@@ -310,23 +307,6 @@ async def test_a_program_that_has_run_for_seconds_reports_a_silent_subscriber(wo
     assert ("1 member has not answered" in caplog.text) == (other == "subscribes")
 
 
-def subscribe_like_an_earlier_release(monkeypatch):
-    """Make subscribers state the highest age of a first request instead of their true age."""
-    use_old_protocol(monkeypatch)
-    fields = old_nodes.SUBSCRIBE
-    capped = Mock(pack=lambda number, flags, since, _age: fields.pack(number, flags, since, 10_000))
-    monkeypatch.setattr(old_nodes, "SUBSCRIBE", capped)
-
-
-@simulated
-async def test_a_subscriber_of_an_earlier_release_gets_a_reading_after_a_slow_start(world, monkeypatch):
-    subscribe_like_an_earlier_release(monkeypatch)
-    values = await subscribe(await world.host("seed", world.backbone).start_node(gossip_bind=SEED))
-    await asyncio.sleep(20)
-    await report(world.host("sensor", world.link(nat="cone", latency=1, jitter=0.005)), seeds="seed")
-    assert values == [21.5]
-
-
 @pytest.mark.parametrize(("age", "stall", "stays_for"), [(0, 15, 0), (0, 100, 0), (5, 40, 15)])
 @simulated
 async def test_a_message_arrives_although_its_publisher_stalls_before_the_subscriber_connects(
@@ -364,24 +344,3 @@ async def test_a_new_member_that_has_stalled_does_not_hide_a_subscriber_that_it_
         await asyncio.sleep(0.1)
     await reporting
     assert values == [21.5]
-
-
-@pytest.mark.parametrize(("clock_offset", "expected"), [(0, ["after"]), (-100, ["before", "after"])])
-@simulated
-async def test_an_earlier_release_that_cannot_state_its_age_starts_by_its_own_clock(
-    world, monkeypatch, clock_offset, expected
-):
-    subscribe_like_an_earlier_release(monkeypatch)
-    lan = world.link()
-    sensor = await world.host("sensor", lan).start_node()
-    await sensor.run(sensor.node.publish("reading", "before"))
-    await asyncio.sleep(1)
-    sensor.block(25)
-    await asyncio.sleep(10)
-    host = world.host("base", lan)
-    host.clock_offset = clock_offset
-    values = await subscribe(await host.start_node())
-    await asyncio.sleep(20)
-    await sensor.run(sensor.node.publish("reading", "after", wait=True))
-    await sensor.exit()
-    assert values == expected

@@ -19,14 +19,14 @@ from covey.mesh.topics.log import cursor
 from covey.mesh.topics.properties import WAITED, encode_properties, join
 from covey.mesh.topics.wire import nearby_name
 from tests.marks import linux_only
-from tests.mesh.topics.ends import Publisher, new_reader, use_old_protocol
+from tests.mesh.topics.ends import Publisher, new_reader
 from tests.waiting import until
 
 SIZES = (4, 5, 300, 2048, 16_380, 16_384, 65_536, 300_000)
 
 
 @asynccontextmanager
-async def near_and_far(publisher: Publisher, *, has_memory: bool = True) -> AsyncIterator[list[Inbox[Any]]]:
+async def near_and_far(publisher: Publisher) -> AsyncIterator[list[Inbox[Any]]]:
     """Yield a subscription that reads shared memory, and one that reads TCP."""
     async with asyncio.TaskGroup() as tasks, asyncio.timeout(120), AsyncExitStack() as stack:
         endpoint, heard = await publisher.bind("tcp://127.0.0.1:*"), []
@@ -40,8 +40,7 @@ async def near_and_far(publisher: Publisher, *, has_memory: bool = True) -> Asyn
         publisher.publish("t", bytes(20_000))  # the memory is offered before the first large message
         for subscription in heard:
             await anext(subscription)
-        if has_memory:
-            await until(lambda: any(pipe.link.memory for pipe in publisher.subscribers))
+        await until(lambda: any(pipe.link.memory for pipe in publisher.subscribers))
         yield heard
 
 
@@ -78,16 +77,11 @@ def numbered(random: Random) -> list[bytes]:
 
 
 @pytest.mark.parametrize("has_flags", [False, True])
-@pytest.mark.parametrize("is_legacy", [False, True])
 @pytest.mark.parametrize("seed", range(2))
 @linux_only("only Linux has shared memory between nodes")
-async def test_all_messages_arrive(
-    monkeypatch: pytest.MonkeyPatch, seed: int, *, is_legacy: bool, has_flags: bool
-) -> None:
-    if is_legacy:
-        use_old_protocol(monkeypatch, has_flags=False)
+async def test_all_messages_arrive(seed: int, *, has_flags: bool) -> None:
     sent = numbered(Random(seed))
-    async with Publisher() as publisher, near_and_far(publisher, has_memory=not is_legacy) as heard:
+    async with Publisher() as publisher, near_and_far(publisher) as heard:
         for data in sent:
             flags, content = join(0, data, b"", keep=has_flags)
             publisher.batcher.publish("t", content, flags)
@@ -96,7 +90,7 @@ async def test_all_messages_arrive(
         for subscription in heard:
             found = [await anext(subscription) for _ in sent]
             assert all(message.data == data for message, data in zip(found, sent, strict=True))
-            assert {(message.missed, message.keep) for message in found} == {(0, has_flags and not is_legacy)}
+            assert {(message.missed, message.keep) for message in found} == {(0, has_flags)}
             assert all(earlier.published < later.published for earlier, later in pairwise(found))
         topic = publisher.batcher.topics["t"]
         assert (topic.messages, topic.size_bytes) == (1 + len(sent), 20_000 + sum(map(len, sent)))
@@ -152,13 +146,11 @@ def generated(random):
     return [*messages, *((topic, b"end", 0, 0, {}, False) for topic in ("a/1", "b/1"))]
 
 
-@pytest.mark.parametrize("path", ["live", "old protocol", "replay", "broken connections"])
+@pytest.mark.parametrize("path", ["live", "replay", "broken connections"])
 @pytest.mark.parametrize("seed", range(3))
-async def test_every_subscription_gets_its_messages_once_and_in_order(path, seed, monkeypatch):
+async def test_every_subscription_gets_its_messages_once_and_in_order(path, seed):
     random = Random(seed)
     sent = generated(random)
-    if path == "old protocol":
-        use_old_protocol(monkeypatch)
     async with (
         Publisher() as publisher,
         asyncio.TaskGroup() as tasks,

@@ -44,7 +44,6 @@ async def meet(reader: SubscriptionManager, publisher: Publisher | XPub) -> str:
     return endpoint
 
 
-@pytest.mark.usefixtures("any_protocol")
 async def test_messages_go_to_the_subscriptions_that_match(
     reader: SubscriptionManager, publisher: Publisher
 ) -> None:
@@ -65,7 +64,6 @@ async def test_messages_go_to_the_subscriptions_that_match(
     assert reader.received() == 2
 
 
-@pytest.mark.usefixtures("any_protocol")
 async def test_nothing_is_sent_to_a_subscription_that_was_closed(
     reader: SubscriptionManager, publisher: Publisher
 ) -> None:
@@ -75,7 +73,6 @@ async def test_nothing_is_sent_to_a_subscription_that_was_closed(
     await until(lambda: not (publisher.publish("a", b"")))
 
 
-@pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize("size", [1, 100_000])
 async def test_kept_values_come_first_and_once(
     reader: SubscriptionManager, publisher: Publisher, size: int
@@ -100,7 +97,6 @@ async def test_kept_values_come_first_and_once(
             assert third.take_all() == []
 
 
-@pytest.mark.usefixtures("any_protocol")
 async def test_a_new_subscriber_gets_messages_published_while_it_connects(
     reader: SubscriptionManager, publisher: Publisher
 ) -> None:
@@ -122,7 +118,6 @@ async def test_a_new_subscriber_gets_messages_published_while_it_connects(
         ]
 
 
-@pytest.mark.usefixtures("any_protocol")
 async def test_a_subscription_can_look_back(reader: SubscriptionManager, publisher: Publisher) -> None:
     publisher.publish("t", b"early")
     publisher.publish("t", b"replaced", keep=1)
@@ -201,7 +196,6 @@ async def test_a_returning_peer_replays_missed_messages(
 
 
 @pytest.mark.parametrize("is_gone", [False, True])
-@pytest.mark.usefixtures("any_protocol")
 async def test_messages_arrive_or_are_counted_as_missed_on_their_own_topic(
     reader: SubscriptionManager, publisher: Publisher, is_gone: bool
 ) -> None:
@@ -252,7 +246,6 @@ async def test_batched_messages_are_counted_for_a_subscriber_that_was_declared_d
         assert heard.missed == 1000
 
 
-@pytest.mark.usefixtures("any_protocol")
 async def test_losses_are_reported_to_a_slow_subscriber(
     reader: SubscriptionManager, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -287,7 +280,6 @@ async def test_nobody_waits_for_a_subscriber_that_is_gone(
         await waiting
 
 
-@pytest.mark.usefixtures("any_protocol")
 async def test_last_words_are_delivered_when_a_peer_dies_and_not_when_it_leaves(
     reader: SubscriptionManager, publisher: Publisher
 ) -> None:
@@ -315,7 +307,6 @@ async def test_a_peer_with_oversized_last_words_is_refused(
         await until(lambda: pipe not in publisher.subscribers)
 
 
-@pytest.mark.usefixtures("any_protocol")
 async def test_a_peer_can_report_no_more_losses_than_it_can_have_published(
     reader: SubscriptionManager, publisher: Publisher
 ) -> None:
@@ -389,7 +380,6 @@ async def test_names_of_topics_are_cached_up_to_a_limit(
 
 
 @pytest.mark.integration
-@pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize(
     ("pattern", "flags", "count"),
     # The wildcards exceed the limit with the 121st pattern, which the publisher notices at the 128th.
@@ -412,7 +402,6 @@ async def test_a_subscriber_that_asks_for_too_much_is_refused(
         await until(lambda: pipe not in publisher.subscribers)
 
 
-@pytest.mark.usefixtures("any_protocol")
 async def test_subscribers_learn_what_was_forgotten_and_until_when(
     reader: SubscriptionManager, publisher: Publisher
 ) -> None:
@@ -487,7 +476,6 @@ async def test_a_plain_subscriber_gets_two_frames_and_kept_values(publisher: Pub
         assert found == [[b"temp/a", b"kept"], [b"temp/b", bytes(100_000)], [b"temp/a", b"new"]]
 
 
-@pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize("size", [0, 1, 33, 5000])
 async def test_messages_of_one_loop_iteration_arrive_in_order(
     reader: SubscriptionManager, publisher: Publisher, size: int
@@ -618,7 +606,6 @@ async def test_a_closed_reader_ends_subscriptions_old_and_new(reader: Subscripti
     assert reader.dropped() == 0
 
 
-@pytest.mark.usefixtures("any_protocol")
 @pytest.mark.parametrize("size", [10, 1000])
 async def test_an_application_may_close_a_subscription_in_the_middle_of_a_batch(
     reader: SubscriptionManager, publisher: Publisher, size: int

@@ -11,7 +11,6 @@ import numpy
 import pytest
 
 from covey.mesh.topics.subscribing.traffic import _Meter
-from tests.mesh.topics.ends import use_old_protocol
 
 Factory = Callable[..., Awaitable[Any]]
 
@@ -142,14 +141,3 @@ async def test_publishers_report_which_subscribers_lose_messages(enter: Factory,
             await traffic.wait_change()
         assert [(link.sender, link.receiver) for link in lossy] == [(publisher.uuid, slow.uuid)]
         assert traffic.topics()[0].missed == publisher.statistics().publish_dropped > 0
-
-
-@pytest.mark.integration
-async def test_the_adapters_carry_the_counters_of_topics_and_nodes(enter: Factory, monkeypatch) -> None:
-    use_old_protocol(monkeypatch)
-    watching, publisher = await enter("watching"), await enter("publisher")
-    await publisher.publish("t", 1)
-    async with watching.traffic(nodes=True) as traffic, asyncio.timeout(60):
-        while not traffic.topics() or len(traffic.nodes()) < 2:
-            await traffic.wait_change()
-        assert [(row.topic, row.messages) for row in traffic.topics()] == [("t", 1)]

@@ -91,7 +91,6 @@ async def test_keepers_restore_the_value_of_a_node_wrongly_declared_dead(
         assert [message.value for message in await home.get("state")] == ["online"]
 
 
-@pytest.mark.usefixtures("any_protocol")
 async def test_last_words_can_be_withdrawn_while_the_kept_value_stays(
     reader: SubscriptionManager, publisher: Publisher
 ) -> None:
