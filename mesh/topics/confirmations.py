@@ -15,6 +15,7 @@ from typing import Protocol
 from uuid import UUID
 
 from covey import timers
+from covey.errors import ResourceError
 from covey.unexpected import contained
 
 from .host import TopicHost
@@ -35,7 +36,11 @@ class Holder(Protocol):
     """A keeper or an MQTT broker."""
 
     async def confirm(self, topic: str, publisher: UUID, published: int) -> bool:
-        """Return True once it holds a publisher's message with this timestamp, or False if it will not."""
+        """Return True once it holds a publisher's message with this timestamp, or False if it will not.
+
+        Raises:
+            ResourceError: it has tried to store the message, and failed.
+        """
         ...
 
 
@@ -105,7 +110,7 @@ class Confirmations:
 
     async def _answer(self, sender: UUID, topic: str, published: int) -> None:
         is_held = False
-        with contained("a request for a confirmation"), suppress(TimeoutError):
+        with contained("a request for a confirmation"), suppress(TimeoutError, ResourceError):
             async with timers.timeout(_MAX_WAIT):
                 for holder in [*self._keepers, *self.holders]:
                     is_held |= await holder.confirm(topic, sender, published)

@@ -221,6 +221,10 @@ class AccessPolicy:
         """Return whether a peer may publish on any topic that starts with a prefix."""
         return True
 
+    def topics_to_publish(self) -> Patterns | None:
+        """Return the topics on which this node may publish now, or None if no certificate restricts it."""
+        return None
+
     def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns | None:
         """Return the topics that a subscriber may receive, or None if it may receive all."""
         return None

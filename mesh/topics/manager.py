@@ -101,6 +101,8 @@ class Topics:
     ) -> None:
         self._tasks = tasks
         self._host = host
+        self._access = access
+        self._has_long_term_keys = signatures is not None
         self._settle = settle
         self._is_publishing = False
         self._forgotten_at: float | None = None
@@ -436,7 +438,13 @@ class Topics:
             open_store,
             commit_interval=commit_interval,
             name_of=self._subscribing.name_of,
+            may_serve=None if self._access.topics_to_publish() is None else self._may_publish,
+            has_long_term_keys=self._has_long_term_keys,
         )
+
+    def _may_publish(self, topic: str) -> bool:
+        permitted = self._access.topics_to_publish()
+        return permitted is None or permitted.allows(topic)
 
     # -- interests and solicitations
 

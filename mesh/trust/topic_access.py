@@ -34,6 +34,9 @@ class CertifiedAccess(AccessPolicy):
     def may_publish(self, publisher: Peer, prefix: bytes) -> bool:
         return self._permissions.may_publish(publisher, prefix)
 
+    def topics_to_publish(self) -> Patterns:
+        return self._trust.permissions_of(None).publish
+
     def topics_permitted_to(self, subscriber: PeerProperties) -> Patterns:
         return self._trust.permissions_of(_key_of(subscriber)).subscribe
 

@@ -33,6 +33,11 @@ def belongs_to(uuid: UUID, curve_key: bytes) -> bool:
     return uuid.bytes[-_KEY_HASH_SIZE:] == _key_hash(curve_key)
 
 
+def have_same_key(uuid: UUID, other: UUID) -> bool:
+    """Whether two ids belong to the owner of one key."""
+    return uuid.bytes[-_KEY_HASH_SIZE:] == other.bytes[-_KEY_HASH_SIZE:]
+
+
 def _key_hash(curve_key: bytes) -> bytes:
     return hashlib.sha256(_CONTEXT + curve_key).digest()[:_KEY_HASH_SIZE]
 

@@ -74,9 +74,12 @@ async def test_it_deletes_nothing_that_others_published(
     assert keeper.statistics().offences["permission"] >= 1
 
 
+@pytest.mark.parametrize("tries", [False, True])
 async def test_it_serves_nothing_stored_on_topics_that_it_may_not_publish(
-    ca: CertificateAuthority, enter: Factory, tmp_path: Path
-) -> None:
+    ca, enter, tmp_path, monkeypatch, tries
+):
+    if tries:
+        monkeypatch.setattr("covey.mesh.trust.topic_access.CertifiedAccess.topics_to_publish", lambda _: None)
     hears_all = Permissions(Patterns(("x",)))
     robot, unruly = await enter(ca.member("robot")), await enter(ca.member("unruly", hears_all))
     await meet(robot, unruly)
@@ -84,12 +87,14 @@ async def test_it_serves_nothing_stored_on_topics_that_it_may_not_publish(
         for topic in ("robot/pose", "x"):
             await robot.wait_subscribed(topic)
             await robot.publish(topic, "here", keep=1)
-        await until(lambda: kept.stored >= 2)
+        await until(lambda: kept.stored == (2 if tries else 1))
+        assert await kept.confirm("robot/pose", robot.uuid, 1) == tries
         await robot.__aexit__(None, None, None)
         reader = await enter(ca.member("reader"))
         await reader.wait_for_peers(1)
         assert [message.topic for message in await reader.get("**")] == ["x"]
         assert [message.topic for message in await reader.get("**", since=1)] == ["x"]
+        assert bool(reader.statistics().offences["permission"]) == tries
 
 
 async def test_its_whispers_reach_no_application_disguised_as_keys_of_a_sealed_group(

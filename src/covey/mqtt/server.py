@@ -109,9 +109,13 @@ class MqttServer:
         await self._stack.aclose()
 
     async def confirm(self, topic: str, publisher: UUID, published: int) -> bool:
-        """Apply a node's deletion, and return True once it is stored. A broker holds no other values for programs."""
+        """Apply a node's change, and return True once a deletion is stored. Values count as stored only at a keeper.
+
+        Raises:
+            ResourceError: the change cannot be written to the file.
+        """
         is_deleted = await self.broker.exchange.ingress.fetch_deletion(topic, publisher)
-        if is_deleted and self._file is not None:
+        if self._file is not None:
             await self._file.wait_written(topic)
         return is_deleted
 

@@ -16,6 +16,8 @@ from covey.mqtt.exchange.retained import RetainedMessages
 from covey.mqtt.exchange.retained_file import RetainedFile
 from covey.mqtt.protocol.messages import Batch
 from covey.unexpected import stop_task
+from tests.marks import not_on_windows
+from tests.mesh.topics.storage.test_store import full_disk
 from tests.waiting import until
 
 
@@ -82,6 +84,24 @@ async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_pa
     file = RetainedFile(path, RetainedMessages())
     assert {batch.topic: batch.payloads[0] for batch, *_ in await file.open()} == {"a": b"new", "b": b"old"}
     await file.close()
+
+
+@not_on_windows("Windows has no limit on the size of files")
+async def test_changes_that_cannot_be_written_are_reported(tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(retained_file, "_PAUSE", 0.01)
+    retained = RetainedMessages()
+    file = RetainedFile(str(tmp_path / "retained.db"), retained)
+    await file.open()
+    with full_disk(100_000):
+        writing = asyncio.create_task(file.run())
+        retained.put(Batch("a", [bytes(200_000)]), time.time(), UUID(int=1))
+        with pytest.raises(ResourceError, match="disk"):
+            await file.wait_written("a")
+        await file.wait_written("other")
+        await stop_task(writing)
+        with pytest.raises(ResourceError, match=r"1 retained message could not be stored: .*disk"):
+            await file.close()
+    assert "rollback" not in caplog.text
 
 
 @pytest.mark.parametrize("step", ["opening", "background write", "last write"])

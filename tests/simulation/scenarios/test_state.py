@@ -217,6 +217,22 @@ async def test_forget_does_not_bring_back_an_earlier_runs_value(
     assert await house.get(since=1) == [b"other", b"panel"]
 
 
+@simulated
+async def test_forget_spares_the_value_of_another_member_with_the_same_node_name(world, tmp_path):
+    house = House(world, tmp_path)
+    authority = CertificateAuthority(tmp_path)
+    house.trust = {name: {"trust": authority.member(name)} for name in ("keeper", "reader", "one", "two")}
+    await house.keeper()
+    for member in ("one", "two"):
+        panel = await house.host(member).start_node("panel", **house.trust[member])
+        await house.publish(panel, member.encode(), keep=True)
+        await panel.exit()
+    panel = await house.host("two").start_node("panel", **house.trust["two"])
+    await panel.run(panel.node.forget(TOPIC))
+    await asyncio.sleep(2)
+    assert await house.get() == [b"one"]
+
+
 @pytest.mark.parametrize("by", ["command", "client"])
 @pytest.mark.parametrize("away", ["nobody", "a keeper", "a broker"])
 @simulated

@@ -45,7 +45,8 @@ class RetainedFile:
         self._retained = retained
         self._database: sqlite3.Connection
         self._thread: FileThread
-        self._is_failing = False
+        self._failure = ""
+        """Why the last write failed; empty if it succeeded."""
         self._writing: asyncio.Task[None] | None = None
 
     async def open(self) -> list[RestoredMessage]:
@@ -125,18 +126,29 @@ class RetainedFile:
                 await asyncio.shield(self._writing)
 
     async def wait_written(self, topic: str) -> None:
-        """Wait until `run` has written the latest change of a topic."""
+        """Wait until `run` has written the latest change of a topic.
+
+        Raises:
+            ResourceError: it has tried, and failed.
+        """
+        earlier = self._writing  # That write may have begun before the change.
         while True:
-            if self._writing is not None:
-                await asyncio.wait([self._writing])
+            writing = self._writing
+            if writing is not None:
+                await asyncio.wait([writing])
             if topic not in (self._retained.changed or ()):
                 return
+            if self._failure and writing is not earlier:
+                raise ResourceError(self._path, self._failure)
             await asyncio.sleep(_PAUSE)
 
     async def close(self) -> None:
         """Write the last changes. `run` must have ended.
 
         Cancel: the last changes may be lost, but the file is closed.
+
+        Raises:
+            ResourceError: they cannot be written.
         """
         try:
             if self._writing is not None:
@@ -144,6 +156,10 @@ class RetainedFile:
             await self._write()
         finally:
             await self._thread.close()
+        if self._failure:
+            count = len(self._retained.changed or ())
+            noun = "retained messages" if count > 1 else "retained message"
+            raise ResourceError(self._path, f"{count} {noun} could not be stored: {self._failure}")
 
     async def _write(self) -> None:
         changed = self._retained.changed
@@ -155,11 +171,11 @@ class RetainedFile:
             await self._thread.run(self._store, rows)
         except sqlite3.Error as error:
             self._retained.changed |= changed  # The next write tries them again.
-            if not self._is_failing:
+            if not self._failure:
                 _log.warning("%s: retained messages cannot be stored: %s", self._path, error)
-            self._is_failing = True
+            self._failure = str(error)
         else:
-            self._is_failing = False
+            self._failure = ""
 
     def _row(self, topic: str) -> _Row:
         message = self._retained.get(topic)
@@ -184,5 +200,6 @@ class RetainedFile:
                 cursor.execute("DELETE FROM retained WHERE payload = x'' AND at < ?", (oldest,))
                 cursor.execute("COMMIT")
             except sqlite3.Error:
-                cursor.execute("ROLLBACK")
+                if self._database.in_transaction:  # SQLite rolls back by itself if the disk is full.
+                    cursor.execute("ROLLBACK")
                 raise

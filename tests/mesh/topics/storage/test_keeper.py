@@ -228,6 +228,33 @@ async def test_a_value_forgotten_right_after_publishing_is_not_stored(enter: Fac
         assert [message.value for message in await late.get("state/", since=1)] == ["mine", "open"]
 
 
+@pytest.mark.parametrize("limit", ["max_size", "max_age"])
+@pytest.mark.parametrize("value", [0, -1, float("nan")])
+async def test_limits_must_be_positive(enter, tmp_path, limit, value):
+    node = await enter("keeper")
+    with pytest.raises(OptionError, match=limit):
+        node.keeper("", tmp_path / "a.db", **{limit: value})
+
+
+async def test_a_death_is_looked_up_only_for_the_subscriptions_that_it_concerns(enter, tmp_path, monkeypatch):
+    keeping, gateway, display = [await enter(name) for name in ("keeper", "gateway", "display")]
+    async with (
+        keeping.keeper("", tmp_path / "a.db") as keeper,
+        AsyncExitStack() as stack,
+        asyncio.timeout(60),
+    ):
+        for topic in ("tag/1", "tag/2", "other"):
+            await stack.enter_async_context(display.subscribe(topic, exact=True))
+        await keeping.wait_subscribed("other")
+        for number in range(10):
+            await gateway.publish(f"tag/{number}", number, keep=True)
+        await until(lambda: keeper.stored == 10)
+        queries, find = [], keeper.find
+        monkeypatch.setattr(keeper, "find", lambda *query: queries.append(query[2:]) or find(*query))
+        await keeper._stand_in(gateway.uuid)
+        assert [query for query in queries if query] == [(["tag/1"],), (["tag/2"],)]
+
+
 class Disk:
     """Makes keepers fail to store messages."""
 

@@ -17,6 +17,7 @@ import pytest
 
 import covey.mesh.topics.storage.ages as ages
 from covey.errors import ResourceError
+from covey.mesh.topics.properties import KEEP
 from covey.mesh.topics.storage.store import MessageStore, StoredMessage
 from tests.marks import not_on_windows
 from tests.mesh.topics.generated import random_pattern, random_topic
@@ -95,6 +96,63 @@ def test_the_file_stays_within_its_size_and_uses_it(tmp_path: Path) -> None:
     with sqlite3.connect(path) as file:
         assert file.execute("SELECT count(*) FROM series").fetchone() == (len(left),)
     file.close()
+
+
+SETPOINTS = {f"set/{number}": number for number in range(1, 21)}
+
+
+def add_setpoints(store, size=1):
+    store.add([message(topic, number, bytes(size), encoding=KEEP) for topic, number in SETPOINTS.items()])
+
+
+@pytest.mark.parametrize(
+    ("topics", "encoding"), [(1, 0), (1, KEEP), (600, 0)], ids=["events", "values", "events on many topics"]
+)
+@pytest.mark.parametrize("size", [10_000, 200_000])
+def test_a_burst_larger_than_the_file_spares_current_values(tmp_path, topics, encoding, size):
+    path = tmp_path / "a.db"
+    count = 5_000_000 // size
+    with opened(path, 1_000_000) as store:
+        add_setpoints(store)
+        store.add([message("set/1", 50)])
+        burst = [message(f"cam/{n % topics}", 100 + n, bytes(size), encoding=encoding) for n in range(count)]
+        assert store.add(burst) == count
+        assert set(stored(store)) >= {*SETPOINTS.values(), 99 + count}
+        assert newest(store, b"set/") == SETPOINTS
+    assert path.stat().st_size < 1_100_000 + size
+
+
+@pytest.mark.parametrize(("size", "encoding"), [(1_200_000, KEEP), (1_030_000, KEEP), (900_000, 0)])
+def test_a_message_that_cannot_fit_is_refused_and_evicts_nothing(tmp_path, size, encoding):
+    with opened(tmp_path / "a.db", 1_000_000) as store:
+        store.add([message("log", number) for number in (30, 31)])
+        add_setpoints(store, size=10_000)
+        large = message("set/1", 50, bytes(size), encoding=encoding)
+        assert store.add([message("log", 32), large, message("log", 33)]) == 2
+        assert store.refused == [large]
+        assert stored(store) == [30, 31, *SETPOINTS.values(), 32, 33]
+        assert newest(store) == SETPOINTS | {"log": 33}
+
+
+def test_a_large_value_can_replace_itself(tmp_path):
+    with opened(tmp_path / "a.db", 1_000_000) as store:
+        add_setpoints(store)
+        for number in (50, 51, 52):
+            assert store.add([message("map", number, bytes(800_000), encoding=KEEP)]) == 1
+        assert newest(store) == SETPOINTS | {"map": 52}
+
+
+def test_forgetting_a_topic_takes_as_many_steps_in_a_large_file(tmp_path):
+    def steps_with(count):
+        steps = []
+        with opened(tmp_path / f"{count}.db") as store:
+            store.add([message(f"t/{number}", 1, encoding=KEEP) for number in range(count)])
+            store._database.set_progress_handler(lambda: steps.append(1), 10)
+            store.forget({("t/0", PUBLISHER): 1, (f"t/{count - 1}", PUBLISHER): 1})
+            assert store.topics == count - 2
+            return len(steps)
+
+    assert steps_with(3000) < 2 * steps_with(10)
 
 
 def test_publishers_without_messages_leave_nothing_behind(tmp_path: Path) -> None:
@@ -448,7 +506,7 @@ def test_skipping_topics_by_their_literals_loses_no_match(tmp_path: Path) -> Non
     with opened(tmp_path / "a.db") as store:
         store.add([message(topic, 1) for topic in topics])
         for pattern in [random_pattern(rng) for _ in range(200)]:
-            pages = store.newest(pattern.prefix, lambda _topic, _uuid: True, PUBLISHER, pattern.literals)
+            pages = store.newest(pattern.prefix, lambda _topic, _uuid: True, None, pattern.literals)
             found = {message.topic for page in pages for message in page}
             assert found >= {topic for topic in topics if pattern.matches(topic.encode())}
             assert all(literal in topic.encode() for topic in found for literal in pattern.literals)
