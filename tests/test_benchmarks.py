@@ -78,3 +78,26 @@ def test_the_simulated_fleet_runs_on_both_layouts():
     rows = table_of("simulated_fleet", "--nodes=3")[2:]
     assert [row[0] for row in rows] == ["one link", "routed, with a seed"]
     assert all(float(figure) > 0 for row in rows for figure in row[1:])
+
+
+_SLOW_CALLS = """
+import asyncio
+import covey
+
+async def call(*arguments, original=covey.Node.call, **options):
+    await asyncio.sleep(0.1)
+    return await original(*arguments, **options)
+
+covey.Node.call = call
+"""
+
+
+@pytest.mark.needs("pydantic")
+def test_the_comparison_of_workloads_finds_an_injected_slowdown(tmp_path):
+    root = Path(__file__).parents[1]
+    for folder in ("src", "tests"):
+        (tmp_path / folder).symlink_to(root / folder)
+    (tmp_path / "sitecustomize.py").write_text(_SLOW_CALLS)
+    lines = [cells[0] for cells in table_of("compare", str(root), "--new", str(tmp_path), "--seeds=1")]
+    assert any(line.startswith("WORSE  delay") for line in lines)
+    assert lines[-1] == "1 of 1 workloads are worse in some figure, 0 better"

@@ -1,0 +1,1 @@
+"""Runs the same random workloads on two versions of covey, and prints the figures that differ."""

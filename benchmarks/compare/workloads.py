@@ -1,0 +1,426 @@
+"""Generates a workload from each seed on the command line, runs it in the simulator, and prints a line of JSON.
+
+This file runs as a script, with the `covey` and the simulator of the tree that is measured. So it may use only the
+public API, and only those parts of the simulator that earlier commits have. To cover a new situation, widen a range.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import cProfile
+import json
+import logging
+import math
+import multiprocessing
+import resource
+import sys
+from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from random import Random
+from statistics import fmean
+from typing import Annotated, Any, Literal
+
+from pydantic import BaseModel, Field
+
+import covey
+from tests.simulation import TCP, Link, Packet, Process, World
+
+Spec = dict[str, Any]
+Figures = dict[str, float]
+
+_MAX_BYTES = 40e6
+"""The payload that one workload transfers. With the limits below, it keeps a run to some seconds of CPU time."""
+_MAX_CALLS = 120
+_MAX_MESSAGES = 8000
+_MAX_BURSTS = 120
+_SETTLE = 3.0
+_DRAIN = 20.0
+"""Seconds after the last message in which subscribers may catch up. Later messages count as lost."""
+_ITEMS_PER_STREAM = 10
+
+
+class Reading(BaseModel):
+    """A flat model."""
+
+    sensor: str
+    at: datetime
+    value: float
+
+
+class Text(BaseModel):
+    """One alternative of a tagged union."""
+
+    type: Literal["text"] = "text"
+    text: str
+
+
+class Image(BaseModel):
+    """The other alternative."""
+
+    type: Literal["image"] = "image"
+    url: str
+
+
+class Turn(BaseModel):
+    """A model with nested unions."""
+
+    role: Literal["user", "assistant"]
+    content: str | list[Annotated[Text | Image, Field(discriminator="type")]]
+
+
+class Readings(BaseModel):
+    """A message of flat models."""
+
+    items: list[Reading]
+
+
+class Chat(BaseModel):
+    """A message of models with unions."""
+
+    items: list[Turn]
+
+
+def value_of(kind: str, size: int) -> Any:
+    """Return a value that takes roughly `size` bytes."""
+    count = 1 + size // 100
+    reading = Reading(sensor="hall/" + "t" * 50, at=datetime(2026, 1, 1, tzinfo=UTC), value=21.5)
+    if kind == "dict":
+        return {"items": [reading.model_dump()] * count}
+    if kind == "model":
+        return Readings(items=[reading] * count)
+    if kind == "unions":
+        turn = Turn(role="user", content=[Text(text="What is this?"), Image(url="a.png")])
+        return Chat(items=[turn] * count)
+    return b"x" * size
+
+
+def between(random: Random, low: float, high: float) -> float:
+    """Return a number whose order of magnitude is uniformly distributed."""
+    return float(f"{math.exp(random.uniform(math.log(low), math.log(high))):.2g}")
+
+
+def choose_callers(random: Random, counts: list[int]) -> Spec:
+    return {
+        "count": random.choice(counts),
+        "style": random.choice(["random", "random", "loop", "loop", "map", "map", "stream"]),
+        "computes": random.choice([None, None, None, None, "between", "during"]),
+        "request": int(between(random, 10, random.choice([1e3, 4e6]))),
+        "answer": int(between(random, 10, random.choice([1e3, 4e6, 4e6]))),
+        "mbit": random.choice([20, 100, 1000]),
+    }
+
+
+def choose(seed: int) -> Spec:
+    """Return a farm of workers for an odd seed, and topics for an even one."""
+    random = Random(seed)
+    rtt = random.choice([0.0004, 0.0004, 0.004, 0.02, 0.1])
+    if seed % 2:
+        return {
+            "rtt": rtt,
+            "workers": random.choice([1, 2, 4, 8]),
+            "limit": random.choice([1, 1, 4]),
+            "job": between(random, 0.003, 1),
+            "long_jobs": random.choice([0, 0, 0.1]),
+            "one_fails": random.random() < 0.1,
+            "load": random.choice([0.3, 0.7, 0.9]),
+            "callers": choose_callers(random, [1, 2, 4, 12]),
+            "others": choose_callers(random, [1]) if random.random() < 0.4 else None,
+        }
+    kind = random.choice(["bytes"] * 5 + ["dict", "model", "unions"])
+    return {
+        "rtt": rtt,
+        "mbit": random.choice([20, 100, 1000]),
+        "subscribers": random.choice([1, 1, 2, 5]),
+        "topics": random.choice([1, 10, 1000]),
+        "value": kind,
+        "size": int(between(random, 30, 2e6 if kind == "bytes" else 1e4)),
+        "load": random.choice([0.01, 0.3, 0.6, 0.8]),
+        "burst": random.choice([1, 1, 20, 500]),
+        "keep": random.random() < 0.4,
+        "subscribes": random.choice(["before", "during"]),
+        "overlap": random.choice([None, None, {}, {"latest": True}, {"max_age": 1}]),
+        "late_subscriptions": random.choice([1, 50]),
+    }
+
+
+class Meter:
+    """Measures what all nodes together use, from its creation until `stop`."""
+
+    def __init__(self, world: World) -> None:
+        self.packets = 0
+        self.python_calls = 0
+        self.megabytes = 0.0
+        self._world = world
+        self._memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        world.network.taps.append(self._count)
+        self._profile = cProfile.Profile(builtins=False, subcalls=False)
+        self._profile.enable()
+
+    def _count(self, packet: Packet) -> None:
+        # Announcements and pings depend on a run's duration instead of its traffic.
+        if packet.protocol == TCP or packet.is_multicast:
+            self.packets += 1
+
+    def stop(self) -> None:
+        """End the measurement. Only covey's own functions count, because the simulators differ."""
+        self._profile.disable()
+        self._world.network.taps.remove(self._count)
+        package = str(Path(covey.__file__).parent)
+        for entry in self._profile.getstats():
+            if entry.code.co_filename.startswith(package):
+                self.python_calls += entry.callcount
+        self.megabytes = (resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - self._memory) / 1024
+
+    def figures(self, operations: int) -> Figures:
+        """Return the costs of each call or message."""
+        return {
+            "packets": self.packets / operations,
+            "Python calls": self.python_calls / operations,
+            "peak memory, MB": self.megabytes,
+        }
+
+
+async def start(world: World, link: Link, name: str, mbit: float) -> Process:
+    host = world.host(name, link)
+    host.interface.bandwidth = mbit * 1e6 / 8
+    return await host.start_node(name)
+
+
+class Callers:
+    """Programs that all call the farm in the same style."""
+
+    def __init__(self, world: World, farm: Spec, spec: Spec, processes: list[Process]) -> None:
+        self.delays: list[float] = []
+        self.failures = 0
+        self.seconds = 0.0
+        self._world = world
+        self._farm = farm
+        self._spec = spec
+        self._processes = processes
+        size = spec["request"] + spec["answer"]
+        self._each = max(2, min(_MAX_CALLS, int(_MAX_BYTES / size)) // len(processes))
+        self.total = self._each * len(processes)
+        mean_job = farm["job"] * (1 + 9 * farm["long_jobs"])
+        capacity = min(farm["workers"] * farm["limit"] / mean_job, spec["mbit"] * 1e6 / 8 / size)
+        self._rate = farm["load"] * capacity / len(processes)
+
+    async def run(self) -> None:
+        """Make all calls."""
+        began = self._world.now
+        await asyncio.gather(*(process.run(self._program(process)) for process in self._processes))
+        self.seconds = self._world.now - began
+
+    def _requests(self, random: Random) -> Iterator[list[Any]]:
+        # The caller draws each duration, so both trees get the same jobs in whatever order they start.
+        for _ in range(self._each):
+            factor = 10 if random.random() < self._farm["long_jobs"] else random.uniform(0.5, 1.5)
+            yield [self._farm["job"] * factor, self._spec["answer"], b"x" * self._spec["request"]]
+
+    async def _program(self, process: Process) -> None:
+        random = Random(process.name)
+        requests = self._requests(random)
+        if self._spec["style"] == "map":
+            async for result in process.node.map("work", requests):
+                self.failures += result.error is not None
+                if self._spec["computes"]:
+                    process.block(self._farm["job"] / 2)
+            return
+        async with asyncio.TaskGroup() as tasks:
+            for request in requests:
+                call = tasks.create_task(self._call(process, request))
+                await self._compute(process, "during")
+                if self._spec["style"] == "random":
+                    await asyncio.sleep(random.expovariate(self._rate))
+                else:
+                    await call
+                await self._compute(process, "between")
+
+    async def _compute(self, process: Process, moment: str) -> None:
+        if self._spec["computes"] == moment:
+            await asyncio.sleep(0)
+            process.block(self._farm["job"] / 2)
+
+    async def _call(self, process: Process, request: list[Any]) -> None:
+        began = self._world.now
+        try:
+            if self._spec["style"] == "stream":
+                async for _ in process.node.stream("items", request, timeout=600):
+                    pass
+            else:
+                await process.node.call("work", request, timeout=600)
+        except covey.CoveyError:
+            self.failures += 1
+        else:
+            self.delays.append(self._world.now - began)
+
+    def figures(self, prefix: str) -> Figures:
+        """Return what these programs experienced."""
+        return {
+            f"{prefix}delay, ms": 1000 * fmean(self.delays or [0]),
+            f"{prefix}throughput, 1/s": (self.total - self.failures) / self.seconds,
+            f"{prefix}losses": self.failures,
+        }
+
+
+async def farm(world: World, link: Link, spec: Spec) -> Figures:
+    async def work(call: covey.Call) -> bytes:
+        seconds, size, _ = call.value
+        await asyncio.sleep(seconds)
+        return b"x" * size
+
+    async def items(call: covey.Call) -> AsyncIterator[bytes]:
+        seconds, size, _ = call.value
+        for _ in range(_ITEMS_PER_STREAM):
+            await asyncio.sleep(seconds / _ITEMS_PER_STREAM)
+            yield b"x" * (size // _ITEMS_PER_STREAM)
+
+    async def fail(_call: covey.Call) -> bytes:
+        raise OSError("the disk is full")
+
+    handlers = [work] * spec["workers"] + [fail] * spec["one_fails"]
+    for number, handler in enumerate(handlers):
+        worker = await start(world, link, f"worker{number}", 1000)
+        await worker.enter(worker.call(worker.node.serve, "work", handler, limit=spec["limit"]))
+        streamer = items if handler is work else fail
+        await worker.enter(worker.call(worker.node.serve, "items", streamer, limit=spec["limit"]))
+    groups: dict[str, Callers] = {}
+    for key, prefix in (("callers", ""), ("others", "other caller's ")):
+        if (group := spec[key]) is None:
+            continue
+        processes = [await start(world, link, f"{key}{n}", group["mbit"]) for n in range(group["count"])]
+        groups[prefix] = Callers(world, spec, group, processes)
+    await asyncio.sleep(2 * _SETTLE)
+
+    meter = Meter(world)
+    await asyncio.gather(*(callers.run() for callers in groups.values()))
+    meter.stop()
+    figures = meter.figures(sum(callers.total for callers in groups.values()))
+    for prefix, callers in groups.items():
+        figures |= callers.figures(prefix)
+    return figures
+
+
+async def topics(world: World, link: Link, spec: Spec) -> Figures:
+    value = value_of(spec["value"], spec["size"])
+    typed = {"type": type(value)} if isinstance(value, BaseModel) else {}
+    wire_size = (spec["size"] + 50) * spec["subscribers"]
+    # Other values than bytes cost far more CPU time for their size.
+    max_bytes = _MAX_BYTES if spec["value"] == "bytes" else _MAX_BYTES / 60
+    count = max(12, min(_MAX_MESSAGES // spec["subscribers"], int(max_bytes / wire_size)))
+    burst = min(spec["burst"], count // 4)
+    bursts = min(_MAX_BURSTS, count // burst)
+    interval = max(0.001, burst * wire_size / (spec["load"] * spec["mbit"] * 1e6 / 8))
+    publisher = await start(world, link, "publisher", spec["mbit"])
+    expected = bursts * burst * spec["subscribers"]
+    complete = asyncio.Event()
+    delays: list[float] = []
+    arrivals: list[float] = []
+    sent_at: list[float] = []
+
+    async def publish() -> None:
+        while True:
+            for _ in range(burst):
+                number = len(sent_at)
+                sent_at.append(world.now)
+                topic = f"data/{number % spec['topics']}"
+                await publisher.node.publish(topic, value, keep=spec["keep"], properties={"n": str(number)})
+            await asyncio.sleep(interval)
+            if len(sent_at) >= end:
+                return
+
+    async def read(subscription: covey.Subscription, *, is_measured: bool) -> None:
+        async for message in subscription:
+            _ = message.value
+            number = int(message.properties["n"])
+            if is_measured and number >= first:
+                delays.append(world.now - sent_at[number])
+                arrivals.append(world.now)
+                if len(delays) == expected:
+                    complete.set()
+
+    async def subscribe(name: str) -> None:
+        reader = await start(world, link, name, spec["mbit"])
+        subscription = await reader.enter(reader.call(reader.node.subscribe, "data/", **typed))
+        reader.run(read(subscription, is_measured=True))
+        if spec["overlap"] is not None:
+            subscription = await reader.enter(reader.call(reader.node.subscribe, "data/", **spec["overlap"]))
+            reader.run(read(subscription, is_measured=False))
+
+    first = end = sys.maxsize
+    await asyncio.sleep(_SETTLE)
+    if spec["subscribes"] == "during":
+        publishing = publisher.run(publish())
+        await asyncio.sleep(min(_SETTLE, interval * bursts / 4))
+    await asyncio.gather(*(subscribe(f"reader{number}") for number in range(spec["subscribers"])))
+    if spec["subscribes"] == "during":
+        await asyncio.sleep(min(_SETTLE, interval * bursts / 4))
+    else:
+        await asyncio.sleep(_SETTLE)
+        publishing = publisher.run(publish())
+
+    first = len(sent_at)
+    end = first + bursts * burst
+    began = world.now
+    meter = Meter(world)
+    await publishing
+    with suppress(TimeoutError):
+        await asyncio.wait_for(complete.wait(), _DRAIN)
+    meter.stop()
+    figures = meter.figures(expected) | {
+        "delay, ms": 1000 * fmean(delays or [0]),
+        "throughput, 1/s": len(delays) / (max(arrivals, default=math.inf) - began),
+        "losses": expected - len(delays),
+    }
+    if spec["keep"]:
+        count = min(spec["late_subscriptions"], spec["topics"], len(sent_at))
+        figures |= await subscribe_late(world, await start(world, link, "dashboard", spec["mbit"]), count)
+    return figures
+
+
+async def subscribe_late(world: World, reader: Process, count: int) -> Figures:
+    """Measure how a program gets the kept values of `count` topics, with one subscription for each."""
+
+    async def first_value(topic: str) -> None:
+        async with reader.node.subscribe(topic, exact=True) as subscription:
+            await anext(subscription)
+
+    await asyncio.sleep(1)
+    began = world.now
+    meter = Meter(world)
+    await asyncio.gather(*(reader.run(first_value(f"data/{number}")) for number in range(count)))
+    meter.stop()
+    return {
+        "late subscription's delay, ms": 1000 * (world.now - began),
+        "late subscription's Python calls": meter.python_calls / count,
+    }
+
+
+def measure(seed: int) -> dict[str, Any]:
+    """Return a seed's workload, with its figures or the error that ended it."""
+    spec = choose(seed)
+    workload = farm if "workers" in spec else topics
+
+    async def scenario(world: World) -> Figures:
+        return await workload(world, world.link(latency=spec["rtt"] / 2), spec)
+
+    try:
+        return {"spec": spec, "figures": World(seed).run(scenario, time_limit=3600, cleans_up=False)}
+    except Exception as error:
+        return {"spec": spec, "error": repr(error)}
+
+
+async def load_modules(world: World) -> None:
+    """Let a node import what it loads on first use, so that no seed pays for that."""
+    await start(world, world.link(), "first", 1000)
+    await asyncio.sleep(_SETTLE)
+
+
+if __name__ == "__main__":
+    logging.disable()
+    World().run(load_modules)
+    # Each seed gets a new process, so that its figures do not depend on the seeds before it.
+    with multiprocessing.get_context("fork").Pool(1, maxtasksperchild=1) as pool:
+        for result in pool.imap(measure, map(int, sys.argv[1:])):
+            print(json.dumps(result), flush=True)
