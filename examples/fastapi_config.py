@@ -15,7 +15,7 @@ current = {"config": {}}
 
 
 def store(message):
-    current["config"] = message.value
+    current["config"] = {} if message.deleted else message.value
 
 
 @asynccontextmanager

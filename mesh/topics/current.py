@@ -21,10 +21,9 @@ from covey.errors import OptionError
 
 from ..peer import Peer
 from .message import TopicMessage, all_properties
-from .properties import encode_properties, join, read_properties, split
+from .properties import DELETED as DELETED
+from .properties import RETAINED, encode_properties, join, read_properties, split
 
-DELETED: Final = "$covey/deleted"
-"""Marks an empty kept message as a deletion."""
 RESTORED: Final = "$covey/restored"
 """Marks a value that was kept without being published. It is `_UNDATED`, or else the nanoseconds by which the value's
 date is ahead of its timestamp, which cannot lie in the future."""
@@ -177,7 +176,8 @@ def may_have_died_later(will: _Message, other: _Message) -> bool:
 
 def is_deletable(value: _Message) -> bool:
     """Return whether a later deletion by another node ends a value. What a running program keeps stays."""
-    return value.stored or is_last_words(value) or MQTT_RETAIN in all_properties(value)
+    properties = all_properties(value)
+    return value.stored or is_last_words(value) or MQTT_RETAIN in properties or RETAINED in properties
 
 
 def is_hidden(value: _Message, current: _Message) -> bool:
@@ -227,7 +227,7 @@ def is_state(message: _Message) -> bool:
 
 def is_deletion(message: _Message) -> bool:
     """Return whether a message deletes the older values of its topic."""
-    return not message.data and DELETED in all_properties(message)
+    return message.deleted
 
 
 def is_deletion_content(encoding: int, content: bytes) -> bool:

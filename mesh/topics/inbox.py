@@ -50,6 +50,7 @@ which peers suspect this node."""
 _WAKE_RETRY_DELAY = 0.1
 """Seconds after which waiting tasks are woken if an error prevented it. Memory has probably run out, so an immediate
 retry would fail too."""
+_NIL = msgspec.msgpack.encode(None)
 _ids = count(1)
 
 
@@ -437,6 +438,8 @@ class Inbox(MessageQueue, Generic[T]):
         try:
             value = decode_value(message.encoding, message.data, self._kind)
         except Exception as error:  # The application's type may raise anything.
+            if message.deleted:
+                return self._read_deletion(message)
             self.rejected += 1
             if self.rejected == 1:
                 _log.warning(
@@ -445,6 +448,13 @@ class Inbox(MessageQueue, Generic[T]):
                 )  # fmt: skip
             return None
         return msgspec.structs.replace(message, _value=value)
+
+    def _read_deletion(self, message: TopicMessage[T]) -> TopicMessage[T] | None:
+        """Return a deletion with the value None, or None if the expected type does not admit that."""
+        with suppress(Exception):
+            if decode_value(MSGPACK, _NIL, self._kind) is None:
+                return msgspec.structs.replace(message, _value=None)
+        return None
 
     def take_all(self) -> list[TopicMessage[T]]:
         """Remove and return all queued messages, without waiting."""

@@ -26,6 +26,10 @@ WAITED: Final = 0x100
 dropped."""
 _RESERVED: Final = "$covey/"
 """Properties with this prefix belong to covey. Applications do not see them."""
+DELETED: Final = "$covey/deleted"
+"""Marks an empty kept message as a deletion."""
+RETAINED: Final = "$covey/retained"
+"""Marks a value that its publisher has left with keepers. A deletion ends it even while that publisher runs."""
 _LENGTH = Struct("!H")
 _MAX_SIZE: Final = 4096
 """Maximum size in bytes of an application's properties on one message. They travel with every message, and the size

@@ -169,6 +169,47 @@ async def keeper_and_traffic(covey: Any, folder: Path) -> None:
 
 
 @scenario
+async def typed_deletions(covey: Any, _: Path) -> None:
+    options = {"secret": covey.Secret.generate(), "interface": "lo"}
+    expected = {Any: [b""], bytes | int: [b""], int | None: [None], int: []}
+    async with covey.Node("a", **options) as a, covey.Node("b", **options) as b:
+        for number, (kind, deletions) in enumerate(expected.items()):
+            topic, heard = f"t{number}/value", []
+            async with (
+                b.subscribe(f"t{number}/", type=kind) as one_by_one,
+                b.subscribe(f"t{number}/", type=kind) as in_batches,
+                b.subscribe(f"t{number}/", type=kind, latest=True) as latest,
+                b.subscribe(f"t{number}/", type=kind).on_message(heard.append) as with_callback,
+            ):
+                await a.publish(topic, 1, keep=True)
+                for subscription in (one_by_one, in_batches, latest):
+                    assert not (await anext(subscription)).deleted
+                await a.publish(topic, b"", keep=True, properties={"$covey/deleted": "1"})
+                await a.publish(f"t{number}/end", 2)
+                wanted = [*((value, True) for value in deletions), (2, False)]
+                batches = []
+                while len(batches) < len(wanted):
+                    batches += await in_batches.next_many()
+                while not heard or heard[-1].value != 2:
+                    await b.get("nothing")
+                for messages in (
+                    [await anext(one_by_one) for _ in wanted],
+                    [await anext(latest) for _ in wanted],
+                    batches,
+                    heard[-len(wanted) :],
+                ):
+                    assert [(message.value, message.deleted) for message in messages] == wanted
+                assert (
+                    one_by_one.rejected
+                    == in_batches.rejected
+                    == latest.rejected
+                    == with_callback.rejected
+                    == 0
+                )
+            assert await b.get(topic, type=kind) == []
+
+
+@scenario
 async def dns_sd(covey: Any, _: Path) -> None:
     async with covey.browse("_covey-test._tcp", interfaces="lo") as found:
         async with covey.advertise("printer", "_covey-test._tcp", 8080, interfaces="lo"):
