@@ -16,7 +16,7 @@ from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, ResourceError
 from covey.internals import staggered_race
 from covey.system.descriptors import closing_on_error
-from covey.system.interfaces import interface_addresses
+from covey.system.interfaces import interface_addresses, list_interfaces
 from covey.system.sockets import (
     bind_port,
     keep_alive,
@@ -221,7 +221,7 @@ async def _bind_addresses(endpoint: str, address: TcpAddress, options: StreamOpt
     try:
         names = [address.host]
         if not address.is_numeric:
-            names = [interface.scoped for interface in interface_addresses(address.host)] or names
+            names = _addresses_of_interface(endpoint, address.host, options) or names
         found = [entry for name in names for entry in await lookup(name, address.port)]
     except OSError as error:
         reason = f"{address.host!r} is neither an address nor an interface of this machine ({error.strerror})"
@@ -232,6 +232,20 @@ async def _bind_addresses(endpoint: str, address: TcpAddress, options: StreamOpt
     if socket.AF_INET in first and not options.ipv6:
         return [first[socket.AF_INET]]
     return list(first.values())
+
+
+def _addresses_of_interface(endpoint: str, name: str, options: StreamOptions) -> list[str]:
+    """Return an interface's addresses in the socket's families; empty if no interface has that name.
+
+    Raises:
+        ResourceError: it has no such address. As in libzmq, the error number is ENODEV.
+    """
+    rows = [row for row in list_interfaces() if name in (row.name, row.label)]
+    addresses = [row.scoped for row in rows if row.address and (row.family == 4 or options.ipv6)]
+    if rows and not addresses:
+        reason = f"the interface {name} has no {'address' if options.ipv6 else 'IPv4 address'}"
+        raise ResourceError(endpoint, reason, errno.ENODEV, "bind once it has one")
+    return addresses
 
 
 def _listen_at(

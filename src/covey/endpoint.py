@@ -31,6 +31,8 @@ _MAX_LABEL_LENGTH = 63
 _LABEL = re.compile(rf"[A-Za-z0-9_-]{{1,{_MAX_LABEL_LENGTH}}}")
 _NUMBER = re.compile(r"0[xX][0-9a-fA-F]*|[0-9]+")
 _ZONE = re.compile(r"[A-Za-z0-9_.-]+")
+_ALIAS = re.compile(r"[A-Za-z][A-Za-z0-9_.-]*:[A-Za-z0-9_.-]+")
+"""An interface's alias, such as `eth0:1`."""
 
 
 def parse_number(text: str, highest: int) -> int | None:
@@ -76,11 +78,15 @@ class TcpAddress(Value):
     @property
     def is_numeric(self) -> bool:
         """Whether the host is an IPv4 or IPv6 address, which needs no lookup."""
-        return ":" in self.host or self.host.replace(".", "").isdigit()
+        return self._is_ipv6 or self.host.replace(".", "").isdigit()
+
+    @property
+    def _is_ipv6(self) -> bool:
+        return self.host.count(":") > 1  # The alias of an interface has one colon.
 
     def __str__(self) -> str:
         """Return the address as written after `tcp://`."""
-        host = f"[{self.host}]" if ":" in self.host else self.host
+        host = f"[{self.host}]" if self._is_ipv6 else self.host
         return f"{host}:{self.port}"
 
 
@@ -105,7 +111,7 @@ def _parse_host_port(text: str, endpoint: str, *, wildcard: bool) -> TcpAddress:
     if host == "*" and not wildcard:
         raise EndpointError(endpoint, "* is valid only for bind; connect needs a host")
     canonical: str | None
-    if host == "*":
+    if host == "*" or (wildcard and _ALIAS.fullmatch(host)):
         canonical = host
     elif ":" in host:
         canonical = _ipv6(host)
