@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import re
+import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
+from covey.discovery.listening import AddressFollower, node_addresses
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, PermissionDenied, ServiceError
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Authenticator, Security
@@ -107,6 +109,8 @@ class SocketNames(TrustListener):
             ResourceError: no permission, or no free port.
         """
         runtime = self.node._running
+        interfaces = self.node._config.interfaces
+        served = tuple(runtime.ports.addresses)
         listening = runtime.ports.listen_for_socket()
         try:
             port = listening[0].getsockname()[1]
@@ -121,11 +125,14 @@ class SocketNames(TrustListener):
         self._schedule_refresh()
         trust = self._trust
         return BoundName(
-            [ListeningSocket(sock, f"tcp://{TcpAddress('127.0.0.1', port)}") for sock in listening],
+            [_with_endpoint(sock) for sock in listening],
             None if trust is None else self._server_security(trust, service),
             partial(_permits_client, trust, service),
             partial(_post, self.loop, self._withdraw, service),
             f"{self.node.uuid} {service}".encode(),
+            partial(_follow_addresses, interfaces, served, partial(runtime.ports.listen_at, port=port))
+            if interfaces
+            else None,
         )
 
     def _withdraw(self, service: str) -> None:
@@ -246,6 +253,25 @@ class SocketNames(TrustListener):
                         host = parse_tcp(peer.endpoint, for_bind=False).host
                         key = f"{peer.uuid} {service}"
                         yield key, partial(_describe, key, host, trust, peer.public_key)
+
+
+def _with_endpoint(sock: socket.socket) -> ListeningSocket:
+    return ListeningSocket(sock, f"tcp://{TcpAddress('127.0.0.1', sock.getsockname()[1])}")
+
+
+async def _follow_addresses(
+    interfaces: Sequence[str],
+    served: Sequence[str],
+    listen_at: Callable[[str], socket.socket],
+    accept: Callable[[ListeningSocket], object],
+) -> None:
+    """Open a bound socket's port at the new addresses of its node's interfaces."""
+
+    async def listen(address: str) -> None:
+        accept(_with_endpoint(listen_at(address)))
+
+    follower = AddressFollower(partial(node_addresses, interfaces), listen, served)
+    await keep_running("the addresses of a socket", follower.run)
 
 
 def _describe(key: str, host: str, trust: Trust | None, public_key: bytes | None) -> BoundSocket:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import Callable, Sequence
 from errno import ENOENT
 from typing import TYPE_CHECKING, cast
 
@@ -189,8 +190,11 @@ class Endpoints:
         offer = await names.offer(canonical, self._socket.socket_type, self._node, self._connections.recheck)
         self._connections.guards[canonical, False] = lambda _pipe, peer: offer.permits(peer.user_id)
         transport = stream_transport(offer.listening[0].endpoint)
-        listeners = self._accept(offer.listening, transport, canonical, offer.security, offer.listener_id)
-        return [_NamedBinding(canonical, offer, listeners)]
+
+        def accept(listening: Sequence[ListeningSocket]) -> list[Listener]:
+            return self._accept(listening, transport, canonical, offer.security, offer.listener_id)
+
+        return [_NamedBinding(canonical, offer, accept)]
 
     def _accept(
         self,
@@ -273,13 +277,21 @@ class Endpoints:
 class _NamedBinding:
     """A name under which other sockets find this one. Implements `Binding`."""
 
-    def __init__(self, endpoint: str, offer: BoundName, listeners: Sequence[Listener]) -> None:
+    def __init__(
+        self, endpoint: str, offer: BoundName, accept: Callable[[Sequence[ListeningSocket]], list[Listener]]
+    ) -> None:
         self.endpoint = endpoint
         self._offer = offer
-        self._listeners = listeners
+        self._listeners = accept(offer.listening)
+        self._following: asyncio.Task[None] | None = None
+        if offer.follow is not None:
+            following = offer.follow(lambda added: self._listeners.extend(accept([added])))
+            self._following = asyncio.create_task(following, name="new addresses")
 
     async def close(self) -> None:
         """Withdraw the name."""
         self._offer.withdraw()
+        if self._following is not None:
+            self._following.cancel()
         for listener in self._listeners:
             await listener.close()

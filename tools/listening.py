@@ -3,18 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 
-from covey.discovery.interfaces import routable_addresses
+from covey.discovery.listening import LOOPBACK, AddressFollower, all_addresses
 from covey.endpoint import TcpAddress, parse_tcp
-from covey.errors import ResourceError
 from covey.unexpected import keep_running, stop_task
-
-_log = logging.getLogger(__name__)
-_POLL_INTERVAL = 2.0
-_LOOPBACK = "127.0.0.1"
 
 
 def where_to_serve(place: str) -> TcpAddress:
@@ -23,7 +18,7 @@ def where_to_serve(place: str) -> TcpAddress:
     Raises:
         EndpointError: the text is invalid.
     """
-    place = place if ":" in place else f"{_LOOPBACK}:{place}"
+    place = place if ":" in place else f"{LOOPBACK}:{place}"
     return parse_tcp(f"tcp://{place}", for_bind=True)
 
 
@@ -45,34 +40,15 @@ async def listening(
         yield await listen(None, port)
         return
 
-    async def find_addresses() -> Sequence[str]:
-        return (await asyncio.to_thread(routable_addresses, interfaces))[0]
-
     # Look the addresses up first, so that all of them work as soon as loopback does.
-    first = await find_addresses()
-    port = await listen(_LOOPBACK, port)
-    served = {_LOOPBACK}
-    failed = set[str]()
-
-    async def add_new(addresses: Sequence[str]) -> None:
-        for address in addresses:
-            try:
-                if address not in served:
-                    await listen(address, port)
-                    served.add(address)
-            except ResourceError as error:
-                # The next poll retries, because a new IPv6 address is unusable for a moment.
-                if address not in failed:
-                    _log.warning("cannot listen on %s yet: %s", address, error)
-                failed.add(address)
-
-    async def follow() -> None:
-        while True:
-            await asyncio.sleep(_POLL_INTERVAL)
-            await add_new(await find_addresses())
-
-    await add_new(first)
-    task = asyncio.create_task(keep_running("the addresses of a listener", follow), name="new addresses")
+    find = partial(all_addresses, interfaces)
+    first = await asyncio.to_thread(find)
+    port = await listen(LOOPBACK, port)
+    follower = AddressFollower(find, lambda address: listen(address, port), [LOOPBACK])
+    await follower.serve(first)
+    task = asyncio.create_task(
+        keep_running("the addresses of a listener", follower.run), name="new addresses"
+    )
     try:
         yield port
     finally:

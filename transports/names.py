@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Protocol
 
 from covey.security.mechanism import Security
@@ -40,6 +40,8 @@ class BoundName(Value):
     """Withdraws the name."""
     listener_id: bytes = b""
     """Tells this socket from earlier and later owners of its port."""
+    follow: Callable[[Callable[[ListeningSocket], object]], Coroutine[None, None, None]] | None = None
+    """Runs until cancelled, and passes on a socket for each new address; None if all addresses are served."""
 
 
 class NameService(Protocol):

@@ -23,7 +23,7 @@ from covey.transports.lookup import SocketAddress, lookup
 from covey.unexpected import contained, keep_running, stop_task
 from covey.values import Value
 
-from ..interfaces import routable_addresses
+from ..listening import AddressFollower, node_addresses
 from ..medium import Announcement, SightingSink
 from ..reach import own_address
 from ..relay.framing import MAGIC as RELAYED
@@ -298,6 +298,27 @@ class GossipSource:
 
     # -- our clients
 
+    @property
+    def _is_restricted(self) -> bool:
+        """Whether the hub listens only on named interfaces."""
+        return bool(self.network.interfaces) and not self.network.must_bind
+
+    def _hub_addresses(self) -> list[str]:
+        """Return the addresses of the named interfaces, without link-local ones, which nobody gives as a seed."""
+        return [address for address in node_addresses(self.network.interfaces) if "%" not in address]
+
+    async def _follow_addresses(self, router: Router) -> None:
+        """Open the hub's port at the other addresses of the named interfaces, and at new ones."""
+        first = parse_tcp(self.endpoint, for_bind=False)
+
+        async def listen(address: str) -> None:
+            try:
+                await router.bind(f"tcp://{TcpAddress(address, first.port)}")
+            except ResourceError as error:
+                _logger.info("gossip: this node cannot be a hub at %s: %s", address, error)
+
+        await AddressFollower(self._hub_addresses, listen, [first.host]).run()
+
     async def _bind(self) -> None:
         """Bind the hub's endpoint. Unless `must_bind` is set, carry on without a hub if the port is in use."""
         router = _HubRouter({hubs.PROCESS: self._process, hubs.UPSTREAM: self.hubs.upstream}, self._relays)
@@ -306,12 +327,11 @@ class GossipSource:
             await stack.enter_async_context(router)
             try:
                 bind = self.network.bind
-                if self.network.interfaces and not self.network.must_bind:
-                    usual, others = routable_addresses(self.network.interfaces)
-                    if not (usual or others):
+                if self._is_restricted:
+                    if not (addresses := self._hub_addresses()):
                         return  # There may be addresses later.
                     port = parse_tcp(bind, for_bind=True).port
-                    bind = f"tcp://{TcpAddress((usual or others)[0], port)}"
+                    bind = f"tcp://{TcpAddress(addresses[0], port)}"
                 self.endpoint = await router.bind(bind)
                 if bind.startswith("tcp://*:"):
                     await _bind_ipv6(router, self.endpoint)
@@ -335,6 +355,8 @@ class GossipSource:
                 await self._bind()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_clients(self._router.events()), name="gossip clients")
+            if self._is_restricted:
+                tasks.create_task(self._follow_addresses(self._router), name="gossip addresses")
             async for client, *frames in self._router:
                 self._handle_message(self._router, client, frames)
 

@@ -10,12 +10,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from covey.discovery.interfaces import InterfaceUnavailable, check_pins, usable_interfaces
-from covey.errors import InterfaceError, ResourceError
+from covey.discovery.interfaces import check_pins
+from covey.discovery.listening import LOOPBACK, AddressFollower, node_addresses
+from covey.errors import ResourceError
 from covey.forked import close_in_children
 from covey.system.acceptor import Acceptor
 from covey.system.descriptors import closing_on_error
-from covey.system.interfaces import zone_number
+from covey.system.interfaces import interface_addresses, zone_number
 from covey.system.readers import socket_watcher
 from covey.system.sockets import bind_listener, bind_port, open_socket, use_interface
 
@@ -50,8 +51,6 @@ class Ports:
         """
         self.addresses = list(addresses)
         self.range = read_ports(ports)
-        self._bound_addresses = set(addresses)
-        """Addresses that have sockets, including lost addresses, which may come back."""
         self.mailbox: list[socket.socket] = []
         self.topics: list[socket.socket] = []
         self._pending: dict[socket.socket, asyncio.TimerHandle] = {}
@@ -90,10 +89,24 @@ class Ports:
         except OSError as error:
             raise _resource_error(self.addresses, error) from error
 
+    @staticmethod
+    def listen_at(address: str, port: int) -> socket.socket:
+        """Return a socket that listens on one of the node's ports at a new address. Raises ResourceError."""
+        try:
+            return _listen_at(address, port)
+        except OSError as error:
+            raise _resource_error([address], error) from error
+
     def listen_on(self, interface: str) -> socket.socket:
         """Return a socket that listens on a further IPv4 port, and answers through one interface. Raises OSError."""
+        address = ""
+        if self.addresses:
+            own = (row.address for row in interface_addresses(interface) if row.family == 4)
+            address = next((one for one in own if one in self.addresses), "")
+            if not address:
+                raise OSError(errno.EADDRNOTAVAIL, f"{interface} has no address that this node may use")
         return self.range.bind(
-            lambda port, may_reuse: _listen_at("", port, may_reuse=may_reuse, interface=interface)
+            lambda port, may_reuse: _listen_at(address, port, may_reuse=may_reuse, interface=interface)
         )
 
     def start_accepting(self, adopt: Callable[[socket.socket, bool, str], None]) -> None:
@@ -146,33 +159,22 @@ class Ports:
             sock.close()
         self._pending.clear()
 
-    def update_addresses(self, interfaces: Sequence[str]) -> bool:
-        """Listen on the same ports at the interfaces' current addresses; return whether any is new."""
-        try:
-            found = addresses_of(interfaces)
-        except InterfaceError:
-            return False  # It may be back in a moment.
-        if not found or not self.addresses:
-            return False
-        self.addresses[:] = found  # `OwnAddresses` shares this list.
-        has_added = False
-        for address in found:
-            if address not in self._bound_addresses:
-                has_added |= self._add_address(address)
-        return has_added
+    def follower(self, interfaces: Sequence[str], on_added: Callable[[], None]) -> AddressFollower:
+        """Return what opens the same ports at new addresses of named interfaces, and then calls `on_added`."""
 
-    def _add_address(self, address: str) -> bool:
-        try:
-            mailbox = _listen_at(address, self.port)
+        def find() -> list[str]:
+            if found := node_addresses(interfaces):  # Otherwise the former ones may be back in a moment.
+                self.addresses[:] = found  # `OwnAddresses` shares this list.
+            return found
+
+        async def listen(address: str) -> None:
+            mailbox = self.listen_at(address, self.port)
             with closing_on_error(mailbox):  # Left open, it would make every later attempt fail.
-                topics = _listen_at(address, self.topics_port)
-        except OSError as error:
-            _log.warning("this node cannot listen at its new address: %s", _resource_error([address], error))
-            return False
-        self.mailbox.append(mailbox)
-        self.topics.append(topics)
-        self._bound_addresses.add(address)
-        return True
+                self.topics.append(self.listen_at(address, self.topics_port))
+            self.mailbox.append(mailbox)
+            on_added()
+
+        return AddressFollower(find, listen, self.addresses)
 
     def close(self) -> None:
         """Close the remaining sockets."""
@@ -197,28 +199,18 @@ def _is_closed(sock: socket.socket) -> bool:
         return True
 
 
-def addresses_of(interfaces: Sequence[str]) -> list[str]:
-    """Return the addresses that discovery uses on the chosen interfaces, IPv4 first.
-
-    The list is empty, which stands for all addresses, if no interface was chosen or none of them has IPv4.
-    """
-    rows = usable_interfaces(interfaces) if interfaces else []
-    ipv4 = [row.address for row in rows if row.family == 4]
-    link_local = [row.scoped for row in rows if row.family == 6 and not row.is_tentative]
-    return ipv4 + link_local if ipv4 else []
-
-
 def initial_addresses(interfaces: Sequence[str]) -> list[str]:
-    """Like `addresses_of`, but fall back to loopback if the interfaces are missing at startup.
+    """Return the addresses of named interfaces, or the loopback's while they have none; empty if none is named.
 
     Raises:
         InterfaceError: a name is unknown, or its interface can never be used.
     """
+    if not interfaces:
+        return []
     unavailable = check_pins(interfaces)
-    try:
-        addresses = addresses_of(interfaces)
-    except InterfaceUnavailable:
-        return ["127.0.0.1"]
+    addresses = node_addresses(interfaces)
+    if not addresses:
+        return [LOOPBACK]
     for problem in unavailable:
         _log.warning("%s; using the other interfaces meanwhile", problem)
     return addresses

@@ -185,7 +185,11 @@ async def _answer(options: MeshOptions, ours: OwnMesh) -> int:
 
     async with BeaconListener(usable_interfaces(options.interfaces), ours.codec) as listener:
         await answer(
-            listener, ours.key, lambda: write_line(f"answering on port {PORT}, TCP and UDP"), options.ports
+            listener,
+            ours.key,
+            lambda: write_line(f"answering on port {PORT}, TCP and UDP"),
+            options.ports,
+            options.interfaces,
         )
     return 0
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import ExitStack, asynccontextmanager, closing
 
 from covey import timers
 from covey.errors import ResourceError
@@ -18,6 +18,8 @@ from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.system.descriptors import closing_on_error
 from covey.system.servers import Server, streams
 from covey.system.sockets import bind_listener, open_socket
+from covey.tools.listening import listening
+from covey.transports.udp.sockets import socket_address
 
 TIMEOUT = 3.0
 """Timeout in seconds for connecting, and for each message."""
@@ -38,15 +40,21 @@ def bind_any(kind: socket.SocketKind, port: int = 0, *, may_reuse: bool = True) 
     Raises:
         OSError: the port is in use.
     """
-    is_dual_stack = socket.has_dualstack_ipv6()
-    bound = open_socket(socket.AF_INET6 if is_dual_stack else socket.AF_INET, kind)
+    return _bind(kind, None, port, may_reuse=may_reuse)
+
+
+def _bind(kind: socket.SocketKind, host: str | None, port: int, *, may_reuse: bool) -> socket.socket:
+    is_dual_stack = host is None and socket.has_dualstack_ipv6()
+    is_ipv6 = is_dual_stack or ":" in (host or "")
+    address = ("", port) if host is None else socket_address(host, port)
+    bound = open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, kind)
     with closing_on_error(bound):
         if is_dual_stack:
             bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         if kind == socket.SOCK_STREAM:
-            bind_listener(bound, ("", port), may_reuse=may_reuse)
+            bind_listener(bound, address, may_reuse=may_reuse)
         else:
-            bound.bind(("", port))
+            bound.bind(address)
     return bound
 
 
@@ -86,29 +94,39 @@ def _negotiated_size(connection: socket.socket) -> int:
 
 @asynccontextmanager
 async def listen_on_node_port(
-    ports: PortRange = DEFAULT_PORTS, on_client: _ClientHandler | None = None
+    ports: PortRange = DEFAULT_PORTS, on_client: _ClientHandler | None = None, pins: Sequence[str] = ()
 ) -> AsyncIterator[int]:
     """Listen on one of the ports that nodes use, and yield it. By default, each client gets a connection back.
 
     Raises:
         ResourceError: none is free.
     """
-    try:
-        sock = ports.bind(lambda port, may_reuse: bind_any(socket.SOCK_STREAM, port, may_reuse=may_reuse))
-    except OSError as error:
-        raise ResourceError("a TCP port", error.strerror or "", error.errno) from error
-    sock.listen()
-    with closing(Server([sock], streams(on_client or _connect_back))) as server:
-        yield server.port
+
+    async def listen(host: str | None, port: int) -> int:
+        def bind(number: int, may_reuse: bool) -> socket.socket:  # noqa: FBT001 - the callback's signature
+            return _bind(socket.SOCK_STREAM, host, number, may_reuse=may_reuse)
+
+        try:
+            sock = bind(port, may_reuse=True) if port else ports.bind(bind)
+        except OSError as error:
+            raise ResourceError("a TCP port", error.strerror or "", error.errno) from error
+        sock.listen()
+        return servers.enter_context(closing(Server([sock], streams(on_client or _connect_back)))).port
+
+    with ExitStack() as servers:
+        async with listening(listen, pins, 0) as port:
+            yield port
 
 
-async def connect_both_ways(host: str, port: int, ports: PortRange = DEFAULT_PORTS) -> tuple[str, str]:
+async def connect_both_ways(
+    host: str, port: int, ports: PortRange = DEFAULT_PORTS, pins: Sequence[str] = ()
+) -> tuple[str, str]:
     """Connect to a responder's node port and have it connect back; return both results, empty if unknown."""
 
     async def on_client(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
-    async with listen_on_node_port(ports, on_client) as own:
+    async with listen_on_node_port(ports, on_client, pins) as own:
         try:
             async with timers.timeout(TIMEOUT):
                 reader, writer = await asyncio.open_connection(host, port)

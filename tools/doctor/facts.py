@@ -142,6 +142,8 @@ class HostFacts(Value):
     candidates: tuple[Candidate, ...]
     selection_error: str = ""
     """Why the interfaces that the user selected cannot be used."""
+    pins: tuple[str, ...] = ()
+    """The interfaces that the user selected."""
     mtus: Mapping[str, int] = field(default_factory=dict)
     """In bytes, by interface name."""
     without_carrier: tuple[str, ...] = ()
@@ -277,6 +279,8 @@ class PathFacts(Value):
     """Result of a connection to that port."""
     ports: PortRange = DEFAULT_PORTS
     """The ports that the nodes of this host use."""
+    pins: tuple[str, ...] = ()
+    """The interfaces on which they listen; empty for all."""
     ephemeral_out: str = "untried"
     """Result of a connection to a port on the peer from the range that its nodes use."""
     ephemeral_in: str = ""

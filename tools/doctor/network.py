@@ -78,7 +78,14 @@ async def examine_network(
         others = facts.nodes or silent_hosts(used, facts.arp_replies)
         if peer is not None:
             path = await examine_path(
-                peer, listener, used, ours.key, dict(host.mtus), others, ports=host.firewall.needs.ports
+                peer,
+                listener,
+                used,
+                ours.key,
+                dict(host.mtus),
+                others,
+                ports=host.firewall.needs.ports,
+                pins=host.pins,
             )
             findings += diagnose_path(path)
             others = tuple(other for other in others if other.address not in (path.addresses or ()))

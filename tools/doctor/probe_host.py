@@ -49,6 +49,7 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
     tipc = probe_tipc()
     return HostFacts(
         candidates=tuple(candidates),
+        pins=tuple(pins),
         selection_error=selection_error,
         without_carrier=tuple(row.name for row in up if not row.has(Flag.RUNNING | Flag.LOOPBACK)),
         join_errors=_join_errors(used),

@@ -71,12 +71,14 @@ async def examine_path(
     nodes: Sequence[NearbyNode] = (),
     *,
     ports: PortRange = DEFAULT_PORTS,
+    pins: Sequence[str] = (),
 ) -> PathFacts:
     """Test the path to a host.
 
     Args:
         key: the mesh's key for the purpose `doctor`; None without a secret.
         nodes: nodes found on the LAN; if one is on that host, a connection to it is tested, too.
+        pins: the interfaces on which to accept the connection back; empty for all.
     """
     addresses = await look_up(peer)
     if not addresses:
@@ -100,6 +102,7 @@ async def examine_path(
         is_heard=any(node.address == host for node in nodes),
         tcp=await try_tcp(target, PORT),
         ports=ports,
+        pins=tuple(pins),
     )
     node_port = next((node.port for node in nodes if node.port and node.address == host), 0)
     if node_port:
@@ -212,7 +215,7 @@ async def _with_multicast(facts: PathFacts, req: Req, interfaces: Sequence[Inter
 
 async def _run_paired_tests(facts: PathFacts, req: Req, listener: BeaconListener, door: int) -> PathFacts:
     """Add the results of the tests that need both ends."""
-    out, back = await connect_both_ways(facts.target, door, facts.ports)
+    out, back = await connect_both_ways(facts.target, door, facts.ports, facts.pins)
     facts = replace(
         facts,
         ephemeral_out=out,

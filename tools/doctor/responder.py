@@ -6,14 +6,17 @@ import asyncio
 import os
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
+from functools import partial
 from typing import Any
 
 from covey.discovery.beacon.routes import Mode
+from covey.endpoint import TcpAddress
 from covey.errors import ProtocolError, ResourceError
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.messaging import Rep
+from covey.tools.listening import listening
 
 from .beacon_listener import BeaconListener
 from .connections import bind_any, listen_on_node_port
@@ -28,11 +31,13 @@ async def answer(
     key: bytes | None,
     on_ready: Callable[[], None],
     ports: PortRange = DEFAULT_PORTS,
+    pins: Sequence[str] = (),
 ) -> None:
     """Answer until cancelled.
 
     Args:
         key: the mesh's key for the purpose `doctor`; None without a secret.
+        pins: the interfaces on which to accept connections; empty for all.
 
     Raises:
         ResourceError: a port is in use.
@@ -45,10 +50,10 @@ async def answer(
         has_ipv6 = udp.family == socket.AF_INET6
         async with (
             Rep(maxmsgsize=MAX_MESSAGE, ipv6=has_ipv6) as rep,
-            listen_on_node_port(ports) as node_port,
+            listening(partial(_listen, rep), pins, PORT),
+            listen_on_node_port(ports, pins=pins) as node_port,
             asyncio.TaskGroup() as tasks,
         ):
-            await rep.bind(f"tcp://*:{PORT}")
             echoes = EchoServer(udp)
             tasks.create_task(echoes.answer(), name="echoes")
             with closing(Responder(listener, key, echoes, node_port)) as responder:
@@ -57,6 +62,11 @@ async def answer(
                     request = await rep.recv_multipart()
                     reply = await responder.reply(request)
                     await rep.send(encode(reply))
+
+
+async def _listen(rep: Rep, host: str | None, port: int) -> int:
+    await rep.bind(f"tcp://{TcpAddress(host or '*', port)}")
+    return port
 
 
 class Responder:

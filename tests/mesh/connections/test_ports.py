@@ -62,35 +62,29 @@ async def test_connections_that_are_closed_at_once_are_skipped() -> None:
     ports.close()
 
 
-async def test_a_new_address_of_an_interface_is_served_on_the_same_ports(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    places = {"lan0": ["127.0.0.1"]}
-    monkeypatch.setattr("covey.mesh.connections.ports.addresses_of", lambda names: places[names[0]])
-    ports = Ports(places["lan0"])
-    assert not ports.update_addresses(["lan0"])
-    places["lan0"] = ["127.0.0.2"]
-    assert ports.update_addresses(["lan0"])
-    assert ports.addresses == ["127.0.0.2"]
+async def test_a_new_address_of_an_interface_is_served_on_the_same_ports() -> None:
+    ports, added = Ports(["127.0.0.1"]), []
+    follower = ports.follower(["lan0"], lambda: added.append(len(ports.sockets)))
+    for address in ("127.0.0.1", "127.0.0.2", "127.0.0.1"):
+        assert await follower.serve([address])
+    assert added == [4]
     for port in (ports.port, ports.topics_port):
         with socket.create_connection(("127.0.0.2", port), timeout=60):
             pass
-    places["lan0"] = ["127.0.0.1"]
-    assert not ports.update_addresses(["lan0"]), "it still listens at the former address"
-    assert ports.addresses == ["127.0.0.1"]
     ports.close()
 
 
 @pytest.mark.parametrize("taken", ["port", "topics_port"])
-async def test_a_port_in_use_at_the_new_address_is_reported_and_tried_again(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, taken: str
+async def test_a_port_in_use_at_the_new_address_is_reported_once_and_tried_again(
+    caplog: pytest.LogCaptureFixture, taken: str
 ) -> None:
     ports = Ports(["127.0.0.1"])
-    monkeypatch.setattr("covey.mesh.connections.ports.addresses_of", lambda _: ["127.0.0.2"])
+    follower = ports.follower(["lan0"], lambda: None)
     with socket.create_server(("127.0.0.2", getattr(ports, taken))):
-        assert not ports.update_addresses(["lan0"])
-    assert "127.0.0.2" in caplog.text
-    assert ports.update_addresses(["lan0"])
+        for _ in range(2):
+            assert not await follower.serve(["127.0.0.2"])
+    assert caplog.text.count("cannot listen on 127.0.0.2") == 1
+    assert await follower.serve(["127.0.0.2"])
     ports.close()
 
 

@@ -1,0 +1,113 @@
+"""The addresses at which TCP listeners serve named interfaces, and the one way in which they follow them.
+
+Such a listener never uses the wildcard address, not even while its interfaces have no address.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+
+from covey.errors import ResourceError
+from covey.system.interface import Flag, Interface
+from covey.system.interface_watch import InterfaceWatch
+from covey.system.interfaces import zone_number
+
+from .interfaces import current_candidates, is_pinned
+
+LOOPBACK = "127.0.0.1"
+_RETRY_DELAY = 2.0
+"""Seconds before a failure is retried. No change of the interfaces reports that a port or descriptor is free."""
+
+_log = logging.getLogger(__name__)
+
+
+def node_addresses(pins: Sequence[str]) -> list[str]:
+    """Return the addresses that discovery uses on named interfaces, and all of those that have no IPv4."""
+    used = _used(pins)
+    with_ipv4 = {row.index for row in used if row.family == 4}
+    return _bindable([*used, *(row for row in _named(pins) if row.index not in with_ipv4)])
+
+
+def all_addresses(pins: Sequence[str]) -> list[str]:
+    """Return all addresses of named interfaces, because the clients of a server may know any of them."""
+    return _bindable([*_used(pins), *_named(pins)])
+
+
+def _used(pins: Sequence[str]) -> list[Interface]:
+    return [candidate.interface for candidate in current_candidates(pins) if candidate.is_used]
+
+
+def _named(pins: Sequence[str]) -> list[Interface]:
+    rows = (candidate.interface for candidate in current_candidates(pins))
+    return [row for row in rows if row.address and row.has(Flag.UP) and is_pinned(row, pins)]
+
+
+def _bindable(rows: Iterable[Interface]) -> list[str]:
+    """Return each usable address once: IPv4 first, and link-local IPv6 last."""
+    ordered = sorted(rows, key=lambda row: (row.family, row.is_link_local))
+    return list(dict.fromkeys(row.scoped for row in ordered if not row.is_tentative))
+
+
+class AddressFollower:
+    """Makes a listener serve each new address. The sockets of lost addresses stay open, as those may come back.
+
+    Args:
+        find: returns the current addresses.
+        listen: starts listening at an address, or raises ResourceError.
+        served: the addresses that have sockets already.
+    """
+
+    def __init__(
+        self,
+        find: Callable[[], Sequence[str]],
+        listen: Callable[[str], Awaitable[object]],
+        served: Iterable[str],
+    ) -> None:
+        self._find = find
+        self._listen = listen
+        self._served = set(map(_identity, served))
+        self._failed: set[str] = set()
+
+    async def run(self) -> None:
+        """Follow the interfaces until cancelled."""
+        changed = asyncio.Event()
+        changed.set()
+        async with InterfaceWatch(changed.set) as watch:
+            while await changed.wait():
+                changed.clear()
+                try:
+                    is_complete = await self.serve(self._find())
+                except (OSError, MemoryError):  # The process is out of file descriptors or memory.
+                    is_complete = False
+                if not is_complete:
+                    watch.repeat(_RETRY_DELAY)
+
+    async def serve(self, addresses: Iterable[str]) -> bool:
+        """Listen at those of these addresses that are new; return whether all are served."""
+        failed = set()
+        for address in addresses:
+            identity = _identity(address)
+            if identity in self._served:
+                continue
+            try:
+                await self._listen(address)
+            except ResourceError as error:
+                if address not in self._failed:
+                    _log.warning("cannot listen on %s yet: %s", address, error)
+                failed.add(address)
+            else:
+                self._served.add(identity)
+        self._failed = failed
+        return not failed
+
+
+def _identity(address: str) -> tuple[str, int]:
+    """Return what a socket is bound to. That of a link-local address is useless once its interface is recreated."""
+    host, _, zone = address.partition("%")
+    if zone:
+        with suppress(OSError):  # The interface has just been removed.
+            return host, zone_number(zone)
+    return host, 0

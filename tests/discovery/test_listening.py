@@ -1,0 +1,124 @@
+"""Every TCP listener keeps to named interfaces from its start, and follows their addresses."""
+
+from __future__ import annotations
+
+import socket
+import sys
+
+import pytest
+
+import covey
+from covey.discovery.listening import all_addresses, node_addresses
+from tests.tools.cli import covey_command
+from tests.waiting import until
+
+pytestmark = pytest.mark.lan
+
+NAMED_SOCKET = """
+import asyncio, covey
+
+async def main():
+    async with covey.Node(interface="eth1") as node, covey.Pull(node=node) as pull:
+        await pull.bind("mesh://results")
+        await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+PYZMQ_BIND = """
+import errno, covey.pyzmq
+covey.pyzmq.install()
+import zmq
+
+with zmq.Context() as context, context.socket(zmq.PULL) as sock:
+    try:
+        sock.bind("tcp://eth0:5555")
+    except zmq.ZMQError as error:
+        print(errno.errorcode[error.errno])
+"""
+LISTENERS = {
+    "node": (["agent"], 2),
+    "seed": (["agent", "--seed", "10.88.0.9"], 3),
+    "status page": (["agent", "--http", "*:8080"], 3),
+    "DNS": (["agent", "--dns", "*:8653"], 3),
+    "broker": (["mqtt"], 3),
+    "doctor": (["doctor", "--answer"], 2),
+    "mesh socket": (None, 3),
+}
+"""The arguments of each program, and the number of its ports."""
+
+
+def listeners_of(host):
+    """Return the address and port of each listening TCP socket."""
+    places = (line.split()[3].rpartition(":") for line in host.shell("ss -Hltn").splitlines())
+    return {(address.partition("%")[0].strip("[]"), port) for address, _, port in places}
+
+
+def ports_at(host, address):
+    return {port for bound, port in listeners_of(host) if bound == address}
+
+
+@pytest.mark.parametrize("listener", LISTENERS)
+async def test_a_listener_that_starts_before_dhcp_serves_only_its_interface(lan, listener):
+    arguments, count = LISTENERS[listener]
+    (host,) = lan(1).hosts
+    host.add_interface("eth1", "10.88.0.1/24", network="br1")
+    host.shell("ip -4 addr flush dev eth1; ip addr add fd00::1/64 dev eth1 nodad")
+    if arguments is None:
+        await host.start([sys.executable, "-c", NAMED_SOCKET])
+    else:
+        await host.start(covey_command(*arguments, "--interface", "eth1"))
+    await until(lambda: len({port for _, port in listeners_of(host)}) == count)
+
+    host.shell("ip addr add 10.88.0.1/24 dev eth1")
+    await until(lambda: len(ports_at(host, "10.88.0.1")) == count)
+    assert len(ports_at(host, "fd00::1")) == count
+    addresses = {address for address, _ in listeners_of(host) if not address.startswith("fe80:")}
+    assert addresses <= {"127.0.0.1", "10.88.0.1", "fd00::1"}
+
+
+async def test_a_link_local_address_is_served_again_after_its_interface_is_recreated(lan):
+    (host,) = lan(1).hosts
+    create = "ip link add eth1 up type veth peer name far; ip link set far up; ip addr add fe80::7/64 dev eth1 nodad"
+    host.shell(create)
+    await host.start(covey_command("agent", "--interface", "fe80::7"))
+    await until(lambda: len(ports_at(host, "fe80::7")) == 2)
+    port = int(min(ports_at(host, "fe80::7")))
+    host.shell(f"ip link del eth1; {create}")
+
+    def is_served():
+        with host.inside(), socket.socket(socket.AF_INET6) as client:
+            return client.connect_ex(("fe80::7", port, 0, socket.if_nametoindex("eth1"))) == 0
+
+    await until(is_served)
+
+
+async def test_an_address_of_two_interfaces_is_served_once(lan):
+    (host,) = lan(1).hosts
+    host.add_interface("eth1", str(host.network_address), network="br1")
+    with host.inside():
+        assert node_addresses([host.address]) == all_addresses([host.address]) == [host.address]
+
+
+@pytest.mark.parametrize("addresses", ["-4", ""], ids=["only IPv6", "no address"])
+async def test_a_socket_does_not_bind_to_an_interface_without_an_address_of_its_family(lan, addresses):
+    (host,) = lan(1).hosts
+    host.shell(f"ip {addresses} addr flush dev eth0")
+    with host.inside():
+        async with covey.Pull() as pull:
+            with pytest.raises(covey.ResourceError, match="eth0 has no IPv4 address"):
+                await pull.bind("tcp://eth0:5555")
+
+
+@pytest.mark.needs("zmq")
+async def test_a_program_for_pyzmq_gets_the_error_of_libzmq(lan):
+    (host,) = lan(1).hosts
+    host.shell("ip -4 addr flush dev eth0")
+    assert "ENODEV" in host.run_sync([sys.executable, "-B", "-c", PYZMQ_BIND]).output
+
+
+async def test_a_socket_binds_to_the_alias_of_an_interface(lan):
+    (host,) = lan(1).hosts
+    host.shell("ip addr add 10.77.0.99/24 dev eth0 label eth0:1")
+    with host.inside():
+        async with covey.Pull() as pull:
+            assert await pull.bind("tcp://eth0:1:5555") == "tcp://10.77.0.99:5555"
