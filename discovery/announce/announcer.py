@@ -102,7 +102,6 @@ class Announcer:
         """The node whose proof of presence is being handled, and the answer to the frames that came with it."""
         self._large_mesh_until = -inf
         self._rejoin_limit = TokenBucket(*_REJOIN_LIMIT)
-        self._off_ring: set[UUID] = set()
         self.reports: list[tuple[UUID, Suspicion]] = []
         self._uuid = uuid
         self._raw = uuid.bytes
@@ -154,10 +153,8 @@ class Announcer:
         return len(self._known) + len(self._challenges)
 
     @property
-    def is_all_on_ring(self) -> bool:
-        """Whether this node and all known ones are on the ring, so that none relies on frequent announcements."""
-        if self._off_ring:
-            return False
+    def is_on_ring(self) -> bool:
+        """Whether this node advertises that it is on the ring, and so needs no frequent announcements."""
         return self.advertisement is not None and self.advertisement.probe_interval > 0
 
     def is_mesh_reported_large(self, now: float) -> bool:
@@ -184,10 +181,6 @@ class Announcer:
     def is_off_link(self, uuid: UUID) -> bool:
         """Whether a known node does not receive our broadcasts."""
         return uuid in self._known and self._known[uuid].is_off_link
-
-    def answers_interests(self, uuid: UUID) -> bool:
-        """Whether a known node has advertised that it answers the interests of subscribers."""
-        return uuid in self._known and self._known[uuid].answers_interests
 
     @property
     def max_content(self) -> int:
@@ -407,7 +400,6 @@ class Announcer:
         known = self._known.pop(uuid, None)
         self._raw_known.pop(uuid.bytes, None)
         self._challenges.pop(uuid, None)
-        self._off_ring.discard(uuid)
         self.census.forget(uuid)
         if known is None:
             self._departed.add(uuid, -1, until)
@@ -707,7 +699,6 @@ class Announcer:
                 self._off_link[uuid] = None
         known.is_off_link = uuid in self._off_link or place.relay is not None
         known.acked_version = self._tokens.version_of(notice.echo)
-        known.answers_interests = advertisement.answers_interests
         if notice.flags & wire.HAS_TOPICS:
             self._large_mesh_until = now + _LARGE_MESH_TIME
         if challenge is not None:
@@ -715,10 +706,8 @@ class Announcer:
             self.retries.challenge.cancel(uuid)
         self._known[uuid] = known
         self._raw_known[uuid.bytes] = known
-        if not advertisement.probe_interval:
-            self._off_ring.add(uuid)
-            if (carrier := self._host.carrier()) is not None:
-                carrier.met_off_ring(now)
+        if not advertisement.answers_interests:
+            self.listener.met_outdated(uuid, advertisement.name)
         self.census.handle_census(notice, self.link_of(uuid), now, is_relayed=place.relay is not None)
 
         is_accepted = self.listener.met(uuid, advertisement, place, partial=bool(notice.flags & wire.PARTIAL))

@@ -21,9 +21,6 @@ class DatagramSender(Protocol):
     def healed(self, now: float) -> None:
         """Handle the return of several lost nodes, which suggests that a partition has healed."""
 
-    def met_off_ring(self, now: float) -> None:
-        """Handle a new node that is not on the ring, and so relies on frequent announcements."""
-
 
 class AnnouncerHost:
     """The node around an announcer. This default has neither part."""

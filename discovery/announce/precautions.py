@@ -121,7 +121,6 @@ class ProvenNode:
         self.highest = highest
         self.last_report = highest
         self.last_topics_frame = highest
-        self.answers_interests = False
         self.path_token = NO_TOKEN
         """The token of its last path probe."""
         self.content = content

@@ -109,7 +109,7 @@ _SILENT = 1
 _NO_SUBSCRIPTIONS = 2
 _ON_RING = 4
 _ANSWERS_INTERESTS = 16
-"""The flags of an advertisement; the probe interval follows if `_ON_RING` is set. Earlier releases use 8."""
+"""The flags of an advertisement; the probe interval follows if `_ON_RING` is set. The flag 8 is reserved."""
 _CHECKSUM = 4
 
 
@@ -138,7 +138,7 @@ class Advertisement(Value):
     probe_interval: float = 0.0
     """Seconds between the pings that it exchanges with its ring neighbours; 0 if it is not on the ring."""
     answers_interests: bool = False
-    """Whether a subscriber may tell it its patterns, and wait for a solicitation."""
+    """Whether a subscriber may tell it its patterns, and wait for a solicitation. Only outdated nodes do not set it."""
 
 
 class PathFlag(enum.IntFlag):

@@ -117,7 +117,7 @@ class BeaconCore:
     @property
     def is_all_on_ring(self) -> bool:
         """Whether no node relies on our announcements to detect failures."""
-        return self._announcer is not None and self._announcer.is_all_on_ring and not self._audience.total
+        return self._announcer is not None and self._announcer.is_on_ring and not self._audience.total
 
     @property
     def node_count(self) -> int:
@@ -238,14 +238,6 @@ class BeaconCore:
         """Announce again soon, because a partition seems to have healed."""
         self._count_nodes()
         self._pace.healed(now)
-
-    def speed_up(self, now: float) -> None:
-        """Return to frequent announcements, which a node that is not on the ring needs to detect failures."""
-        before = self._pace.interval
-        self._count_nodes()
-        if self._pace.interval < before:
-            self._pace.shorten(now)
-            self._advertise_intervals()
 
     def send_failed(self) -> None:
         """Count a datagram that the kernel refused."""

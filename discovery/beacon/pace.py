@@ -133,11 +133,6 @@ class Pace:
             self._regular = min(self._regular, self._slot(now, self._last_sent + self._round()))
             self._backoff = 1.0
 
-    def shorten(self, now: float) -> None:
-        """Bring the next scheduled beacon forward after the interval has shrunk."""
-        if now + self.interval < self._regular < inf:
-            self._regular = now + self._phase * self.interval
-
     def _slot(self, now: float, earliest: float) -> float:
         """Return when this node may send an extra beacon that all others may be sending too."""
         settings = self._settings

@@ -383,10 +383,6 @@ class BeaconService:
         """Announce again soon, because a partition seems to have healed."""
         self._core.healed(now)
 
-    def met_off_ring(self, now: float) -> None:
-        """Return to frequent announcements."""
-        self._core.speed_up(now)
-
     def transmit(self) -> None:
         """Send the queued datagrams, and set the timer."""
         core = self._core

@@ -165,11 +165,6 @@ class RelayClient:
         """Return the hub that this node runs and that forwards datagrams to a member."""
         return next((relay for relay in self._own_hubs if relay.datagrams.serves(member)), None)
 
-    @property
-    def hubs_confirm_notices(self) -> bool:
-        """Whether all hubs say when a callee has been notified. The older ones, which have no nonce, do not."""
-        return all(hub.nonce != UNKNOWN_NONCE for hub in self.hubs)
-
     def add_own_hub(self, relay: RelayHub, address: SocketAddress) -> None:
         """Call the clients of a relay that this node runs through that relay."""
         self._own_hubs.append(relay)

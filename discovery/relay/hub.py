@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -101,7 +100,6 @@ class RelayHub(Reception):
         self._backlog = backlog
         self._answer_timeout = answer_timeout
         self._loop = asyncio.get_running_loop()
-        self._started = self._loop.time()
         self.board = Switchboard(self.nonce)
         self.share = WorkShare()
         self._extend_maxrt = extend_maxrt
@@ -140,12 +138,11 @@ class RelayHub(Reception):
         request = decode(message, self._own.sealing)
         if isinstance(request, wire.Forward):
             self.datagrams.handle_forward(place, request, self._loop.time())
-        elif isinstance(request, Wait) and self._admits(request):
+        elif isinstance(request, Wait) and self.board.admit(request):
             self.board.register(request.uuid, client, place)
             self.follow_path(request.uuid)
-            if request.nonce is not None:  # Anyone can replay a request without one.
-                is_member = partial(self._may_forward, request.uuid, message[HEAD_SIZE:])
-                self.datagrams.register(request.uuid, client, place, is_member)
+            is_member = partial(self._may_forward, request.uuid, message[HEAD_SIZE:])
+            self.datagrams.register(request.uuid, client, place, is_member)
             seen = wire.Seen(self._own.uuid, self._own.sequence(), place)
             self._send(client, encode(seen, self._own.sealing))
             self._notify_again(request.uuid)
@@ -177,10 +174,6 @@ class RelayHub(Reception):
             return False
         return True
 
-    def _admits(self, request: wire.Request) -> bool:
-        started_at = time.time() - (self._loop.time() - self._started)
-        return self.board.admit(request, started_at, is_peer=self._own.is_peer(request.uuid))
-
     def _notify_again(self, member: UUID) -> None:
         """Notify a member again after its connections have changed: the last NOTIFY may have gone to a dead one."""
         for call, address, partner in self._pending.values():
@@ -201,7 +194,7 @@ class RelayHub(Reception):
 
     async def _handle_connection(self, sock: socket.socket, data: bytes) -> None:
         request = decode(data, self._own.sealing)
-        if isinstance(request, CallMember | Invite) and request.nonce not in (None, self.nonce):
+        if isinstance(request, CallMember | Invite) and request.nonce != self.nonce:
             await self._loop.sock_sendall(sock, bytes((CallAnswer.WRONG_NONCE,)) + self.nonce)
             data = await self.read(sock)
             request = decode(data, self._own.sealing)
@@ -220,7 +213,7 @@ class RelayHub(Reception):
 
     async def _handle_request(self, sock: socket.socket, request: CallMember | Invite, proof: bytes) -> None:
         """Serve a member's request; `proof` is its sealed content, which verifies as long as it is a member."""
-        if not self._admits(request):
+        if not self.board.admit(request):
             await _refuse(sock, CallAnswer.UNKNOWN)
         elif isinstance(request, CallMember) and request.callee == self._own.uuid:
             await self._loop.sock_sendall(sock, bytes((CallAnswer.JOINED,)))
@@ -246,9 +239,8 @@ class RelayHub(Reception):
         with ExitStack() as stack:
             stack.callback(self._pending.pop, call.ticket)
             self._notify(*pending)
-            if call.nonce is not None:  # Older members would take WAITING for a refusal.
-                confirming = asyncio.create_task(self._confirm(sock, call.callee), name="notice to a callee")
-                stack.callback(confirming.cancel)
+            confirming = asyncio.create_task(self._confirm(sock, call.callee), name="notice to a callee")
+            stack.callback(confirming.cancel)
             timeout = self._answer_timeout.following(partial(self._round_trip, call))
             other = await _wait_for_partner(sock, partner, timeout)
         if other is None:

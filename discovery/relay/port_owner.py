@@ -25,7 +25,7 @@ _NO = b"\x02"
 
 
 async def has_other_owner(endpoint: str, uuid: UUID, timeout: float) -> bool:
-    """Whether an endpoint is closed, or says that it is not that node's mailbox. A busy or older node says nothing."""
+    """Whether an endpoint is closed, or says that it is not that node's mailbox. A busy node says nothing."""
     try:
         address = parse_tcp(endpoint, for_bind=False)
         loop = asyncio.get_running_loop()

@@ -9,7 +9,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 
 from .sequences import ReplayWindow
-from .wire import Request, Wait
+from .wire import Request
 
 MAX_PAIRS = 1000
 """Pairs of connections that a hub joins at a time, including those whose second half has not arrived."""
@@ -34,35 +34,11 @@ class Switchboard:
         self._members: BoundedTable[UUID, dict[str, bytes]] = BoundedTable(_MAX_MEMBERS)
         """The routing ids of each member's gossip connections by their addresses, the newest last."""
         self._replay = ReplayWindow(_MAX_MEMBERS)
-        self._last_wait: BoundedTable[UUID, int] = BoundedTable(_MAX_MEMBERS)
         self._pairs: Counter[UUID] = Counter()
 
-    def admit(self, request: Request, started_at: float, *, is_peer: bool = False) -> bool:
-        """Return whether a request is meant for this hub, and has not been seen before.
-
-        Args:
-            started_at: when this hub started, Unix time.
-            is_peer: whether the sender has proven to the hub's node that it is running.
-        """
-        is_current = request.nonce == self.nonce
-        if request.nonce is None:
-            is_current = isinstance(request, Wait) or self._is_fresh(request, started_at, is_peer=is_peer)
-        if not is_current or not self._replay.accept(request.uuid, request.sequence):
-            return False
-        if isinstance(request, Wait):
-            self._last_wait[request.uuid] = max(request.sequence, self._last_wait.get(request.uuid, 0))
-        return True
-
-    def _is_fresh(self, request: Request, started_at: float, *, is_peer: bool) -> bool:
-        """Whether a request without a nonce was made during this run of the hub.
-
-        A running member registers at every run, so its later requests are fresh even if its clock is behind. A
-        registration alone proves nothing, because it may be replayed, too.
-        """
-        last_wait = self._last_wait.get(request.uuid)
-        if last_wait is not None and request.sequence < last_wait:
-            return False
-        return request.sequence >= started_at * 1e6 or (is_peer and last_wait is not None)
+    def admit(self, request: Request) -> bool:
+        """Return whether a request is meant for this hub, and has not been seen before."""
+        return request.nonce == self.nonce and self._replay.accept(request.uuid, request.sequence)
 
     def register(self, member: UUID, client: bytes, place: str) -> None:
         """Record that a member can be notified as the gossip client at `place`."""
@@ -82,7 +58,7 @@ class Switchboard:
         return affected
 
     def clients_of(self, member: UUID) -> list[bytes]:
-        """Return the routing ids of a member's gossip connections. Any of them may be dead, or a replayed WAIT."""
+        """Return the routing ids of a member's gossip connections. Any of them may be dead."""
         return list(self._members.get(member, {}).values())
 
     def reserve(self, member: UUID) -> bool:

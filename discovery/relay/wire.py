@@ -1,8 +1,7 @@
 """The relay protocol, by which members that cannot connect talk through a common hub (`docs/wire/relay.md`).
 
 Requests (WAIT, CALL and INVITE) end with their kind and the hub's nonce, so that they cannot be replayed as another
-kind or at another hub. Older members omit this trailer, and older hubs ignore it. No content of one kind is valid as
-another.
+kind or at another hub. No content of one kind is valid as another.
 """
 
 from __future__ import annotations
@@ -60,8 +59,8 @@ class Sealed(Value):
 class Wait(Sealed):
     """Registers a member at a hub, so that it can be called there."""
 
-    nonce: bytes | None = None
-    """Identifies the hub that the request is meant for; None from an older member."""
+    nonce: bytes
+    """Identifies the hub that the request is meant for."""
 
 
 class CallMember(Sealed):
@@ -72,14 +71,14 @@ class CallMember(Sealed):
     ticket: bytes
     port: int
     """The port of the caller's mailbox."""
-    nonce: bytes | None = None
+    nonce: bytes
 
 
 class Invite(Sealed):
     """A member waits for a new machine that has a code with this number."""
 
     number: int
-    nonce: bytes | None = None
+    nonce: bytes
 
 
 class Notification(Sealed):
@@ -160,7 +159,7 @@ def encode(message: Message, sealing: HubSealing | None = None) -> bytes:
     else:
         assert sealing is not None, "all other messages are sealed"
         kind, content = _content(message)
-        if isinstance(message, Request) and message.nonce is not None:
+        if isinstance(message, Request):
             content += bytes((kind,)) + message.nonce
         content = sealing.seal(message.uuid.bytes + message.sequence.to_bytes(8) + content)
     return MAGIC + bytes((kind,)) + len(content).to_bytes(2) + content
@@ -245,9 +244,7 @@ def _sender(fields: Fields) -> tuple[UUID, int]:
     return uuid_of(fields.take(16)), fields.number(8)
 
 
-def _nonce(fields: Fields, kind: HubMessage) -> bytes | None:
-    if not fields.left:
-        return None
+def _nonce(fields: Fields, kind: HubMessage) -> bytes:
     if fields.number(1) != kind:
         raise ProtocolError("a relay message was sealed as another kind")
     return fields.take(NONCE_SIZE)

@@ -11,7 +11,7 @@ from covey.security.trust.permissions import Action, Permissions
 from covey.system.interfaces import is_local_address
 from covey.system.sockets import CONNECTS_UNNOTICED
 
-from ..headers import HEADER_ADDRESS, HEADER_HOST, SEALED_GROUP_PREFIX
+from ..headers import HEADER_HOST, SEALED_GROUP_PREFIX
 from ..members.interface import PeerPath
 from ..peer import Liveness, Peer
 from . import wire
@@ -67,7 +67,7 @@ class NodeEntries:
 
     Attributes:
         route: how the mesh reached the node at the last update.
-        details: what it stated then; None for a node of an earlier release.
+        details: what it stated then; None until valid details have arrived. Without them, it has no entries.
     """
 
     def __init__(self, paths: Paths) -> None:
@@ -157,9 +157,6 @@ class NodeEntries:
         details = self.details
         route = self.route
         if details is None:
-            for _, offered in offers:
-                if (guess := _guess(peer, route, offered.address)) is not None:
-                    yield offered, _NO_DETAILS, *guess
             return
 
         # Ports at the same addresses share one choice, and with it the probes.
@@ -201,20 +198,3 @@ def _hosts_at(place: int | str, hosts: tuple[str, ...]) -> tuple[str, ...]:
         return (place,)
     selected = tuple(host for bit, host in enumerate(hosts) if place & (1 << bit))
     return selected or hosts
-
-
-def _guess(peer: Peer, route: MeshRoute, given: str) -> tuple[tuple[str], Choice] | None:
-    """Return the address of a port whose node states none, because it belongs to an earlier release."""
-    announced = wire.host_address(peer.headers.get(HEADER_ADDRESS, ""))
-    usable = [host for host in (route.seen, announced) if host and not wire.is_loopback(host)]
-    guessed = usable[0] if usable else route.seen
-    host = given or guessed
-    if not host:
-        return None
-    if wire.is_loopback(host) and not route.is_local:
-        return (host,), Choice(reason=f"{host} can be used only on its own machine")
-    # A seed knows a member behind NAT by its router's address, but one behind a firewall by its own.
-    is_own_address = route.port or route.is_on_link or announced in ("", route.seen)
-    if route.is_heard and is_own_address:
-        return (host,), Choice((host,))
-    return (host,), Choice(reason=BEHIND_NAT)

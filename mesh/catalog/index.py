@@ -147,11 +147,11 @@ def _precedence(instance: Instance) -> tuple[int, UUID, tuple[str, ...]]:
 
 
 def _machines(namesakes: Iterable[Instance]) -> list[Instance]:
-    """Merge the entries of a machine whose nodes use different interfaces, or belong to different releases."""
+    """Merge the entries of a machine whose nodes use different interfaces."""
     machines: list[Instance] = []
     positions: dict[str, int] = {}
     for entry in sorted(namesakes, key=lambda instance: _RANKS[instance.state]):
-        # Entries are the same machine if they share its id or an address. Earlier releases state no id.
+        # Entries are the same machine if they share its id or an address.
         marks = (entry.machine_id, *entry.addresses) if entry.machine_id else entry.addresses
         position = next((positions[mark] for mark in marks if mark in positions), None)
         if position is None:

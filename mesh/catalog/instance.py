@@ -41,7 +41,7 @@ class Instance(Value):
     reason: str = ""
     """Why it is down, hidden or lost."""
     machine_id: str = ""
-    """Tells machines of the same name apart, until they reboot; empty for nodes of earlier releases."""
+    """Tells machines of the same name apart, until they reboot."""
 
     def __str__(self) -> str:
         if not self.port:

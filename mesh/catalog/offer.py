@@ -6,7 +6,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from typing import Any, Self
 
 from msgspec.structs import asdict, replace
@@ -358,24 +357,13 @@ class Offer:
     def _describe(self) -> tuple[str, wire.PortDetails]:
         """Return the name of the service, and its details."""
         settings = replace(self._settings, tags=self.tags)
-        offers = self._offers
         hosts = self._hosts
         service = settings.service(is_up=self.is_healthy)
         details = wire.PortDetails(why=self._reported_problem, failed=self._has_failed)
         if settings.address:
             return service, details
         passing = [host for host in hosts if host in self._passing] or hosts
-        # Earlier releases read no details. Unless the name has an address, they use the IPv4 address of the node.
-        has_failing_ipv4 = any(":" not in host and host not in passing for host in hosts)
-        prefers_ipv6 = ":" in passing[0]
-        if prefers_ipv6 or has_failing_ipv4:
-            settings = replace(settings, address=passing[0])
-            with suppress(OptionError):  # The address does not fit.
-                named = settings.service(is_up=self.is_healthy)
-                is_new = settings.key not in offers.active
-                if is_new and offers.machine.permissions.allow(Action.OFFER, named):
-                    service = named
-        elif len(passing) == len(hosts):
+        if len(passing) == len(hosts):
             return service, details  # Without a mask, readers use all addresses.
         mask = sum(1 << hosts.index(host) for host in passing)
         return service, replace(details, at=mask)

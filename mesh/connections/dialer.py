@@ -247,10 +247,6 @@ class Dialer:
                 return Evidence.REFUSED
         return Evidence.ACCEPTS
 
-    @property
-    def _are_notices_confirmed(self) -> bool:
-        return self.driver.relays is not None and self.driver.relays.hubs_confirm_notices
-
     async def _probe_by_dial_back(
         self, record: PeerRecord, timeout: float, interim: _Interim, *, asks_peers: bool
     ) -> Evidence:
@@ -265,7 +261,7 @@ class Dialer:
                         record.uuid, Target.MAILBOX, timeout, accepted, asks_peers=asks_peers
                     )
                 # Otherwise only a confirmation counts, because a hub keeps a dead machine registered for seconds.
-                if not self._are_notices_confirmed:
+                if self.driver.relays is None:
                     accepted()
                 await asyncio.sleep(_POLL_INTERVAL)
 
@@ -278,7 +274,7 @@ class Dialer:
                 if asking.done():
                     asking.result()  # This raises OSError if the dial-back has failed.
                     return Evidence.GREETS
-                is_unconfirmed = self._are_notices_confirmed and not record.silence.is_open
+                is_unconfirmed = self.driver.relays is not None and not record.silence.is_open
                 if is_unconfirmed and self._dialing.plan_probe(record).is_silent:
                     interim(Evidence.SILENT)
         except OSError:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -11,7 +10,6 @@ from itertools import islice
 from typing import TYPE_CHECKING
 from uuid import UUID
 
-from covey.bounded import BoundedTable
 from covey.discovery.announce.topics_listener import TopicsListener
 from covey.discovery.relay.framing import Target
 from covey.unexpected import contained
@@ -33,11 +31,6 @@ if TYPE_CHECKING:
 
     from ..topics.manager import Topics
 
-_log = logging.getLogger(__name__)
-
-_MAX_OLD_NODES = 1000
-"""The number of nodes of earlier releases that are remembered, so that each is named once."""
-
 
 class NodeTopicHost(TopicHost):
     """The `TopicHost` of a running node; the base class documents the methods."""
@@ -58,7 +51,6 @@ class NodeTopicHost(TopicHost):
         self._entered_at = entered_at
         self._prefixes = ""
         self._is_publishing = False
-        self._old_nodes: BoundedTable[UUID, None] = BoundedTable(_MAX_OLD_NODES)
         self._discovery = discovery
         self.list_gate = list_gate
         self._service_counters = service_counters
@@ -96,7 +88,7 @@ class NodeTopicHost(TopicHost):
 
     def evasive_subscribers(self, topics: Collection[str]) -> Collection[UUID]:
         peers = self._connections.table.peers.values()
-        evasive = (record for record in peers if record.is_evasive and not record.has_no_subscriptions)
+        evasive = (record for record in peers if record.is_evasive and self.may_subscribe(record.uuid))
         return [record.uuid for record in evasive if announces_match(record.announced_prefixes, topics)]
 
     def may_want(self, uuid: UUID, topic: str) -> bool:
@@ -110,8 +102,9 @@ class NodeTopicHost(TopicHost):
         return self._connections.table.round_trip(uuid)
 
     def may_subscribe(self, uuid: UUID) -> bool:
-        record = self._connections.table.records.get(uuid)
-        return record is not None and record.is_ready and not record.has_no_subscriptions
+        table = self._connections.table
+        record = table.peers.get(uuid)
+        return record is not None and not record.has_no_subscriptions and uuid not in table.outdated
 
     def is_peer(self, uuid: UUID) -> bool:
         return uuid in self._connections.table.peers
@@ -159,16 +152,11 @@ class NodeTopicHost(TopicHost):
         return is_silent and connections.membership.size > connections.config.small_mesh
 
     def mark_outdated(self, uuid: UUID) -> None:
-        if uuid not in self._old_nodes:
-            self._old_nodes[uuid] = None
-            _log.warning(
-                "node %r runs an earlier release of covey; it exchanges no topics with this node until "
-                "you upgrade it",
-                self.peer_name(uuid.bytes),
-            )
+        self._connections.table.mark_outdated(uuid, self.peer_name(uuid.bytes))
+        self._connections.process_actions()
 
     def answers_interests(self, uuid: UUID) -> bool:
-        return self._connections.announcer.answers_interests(uuid)
+        return self._connections.announcer.is_present(uuid)
 
     def max_datagram_frame(self) -> int:
         return self._connections.announcer.max_content

@@ -144,7 +144,7 @@ class TopicHost:
         """Record that a node is too old to exchange topics with this one."""
 
     def answers_interests(self, uuid: UUID) -> bool:
-        """Return whether a peer exchanges datagrams with this node, and solicits subscribers."""
+        """Return whether a peer exchanges datagrams with this node, and so can solicit it."""
         return False
 
     def max_datagram_frame(self) -> int:

@@ -15,7 +15,6 @@ from covey.errors import ProtocolError
 
 from ..headers import HEADER_REVOCATIONS, list_number_in
 from ..peer import Peer
-from .key_checks import HEADER_MACHINE
 
 if TYPE_CHECKING:
     from ..trust_mode import Trust, TrustListener
@@ -52,8 +51,6 @@ class RevocationExchange:
         self._whisper = whisper
         self._refused = refused
         self._known: dict[UUID, int] = {}
-        self._legacy_peers: set[UUID] = set()
-        """Nodes that run a version without support for authority key rotation."""
         self._sent_rotation: set[UUID] = set()
         """Peers that were sent this node's list because theirs was not valid."""
         self._rotation = trust.rotation
@@ -62,8 +59,6 @@ class RevocationExchange:
     def entered(self, uuid: UUID, headers: Mapping[str, str]) -> None:
         """Send the list to a new peer if it has an older one."""
         self._known[uuid] = list_number_in(headers)
-        if HEADER_MACHINE not in headers:
-            self._legacy_peers.add(uuid)
         self._send_if_outdated(uuid)
 
     def update_number(self, uuid: UUID, headers: Mapping[str, str]) -> None:
@@ -75,7 +70,6 @@ class RevocationExchange:
     def exited(self, uuid: UUID) -> None:
         """Discard the state of a peer that has exited."""
         self._known.pop(uuid, None)
-        self._legacy_peers.discard(uuid)
         self._sent_rotation.discard(uuid)
 
     def handle_whisper(self, peer: Peer, frames: Sequence[bytes]) -> bool:
@@ -137,8 +131,6 @@ class RevocationExchange:
             has_no_list = ours == 0
             is_current = has_no_list or theirs == ours
         if is_current:
-            return
-        if rotation and uuid in self._legacy_peers:
             return
         self._known[uuid] = ours
         data = self._trust.list_data

@@ -1,11 +1,16 @@
-"""The source of earlier commits, from which test programs import covey."""
+"""The source of earlier commits, and a member that imports covey from there."""
 
 import subprocess
+import sys
 from pathlib import Path
 
 from tests.conftest import missing
+from tests.lan.programs import any_topics
+from tests.waiting import until
 
 CURRENT = "current"
+PREVIOUS = "e159cee4"
+"""The oldest commit whose nodes work in one mesh with the current ones."""
 _ROOT = Path(__file__).parents[2]
 _PARTS = ("src", "discovery", "mesh", "messaging", "security", "tools", "transports")
 
@@ -29,3 +34,39 @@ def source_of(release, tmp_path_factory):
 def variables_for(source):
     """Return the variables with which a host's program imports covey from there. Without any, it can be forked."""
     return {} if source == _ROOT / "src" else {"PYTHONPATH": str(source)}
+
+
+class Member:
+    """A running `any_topics.py`, whose commands are methods."""
+
+    def __init__(self, program):
+        self.program = program
+
+    def __getattr__(self, method):
+        async def run(*arguments, **options):
+            await self.program.write_json({"method": method, "arguments": arguments, "options": options})
+            return (await self.program.read_json(timeout=120))["result"]
+
+        return run
+
+    async def leave(self):
+        assert (await self.program.finish()).status == 0
+
+    async def wait_for_exit_of(self, name):
+        async def is_gone():
+            return name not in await self.peers()
+
+        await until(is_gone, interval=0.1)
+
+    async def wait_for_stored(self, count):
+        async def has_all():
+            return await self.stored() >= count
+
+        await until(has_all, interval=0.05)
+
+
+async def start_member(host, name, source):
+    """Run `any_topics.py` on a host, with covey from a result of `source_of`."""
+    member = Member(await host.start([sys.executable, any_topics.__file__, name], env=variables_for(source)))
+    assert Path(await member.source()).is_relative_to(source)
+    return member

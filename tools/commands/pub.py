@@ -160,10 +160,7 @@ async def publish(
         is_unheard = receipt.messages > 0 and receipt.most == 0
         why = no_receivers_text(node, topic) if is_unheard else incomplete_text(node, includes_overdue=True)
         if receipt.keepers == [] and node.peers():
-            why = (
-                f"no keeper has confirmed that {printable(topic)} is stored; start one with `covey keep`,"
-                " or upgrade one that runs an earlier release"
-            )
+            why = f"no keeper has confirmed that {printable(topic)} is stored; start one with `covey keep`"
         publisher = running.topics.publication
     # Leaving waits for the subscribers, so only now are all losses known.
     receipt.dropped = node.statistics().publish_dropped

@@ -40,12 +40,12 @@ class Cluster:
         self._crowd = Crowd(self.network, settings)
         self._processes: dict[Host, FullNode | LightNode] = {}
 
-    def add(self, delay: float, side: int = 0, *, is_full: bool = True, on_ring: bool = True) -> Host:
+    def add(self, delay: float, side: int = 0, *, is_full: bool = True) -> Host:
         """Add a node that starts after `delay` seconds."""
         host = self.network.add_host(new_uuid(self.network.random.randbytes), side, is_full=is_full)
         if is_full:
             on_event = partial(self._handle_event, host)
-            self.nodes[host] = FullNode(self.network, host, self._settings, on_event, on_ring=on_ring)
+            self.nodes[host] = FullNode(self.network, host, self._settings, on_event)
         host.process = self.nodes[host] if is_full else self._crowd.add(host)
         self._processes[host] = host.process
         self.schedule.after(delay, self._start, host)

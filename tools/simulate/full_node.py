@@ -6,12 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from uuid import UUID
 
-from msgspec.structs import replace
-
 from covey.discovery.announce.host import AnnouncerHost, DatagramSender
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.open_announcer import OpenAnnouncer
-from covey.discovery.announce.wire import PREFIX, Advertisement, OpenSealing, Suspicion
+from covey.discovery.announce.wire import PREFIX, Advertisement, OpenSealing
 from covey.discovery.beacon.codec import OpenBeacons
 from covey.discovery.beacon.core import BeaconCore
 from covey.discovery.beacon.pace import BeaconSettings
@@ -27,7 +25,7 @@ from covey.system.interface import Flag, Hardware, Interface
 
 from .network import PORT, Host, Network, Packets
 
-ADVERTISEMENT = Advertisement("", PORT, 0, "simulated", probe_interval=1.0)
+ADVERTISEMENT = Advertisement("", PORT, 0, "simulated", probe_interval=1.0, answers_interests=True)
 TIMINGS = Timings()
 _INTERFACE = Interface(
     "eth0", 2, Flag.UP | Flag.BROADCAST | Flag.MULTICAST, Hardware.ETHERNET, 4, "10.0.0.1", 8
@@ -37,27 +35,11 @@ _ROUTES = plan_routes([_INTERFACE], list(Mode))
 _REDIAL_DELAY = 2.0
 
 
-class _BeforeTheRing(Membership):
-    """Imitates a release that predates the ring, which monitors all of its peers."""
-
-    def met(self, uuid: UUID, advertisement: Advertisement, place: Place, *, partial: bool) -> bool:
-        return super().met(uuid, replace(advertisement, probe_interval=0.0), place, partial=partial)
-
-    def heard(self, uuid: UUID, advertisement: Advertisement | None, *, partial: bool) -> None:
-        if advertisement is not None:
-            advertisement = replace(advertisement, probe_interval=0.0)
-        super().heard(uuid, advertisement, partial=partial)
-
-    def reported(self, reporter: UUID, uuid: UUID, suspicion: Suspicion) -> None:
-        pass
-
-
 class FullNode(MembershipHost, AnnouncerHost):
     """Runs a `Membership` on a simulated host, which has probes but no connections. Implements `Process`.
 
     Args:
         on_event: called with each peer event.
-        on_ring: False to imitate a release that predates the ring.
     """
 
     def __init__(
@@ -66,18 +48,15 @@ class FullNode(MembershipHost, AnnouncerHost):
         host: Host,
         settings: BeaconSettings,
         on_event: Callable[[Event], None],
-        *,
-        on_ring: bool = True,
     ) -> None:
         def new_announcer(listener: AnnouncementListener) -> OpenAnnouncer:
             return OpenAnnouncer(host.uuid, OpenSealing(), listener, 1, network.random.randbytes, host=self)
 
         self.clock = lambda: network.schedule.now
-        membership_type = Membership if on_ring else _BeforeTheRing
-        self._membership = membership_type(host.uuid, ADVERTISEMENT.mesh, TIMINGS, self, new_announcer)
+        self._membership = Membership(host.uuid, ADVERTISEMENT.mesh, TIMINGS, self, new_announcer)
         self.table = self._membership.table
         self.announcer = self._membership.announcer
-        self.announcer.update(ADVERTISEMENT if on_ring else replace(ADVERTISEMENT, probe_interval=0.0))
+        self.announcer.update(ADVERTISEMENT)
         self.core = BeaconCore(
             Announcement(host.uuid, PORT, announcer=self.announcer), OpenBeacons(), settings
         )
@@ -119,10 +98,6 @@ class FullNode(MembershipHost, AnnouncerHost):
     def healed(self, now: float) -> None:
         """Announce again soon."""
         self.core.healed(now)
-
-    def met_off_ring(self, now: float) -> None:
-        """Return to frequent announcements."""
-        self.core.speed_up(now)
 
     # -- the process
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-import time
 from uuid import UUID
 
 import pytest
@@ -31,8 +30,8 @@ from covey.discovery.relay.wire import (
 
 OWN, CALLER, CALLEE = (UUID(int=number) for number in (1, 2, 3))
 
-LATER = int(time.time() + 86400) * 1_000_000
-"""The sequence of a request without a nonce must be a time after the start of the hub."""
+NONCE = b"n" * 16
+LATER = 1000
 
 
 class Revocable(Unsealed):
@@ -52,6 +51,7 @@ class Hub:
             silence=lambda _client: self.silence,
             backlog=lambda _client: self.backlog,
         )
+        self.relay.nonce = self.relay.board.nonce = NONCE
         self.open, self.silence, self.backlog = [], 0.0, 0
 
     async def connect(self, message):
@@ -70,7 +70,7 @@ class Hub:
 @pytest.fixture
 async def hub():
     hub = Hub()
-    hub.relay.handle_message(b"callee", encode(Wait(CALLEE, 1), Unsealed()), "10.0.0.3:700")
+    hub.relay.handle_message(b"callee", encode(Wait(CALLEE, 1, NONCE), Unsealed()), "10.0.0.3:700")
     assert await hub.sent.get() == (b"callee", Seen(OWN, 7, "10.0.0.3:700"))
     yield hub
     hub.relay.close()
@@ -82,7 +82,7 @@ async def hub():
 async def joined(hub, sequence=LATER):
     ticket = os.urandom(16)
     calling = await hub.connect(
-        encode(CallMember(CALLER, sequence, CALLEE, Target.TOPICS, ticket, 5000), Unsealed())
+        encode(CallMember(CALLER, sequence, CALLEE, Target.TOPICS, ticket, 5000, NONCE), Unsealed())
     )
     assert await hub.sent.get() == (
         b"callee",
@@ -113,7 +113,7 @@ async def test_when_one_end_closes_so_does_the_other(hub):
 
 async def test_a_call_for_the_hub_itself_is_taken(hub):
     calling = await hub.connect(
-        encode(CallMember(CALLER, LATER, OWN, Target.MAILBOX, bytes(16), 5000), Unsealed())
+        encode(CallMember(CALLER, LATER, OWN, Target.MAILBOX, bytes(16), 5000, NONCE), Unsealed())
     )
     assert await read_exactly(calling, 1) == bytes((CallAnswer.JOINED,))
     ((_, target, address),) = hub.taken
@@ -123,7 +123,7 @@ async def test_a_call_for_the_hub_itself_is_taken(hub):
 @pytest.mark.parametrize(
     "message",
     [
-        encode(CallMember(CALLER, 5, UUID(int=77), Target.MAILBOX, bytes(16), 5000), Unsealed()),
+        encode(CallMember(CALLER, 5, UUID(int=77), Target.MAILBOX, bytes(16), 5000, NONCE), Unsealed()),
         encode(bytes(16)),
         b"GET / HTTP/1.1\r\n\r\n",
         b"CVL\x01\x01\xff\xff",
@@ -149,7 +149,7 @@ async def test_a_new_machine_is_joined_with_the_member_that_invites_it(hub):
         bytes((CallAnswer.WAITING,)),
         bytes((CallAnswer.JOINED,)),
     )
-    inviting = await hub.connect(encode(Invite(CALLER, LATER, 69), Unsealed()))
+    inviting = await hub.connect(encode(Invite(CALLER, LATER, 69, NONCE), Unsealed()))
     assert await read_exactly(inviting, 1) == waiting
     assert await read_exactly(await hub.connect(encode(JoinByCode(70))), 1) == bytes((CallAnswer.UNKNOWN,))
     joining = await hub.connect(encode(JoinByCode(69)))
@@ -161,7 +161,7 @@ async def test_a_new_machine_is_joined_with_the_member_that_invites_it(hub):
 
 
 async def test_a_recorded_call_to_the_hub_itself_is_refused(hub):
-    call = encode(CallMember(CALLER, 1, OWN, Target.MAILBOX, bytes(16), 5000, hub.relay.nonce), Unsealed())
+    call = encode(CallMember(CALLER, 1, OWN, Target.MAILBOX, bytes(16), 5000, NONCE), Unsealed())
     assert await read_exactly(await hub.connect(call), 1) == bytes((CallAnswer.JOINED,))
     assert await read_exactly(await hub.connect(call), 1) == bytes((CallAnswer.UNKNOWN,))
 
@@ -169,13 +169,13 @@ async def test_a_recorded_call_to_the_hub_itself_is_refused(hub):
 async def test_a_request_that_was_recorded_at_another_hub_is_refused(hub):
     invite = encode(Invite(CALLER, LATER, 69, b"x" * 16), Unsealed())
     sock = await hub.connect(invite + invite)
-    expected = bytes((CallAnswer.WRONG_NONCE,)) + hub.relay.nonce + bytes((CallAnswer.UNKNOWN,))
+    expected = bytes((CallAnswer.WRONG_NONCE,)) + NONCE + bytes((CallAnswer.UNKNOWN,))
     assert await read_exactly(sock, len(expected)) == expected
 
 
 async def test_a_ring_is_confirmed_only_when_the_host_of_the_callee_acknowledges_it(hub):
     hub.silence = 1000.0
-    call = CallMember(CALLER, 1, CALLEE, Target.MAILBOX, bytes(16), 5000, hub.relay.nonce)
+    call = CallMember(CALLER, 1, CALLEE, Target.MAILBOX, bytes(16), 5000, NONCE)
     reply = asyncio.create_task(read_exactly(await hub.connect(encode(call, Unsealed())), 1))
     await hub.sent.get()
     await asyncio.sleep(0.2)
@@ -185,10 +185,10 @@ async def test_a_ring_is_confirmed_only_when_the_host_of_the_callee_acknowledges
 
 
 async def test_a_waiting_call_follows_the_callee_to_its_new_connection_and_ends_with_the_last_one(hub):
-    call = CallMember(CALLER, 1, CALLEE, Target.TOPICS, bytes(16), 5000, hub.relay.nonce)
+    call = CallMember(CALLER, 1, CALLEE, Target.TOPICS, bytes(16), 5000, NONCE)
     calling = await hub.connect(encode(call, Unsealed()))
     assert await read_exactly(calling, 1) == bytes((CallAnswer.WAITING,))
-    hub.relay.handle_message(b"moved", encode(Wait(CALLEE, 2), Unsealed()), "10.0.0.4:700")
+    hub.relay.handle_message(b"moved", encode(Wait(CALLEE, 2, NONCE), Unsealed()), "10.0.0.4:700")
     sent = [await hub.sent.get() for _ in range(4)]
     notified = [client for client, message in sent if isinstance(message, Notification)]
     assert notified == [b"callee", b"callee", b"moved"]
@@ -228,7 +228,7 @@ async def test_a_pair_is_closed_when_its_member_is_revoked_or_an_end_is_dead(hub
 @pytest.mark.parametrize("obstacle", [None, "revoked", "backlog"])
 async def test_datagrams_stop_when_a_member_is_revoked_or_does_not_read(hub, obstacle, monkeypatch):
     monkeypatch.setattr(hub_module, "_CHECK_INTERVAL", 0.0)
-    for message in (Wait(CALLER, 1, hub.relay.nonce), Forward(NOBODY, 0, b"")):
+    for message in (Wait(CALLER, 1, NONCE), Forward(NOBODY, 0, b"")):
         hub.relay.handle_message(b"caller", encode(message, Unsealed()), "10.0.0.2:700")
         hub.sent.get_nowait()
     hub.sealing.is_revoked = obstacle == "revoked"
@@ -239,7 +239,7 @@ async def test_datagrams_stop_when_a_member_is_revoked_or_does_not_read(hub, obs
 
 @pytest.mark.parametrize(("silence", "is_alive"), [(0.0, True), (1000.0, False)])
 async def test_a_probe_succeeds_if_the_host_of_the_member_acknowledges_it(hub, silence, is_alive):
-    for message in (Wait(CALLER, 1, hub.relay.nonce), Forward(NOBODY, 0, b"")):
+    for message in (Wait(CALLER, 1, NONCE), Forward(NOBODY, 0, b"")):
         hub.relay.handle_message(b"caller", encode(message, Unsealed()), "10.0.0.2:700")
         hub.sent.get_nowait()
     hub.silence = silence
@@ -248,7 +248,7 @@ async def test_a_probe_succeeds_if_the_host_of_the_member_acknowledges_it(hub, s
 
 
 async def invited(hub, sequence):
-    inviting = await hub.connect(encode(Invite(CALLER, sequence, sequence, hub.relay.nonce), Unsealed()))
+    inviting = await hub.connect(encode(Invite(CALLER, sequence, sequence, NONCE), Unsealed()))
     if await read_exactly(inviting, 1) != bytes((CallAnswer.WAITING,)):
         return None
     joining = await hub.connect(encode(JoinByCode(sequence)))
@@ -270,10 +270,10 @@ async def test_a_pair_with_a_non_member_is_limited(hub, limit, monkeypatch):
 
 
 async def test_a_member_that_is_gone_invites_nobody(hub):
-    inviting = await hub.connect(encode(Invite(CALLER, LATER, 69), Unsealed()))
+    inviting = await hub.connect(encode(Invite(CALLER, LATER, 69, NONCE), Unsealed()))
     await read_exactly(inviting, 1)
     inviting.close()
-    again = await hub.connect(encode(Invite(CALLEE, LATER, 69), Unsealed()))
+    again = await hub.connect(encode(Invite(CALLEE, LATER, 69, NONCE), Unsealed()))
     while await read_exactly(again, 1) == bytes((CallAnswer.BUSY,)):
-        again = await hub.connect(encode(Invite(CALLEE, LATER + len(hub.open), 69), Unsealed()))
+        again = await hub.connect(encode(Invite(CALLEE, LATER + len(hub.open), 69, NONCE), Unsealed()))
     assert await read_exactly(await hub.connect(encode(JoinByCode(69))), 1) == bytes((CallAnswer.JOINED,))

@@ -10,43 +10,20 @@ from covey.discovery.relay.sequences import ReplayWindow
 from covey.discovery.relay.switchboard import MAX_PAIRS, MAX_PAIRS_PER_MEMBER, Switchboard
 from covey.discovery.relay.wire import Invite, Wait
 
-MEMBER, NONCE, STARTED = UUID(int=99), b"n" * 16, 1000.0
+MEMBER, NONCE = UUID(int=99), b"n" * 16
 
 
 def test_a_request_is_accepted_once_whatever_its_kind():
     board = Switchboard(NONCE)
-    assert board.admit(Wait(MEMBER, 5, NONCE), STARTED)
-    assert not board.admit(Wait(MEMBER, 5, NONCE), STARTED)
-    assert not board.admit(Invite(MEMBER, 5, 69, NONCE), STARTED)
+    assert board.admit(Wait(MEMBER, 5, NONCE))
+    assert not board.admit(Wait(MEMBER, 5, NONCE))
+    assert not board.admit(Invite(MEMBER, 5, 69, NONCE))
 
 
 def test_a_request_for_another_hub_is_refused():
     board = Switchboard(NONCE)
-    assert not board.admit(Wait(MEMBER, 5, b"x" * 16), STARTED)
-    assert not board.admit(Wait(MEMBER, 6, UNKNOWN_NONCE), STARTED)
-
-
-def test_a_request_without_a_nonce_must_be_newer_than_the_hub_unless_its_sender_is_a_registered_peer():
-    board = Switchboard(NONCE)
-    assert not board.admit(Invite(MEMBER, 999_000_000, 69), STARTED, is_peer=True)
-    assert board.admit(Invite(UUID(int=1), 1_001_000_000, 69), STARTED)
-    assert board.admit(Wait(MEMBER, 5), STARTED)
-    assert board.admit(Invite(MEMBER, 6, 69), STARTED, is_peer=True)
-
-
-def test_a_recorded_registration_does_not_revive_recorded_requests_after_a_restart():
-    board = Switchboard(NONCE)
-    assert board.admit(Wait(MEMBER, 990_000_000), STARTED)
-    board.register(MEMBER, b"attacker", "10.0.0.66:1")
-    assert not board.admit(Invite(MEMBER, 991_000_000, 69), STARTED)
-
-
-def test_a_request_from_just_before_a_restart_stays_refused_when_its_sender_registers_again():
-    board = Switchboard(NONCE)
-    assert board.admit(Wait(MEMBER, 1_001_000_000), STARTED, is_peer=True)
-    board.register(MEMBER, b"client", "10.0.0.9:1")
-    assert board.admit(Wait(MEMBER, 998_000_000), STARTED, is_peer=True)
-    assert not board.admit(Invite(MEMBER, 999_000_000, 69), STARTED, is_peer=True)
+    assert not board.admit(Wait(MEMBER, 5, b"x" * 16))
+    assert not board.admit(Wait(MEMBER, 6, UNKNOWN_NONCE))
 
 
 def test_requests_may_overtake_each_other_but_none_counts_twice():

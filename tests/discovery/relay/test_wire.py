@@ -26,11 +26,8 @@ from covey.errors import ProtocolError
 
 ONE, OTHER = UUID(int=1), UUID(int=2)
 MESSAGES = [
-    Wait(ONE, 7),
-    CallMember(ONE, 8, OTHER, Target.TOPICS, bytes(range(16)), 49152),
     Notification(ONE, 1, bytes(16), Target.MAILBOX, ONE, 5000, "10.1.0.7"),
     Seen(OTHER, 2, "[fe80::1%eth0]:5000"),
-    Invite(ONE, 9, 69),
     Wait(ONE, 7, b"n" * 16),
     CallMember(ONE, 8, OTHER, Target.TOPICS, bytes(range(16)), 49152, b"n" * 16),
     Invite(ONE, 9, 69, b"n" * 16),

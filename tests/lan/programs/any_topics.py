@@ -1,11 +1,10 @@
-"""A node that uses topics as every release since fb7b814 can. Its argument is its name.
+"""A node that uses topics and services as every release since fb7b814 can. Its argument is its name.
 
 Each line of input is a JSON object with a method of `Member` and its arguments, and is answered by a line with the
 result. At the end of the input, the node leaves.
 """
 
 import asyncio
-import inspect
 import json
 import logging
 import sys
@@ -14,7 +13,7 @@ from contextlib import AsyncExitStack
 import covey
 
 VALUES = [b"", b"bytes", "text", 7, {"x": [1.5, None]}, bytes(range(256)) * 400, *[b"same size"] * 300]
-"""Every encoding, a large message, and a run that earlier releases send as blocks."""
+"""Every encoding, a large message, and a run of one size."""
 
 
 def new_node(name):
@@ -38,9 +37,8 @@ class Member:
         self.subscriptions = {}
         self.keeper = None
 
-    async def features(self):
-        has_properties = "properties" in inspect.signature(self.node.publish).parameters
-        return {"source": covey.__file__, "has_properties": has_properties}
+    async def source(self):
+        return covey.__file__
 
     async def call(self, method, *arguments, **options):
         await getattr(self.node, method)(*arguments, **options)
@@ -76,6 +74,12 @@ class Member:
 
     async def stored(self):
         return self.keeper.stored
+
+    async def serve(self, service):
+        await self.stack.enter_async_context(self.node.serve(service, lambda _call: self.node.name))
+
+    async def ask(self, service, count):
+        return [await self.node.call(service, None) for _ in range(count)]
 
     async def peers(self):
         return [peer.name for peer in self.node.peers()]

@@ -1,4 +1,4 @@
-"""Nodes of earlier commits work in one mesh with the current one, in every security mode and behind NAT."""
+"""Nodes of the previous release work in one mesh with current ones, in every security mode and behind NAT."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ import pytest
 
 from covey import Secret
 from tests.lan.behind_nat import two_sites
-from tests.lan.releases import source_of, variables_for
+from tests.lan.releases import CURRENT, PREVIOUS, source_of, variables_for
 from tests.mesh.key_helpers import CertificateAuthority, Pins
 from tests.waiting import until
 
 pytestmark = [pytest.mark.lan, pytest.mark.slow, pytest.mark.xdist_group("earlier releases")]
 
 PROGRAM = Path(__file__).parents[1] / "programs" / "any_release.py"
-COMMITS = ("c992b84", "4ec92f87")
-RELEASES = ("current", *COMMITS)
-LAST_WITH_CHECKPOINTS = "0498adc7"
+COMMITS = {"current": CURRENT, "previous": PREVIOUS, "previous2": PREVIOUS}
+"""The commit that each member runs."""
+RELEASES = tuple(COMMITS)
 
 
 @pytest.fixture(scope="module")
 def sources(tmp_path_factory):
     """Return the folder from which each member imports covey."""
-    return {release: source_of(release, tmp_path_factory) for release in (*RELEASES, LAST_WITH_CHECKPOINTS)}
+    return {name: source_of(commit, tmp_path_factory) for name, commit in COMMITS.items()}
 
 
 def enroll(names, mode, folder):
@@ -91,7 +91,7 @@ async def reset_connections(host):
         (_, port), (peer, peer_port) = (end.split(":") for end in line.split()[2:4])
         rules.append(f"ip saddr {peer} tcp sport {peer_port} tcp dport {port} counter reject with tcp reset;")
         peers.add(peer)
-    assert len(peers) == len(COMMITS)
+    assert len(peers) == len(COMMITS) - 1
     chain = f"type filter hook input priority 0; tcp flags rst accept; {' '.join(rules)}"
     host.shell(f"nft 'table ip harm {{ chain input {{ {chain} }}; }}'")
 
@@ -130,7 +130,7 @@ async def check_goodbyes(members, staying):
 
 @pytest.mark.parametrize(
     ("mode", "staying"),
-    [("open", COMMITS[1]), ("secret", COMMITS[1]), ("pinned", "current"), ("authority", COMMITS[0])],
+    [("open", "previous"), ("secret", "previous"), ("pinned", "current"), ("authority", "previous")],
 )
 async def test_releases_on_one_link_resume_after_a_reset_and_say_goodbye(lan, start_mesh, mode, staying):
     hosts = dict(zip(RELEASES, lan(hosts=len(RELEASES)).hosts, strict=True))
@@ -142,9 +142,8 @@ async def test_releases_on_one_link_resume_after_a_reset_and_say_goodbye(lan, st
     await check_goodbyes(members, staying)
 
 
-async def test_releases_go_on_in_order_after_an_outage_whose_losses_only_a_warning_announces(lan, start_mesh):
-    names = (*RELEASES, LAST_WITH_CHECKPOINTS)
-    hosts = dict(zip(names, lan(hosts=len(names)).hosts, strict=True))
+async def test_releases_go_on_in_order_after_an_outage(lan, start_mesh):
+    hosts = dict(zip(RELEASES, lan(hosts=len(RELEASES)).hosts, strict=True))
     members = await start_mesh(hosts, "open")
     hosts["current"].cut()
     await command(members, "overflow")
@@ -155,12 +154,10 @@ async def test_releases_go_on_in_order_after_an_outage_whose_losses_only_a_warni
         for peer, numbers in report["numbers"].items():
             assert numbers == sorted(set(numbers)), f"from {peer} to {name}"
         assert report["overcounted"] == [], name
-    for name in names[1:]:
-        assert members["current"].errors().count(f"node '{name}' runs an earlier release") == 1
     await check_services_and_kept_values(members)
 
 
-@pytest.mark.parametrize("seed", RELEASES)
+@pytest.mark.parametrize("seed", ["current", "previous"])
 async def test_a_seed_of_any_release_relays_between_the_others_behind_nat(lan, start_mesh, seed):
     # No reset here: a member behind NAT that stalls while its connection to the seed breaks counts as dead.
     members = await start_mesh(dict(zip(starting_with(seed), two_sites(lan), strict=True)), "secret", seed)

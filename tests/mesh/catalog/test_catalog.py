@@ -73,19 +73,11 @@ async def test_a_new_node_finds_offers_that_do_not_fit_into_an_announcement(ente
 
 
 async def test_a_node_without_a_catalog_sees_an_ordinary_service(enter):
-    """This is all that earlier releases know about offers."""
     server, client = await enter("server"), await enter("client")
     async with server.offer("web", 80, tags="v=2", check="none"):
         await client.wait_for_service("port://web 80 up v=2", timeout=60)
         with pytest.raises(CallFailed, match="covey find"):
             await client.call("port://web 80 up v=2", b"")
-
-
-async def test_a_port_without_details_is_at_the_address_of_its_node(enter):
-    """This is all that earlier releases announce."""
-    server, client = await enter("server"), await enter("client")
-    async with server.serve("port://web 80 up v=2", print):
-        assert [str(found) for found in await client.find("web", count=1, timeout=60)] == ["127.0.0.1:80"]
 
 
 @pytest.mark.parametrize("others", [0, 100], ids=["announced", "connected"])

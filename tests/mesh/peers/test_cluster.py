@@ -17,12 +17,12 @@ both_layouts = pytest.mark.parametrize("routed", [False, True], ids=["link", "ro
 class Mesh(Cluster):
     """A cluster whose nodes have all met. On a link it exceeds 25 nodes by default, so announcements are rare."""
 
-    def __init__(self, size=None, *, routed=False, old=0, latency=0.0, interval=1.0, seed=1):
+    def __init__(self, size=None, *, routed=False, latency=0.0, interval=1.0, seed=1):
         super().__init__(seed, BeaconSettings(interval=interval), self._note, is_routed=routed)
         self.exits, self.suspicions = [], []
         self.network.latency = latency
         size = size or (14 if routed else 28)
-        self.hosts = [self.add(number / 1000, number % 2, on_ring=number >= old) for number in range(size)]
+        self.hosts = [self.add(number / 1000, number % 2) for number in range(size)]
         self.run(6 * interval)
         assert self.is_whole()
 
@@ -245,18 +245,6 @@ def test_a_partition_is_noticed_and_heals_within_seconds(routed):
     assert all(observer.side != host.side for _, observer, host, _ in mesh.exits)
     mesh.run(8.5 + 5.0)
     assert mesh.is_whole()
-
-
-@both_layouts
-def test_nodes_without_the_ring_keep_their_pace_in_a_mixed_mesh(routed):
-    mesh = Mesh(routed=routed)
-    old = mesh.add(0.0, on_ring=False), mesh.add(0.0, on_ring=False)
-    mesh.run(5.0)
-    mesh.kill(old[0], vanish=True)
-    mesh.kill(mesh.hosts[0], vanish=True)
-    mesh.run(5.0)
-    assert mesh.is_whole()
-    assert not mesh.false_exits()
 
 
 @both_layouts

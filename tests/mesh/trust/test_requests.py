@@ -38,7 +38,7 @@ def test_members_cannot_impersonate_each_other_to_a_hub(join: Callable[[str], Tr
     hub, robot, thief = (join(name) for name in ("hub", "robot", "thief"))
     uuid = robot.new_id()
     for sender, is_right in ((thief, False), (robot, True), (thief, False)):
-        message = Wait(uuid, 5)
+        message = Wait(uuid, 5, bytes(16))
         if is_right:
             assert decode(encode(message, sender.requests()), hub.requests()) == message
         else:
@@ -48,7 +48,7 @@ def test_members_cannot_impersonate_each_other_to_a_hub(join: Callable[[str], Tr
 
 def test_a_changed_message_is_refused(join: Callable[[str], Trust]) -> None:
     hub, robot = join("hub"), join("robot")
-    data = encode(Wait(robot.new_id(), 5), robot.requests())
+    data = encode(Wait(robot.new_id(), 5, bytes(16)), robot.requests())
     for at in range(7, len(data)):
         changed = data[:at] + bytes((data[at] ^ 1,)) + data[at + 1 :]
         with pytest.raises(ProtocolError):
@@ -63,8 +63,8 @@ def test_hubs_refuse_revoked_members_and_accept_returning_ones(tmp_path: Path) -
     hub.apply_list(ca.revoke(former))
     hub._epochs.sealing_number = hub._epochs.newest  # as it does after a few seconds
     with pytest.raises(ProtocolError):
-        decode(encode(Wait(out.new_id(), 5), out.requests()), hub.requests())
-    message = Wait(hub.new_id(), 5)
+        decode(encode(Wait(out.new_id(), 5, bytes(16)), out.requests()), hub.requests())
+    message = Wait(hub.new_id(), 5, bytes(16))
     assert decode(encode(message, hub.requests()), away.requests()) == message
 
 
@@ -76,5 +76,5 @@ def test_a_certificate_of_maximum_size_fits_into_a_message(tmp_path: Path) -> No
     many = Permissions(Patterns(tuple(os.urandom(60).hex() for _ in range(64))))
     hub, robot = (AuthorityTrust(ca.member(*arguments), "lab") for arguments in (("hub",), ("robot", many)))
     assert len(robot.encoded_certificate()) > 7000
-    message = Wait(robot.new_id(), 5)
+    message = Wait(robot.new_id(), 5, bytes(16))
     assert decode(encode(message, robot.requests()), hub.requests()) == message

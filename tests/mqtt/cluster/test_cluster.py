@@ -350,7 +350,7 @@ async def test_a_late_will_does_not_replace_what_its_client_has_retained_elsewhe
     await until(lambda: [retained_at(serve, node, "state") for node in (one, other)] == [b"online"] * 2)
 
 
-async def test_a_broker_without_the_update_service_takes_part_through_the_topic(serve, connect, loopback):
+async def test_a_broker_takes_only_the_valid_statements_of_another(serve, connect, loopback):
     port, node = await serve()
     message = {
         "type": "retained",
@@ -363,27 +363,38 @@ async def test_a_broker_without_the_update_service_takes_part_through_the_topic(
     queued = {"topic": "q", "payload": b"waited", "qos": 1, "properties": b"", "expires_in": 0.0}
     session = {"client": "c", "wants": {"q": {"qos": 1}}, "received": [], "sent": {}, "dropped": 0}
     session["queue"] = [queued | {"first": 0x32, "ids": []}]
+    received = []
+
+    def update(call):
+        received.extend(decode(call.data)["statements"])
+        return encode(time.time())
+
+    def hand_over(call):
+        return encode(session if call.data == b"c" else None)
+
     async with (
-        covey.Node("old", interface=loopback) as old,
-        old.subscribe(wire.TOPIC) as statements,
-        old.serve(wire.CLAIM, lambda call: encode(session if call.data == b"c" else None)),
-        old.serve(wire.TELL, lambda _: encode({"now": time.time(), "statements": [message], "next": 0})),
+        covey.Node("other", interface=loopback) as other,
+        other.serve(wire.UPDATE, update),
+        other.serve(wire.HOLD, hand_over),
+        other.serve(wire.CLAIM, hand_over),
+        other.serve(wire.TELL, lambda _: encode({"now": time.time(), "statements": [message], "next": 0})),
     ):
+
+        async def send(statements):
+            await other.call(wire.UPDATE, encode({"statements": statements}), peer=node.uuid)
+
         await until(lambda: retained_at(serve, node, "old/1"))
-        await old.wait_subscribed(wire.TOPIC)
+        with pytest.raises(covey.ServiceError, match="invalid update"):
+            await send([message | {"topic": "bad", "at": float("nan")}])
         invalid = [{"properties": b"\xff"}, {"qos": 3}, {"topic": "a\0"}, {"topic": "$SYS/x"}]
-        await old.publish(wire.TOPIC, b"\xc1")
-        await old.publish(wire.TOPIC, encode([message | {"topic": "bad", "at": float("nan")}]))
-        await old.publish(wire.TOPIC, encode([message | {"topic": "bad"} | fields for fields in invalid]))
-        await old.publish(wire.TOPIC, encode([message | {"topic": "old/2"}]))
-        await until(lambda: retained_at(serve, node, "old/2"))
+        await send([message | {"topic": "bad"} | fields for fields in invalid])
+        await send([message | {"topic": "old/2"}])
+        assert retained_at(serve, node, "old/2")
         assert len(serve.brokers[node].exchange.retention.messages) == 2
         client = await connect(port, "c", clean=False)
         assert await client.message() == ("q", b"waited", False)
         await client.ack("new", b"x", retain=True)
-        async for update in statements:
-            if any(statement.get("topic") == "new" for statement in decode(update.data)):
-                break
+        await until(lambda: any(statement.get("topic") == "new" for statement in received))
 
 
 async def reach(host, connect, name, port=1883, **options):

@@ -265,8 +265,6 @@ async def test_a_member_gains_nothing_by_acting_as_a_broker(serve, connect, loop
     ):
         await node.wait_for_service(wire.TELL, 2)
         await lamp.wait_for_service(wire.TELL, 2)
-        await lamp.wait_subscribed(wire.TOPIC, 2)
-        await lamp.publish(wire.TOPIC, encode([forged]))
         client = await connect(port, "c", clean=False)
         await client.ack("safe/code", b"1234", retain=True)
         requests = {

@@ -134,7 +134,6 @@ class Bridge:
             await run_until_one_ends(
                 self._stay_connected(state),
                 self._watch_members(state),
-                state.unflagged.run(partial(self._handle_kept, state)),
                 state.successors.run(partial(self._handle_kept, state), state.mark_stale),
                 state.stored.run(partial(self._is_outward, state), state.mark_stale),
                 *(forwarder() for forwarder in forwarders),
@@ -204,9 +203,7 @@ class Bridge:
         if is_last_words(message):  # They are retained only if a keeper has them.
             state.stored.expect([message.topic])
         session = await self._writable_session()
-        is_kept = state.unflagged.is_kept(message)
-        if is_kept:
-            is_kept = self._keep(state, message)
+        is_kept = message.keep and self._keep(state, message)
         if session is not None:
             session.send(message, retain=is_kept)
             if is_kept:  # It replaces the retained message that this bridge may keep in the mesh.
@@ -221,7 +218,7 @@ class Bridge:
         is_publisher_gone = message.stored or (is_last_words(message) and not message.keep)
         if is_publisher_gone and not is_deletion(message):
             state.stored.expect([message.topic])
-        elif state.unflagged.is_kept(message):
+        elif message.keep or message.kept:
             self._keep(state, message)
             state.mark_stale([message.topic])
 

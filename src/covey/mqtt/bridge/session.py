@@ -38,7 +38,6 @@ from .marks import RELAYED, Mark, read_marks
 from .route import HEADER
 from .stored import StoredValues
 from .successors import FAILOVER_TIME, Successors
-from .unflagged import UnflaggedValues
 
 if TYPE_CHECKING:
     from uuid import UUID
@@ -87,7 +86,6 @@ class BridgeState:
         self.site = site
         self.losses = losses
         self.kept = KeptValues()
-        self.unflagged = UnflaggedValues(node, route)
         self.successors = Successors(node, route)
         self.stored = StoredValues(node, route, self.kept)
         self._present: set[UUID] = set()

@@ -32,7 +32,7 @@ class OtherBroker:
     Attributes:
         peer: its node.
         groups: the shared subscriptions for which it has clients, with what those clients may read.
-        connected: the same for its connected clients; None if it does not say.
+        connected: the same for its connected clients.
         wills: the wills to retain if it dies, keyed by topic.
         shift: seconds to add to its clock. The estimate errs on the early side, so that a client's connection there
             never seems newer than a later one here.
@@ -49,7 +49,7 @@ class OtherBroker:
     def __init__(self, peer: Peer) -> None:
         self.peer = peer
         self.groups: Groups = {}
-        self.connected: Groups | None = None
+        self.connected: Groups = {}
         self.wills: dict[str, Retained] = {}
         self.shift = 0.0
         self.date_shift = 0.0
@@ -140,22 +140,15 @@ class OtherBrokers(dict[UUID, OtherBroker]):
             return True
         if topic.startswith(RESERVED):  # Such a message never reaches the other brokers.
             return True
-        # Older brokers ignore presence, and all brokers must apply the same rule.
-        ignores_presence = any(other.connected is None for other in rivals.values())
         if batch.origin is not None:
             publisher, _ = batch.origin
             # The publisher's broker has had its turn, so it is no candidate.
-            source = rivals.pop(publisher, None)
-            if source is not None and source.connected is None:  # It serves its members, and does not say so.
-                return False
-        connected = [uuid for uuid, other in rivals.items() if _has_reader(other.connected or {}, key, topic)]
+            rivals.pop(publisher, None)
+        connected = [uuid for uuid, other in rivals.items() if _has_reader(other.connected, key, topic)]
         if is_connected:
             connected.append(own)
         # The candidates are sorted, so that all brokers find the same one at an index.
-        if connected and not ignores_presence:
-            candidates = sorted(connected)
-        else:
-            candidates = sorted([*rivals, own])
+        candidates = sorted(connected or [*rivals, own])
         if batch.origin is None:  # The message is from a client of this broker.
             return own in candidates
         publisher, published = batch.origin

@@ -88,10 +88,11 @@ class Cluster:
         try:
             # TELL is offered last, so a peer that sees it also sees this broker's other services.
             async with (
+                self._node.subscribe(wire.TOPIC, exact=True),
                 self._node.serve(wire.UPDATE, self._handle_update),
                 self._node.serve(wire.TELL, self._handle_tell),
             ):
-                await run_until_one_ends(self._scan_regularly(), self._watch_events(), self._read_topic())
+                await run_until_one_ends(self._scan_regularly(), self._watch_events())
         finally:
             for other in self.others.values():
                 for task in other.tasks:
@@ -138,10 +139,7 @@ class Cluster:
                 self.others[peer.uuid].peer = peer
             else:
                 self._add_broker(peer)
-        # Brokers without UPDATE would pass the properties for brokers on to their clients.
-        offers_update = [wire.UPDATE in peer.services for peer in present.values()]
-        self._exchange.mesh.has_other_brokers = any(offers_update)
-        self._exchange.mesh.has_early_brokers = not all(offers_update)
+        self._exchange.mesh.has_other_brokers = bool(present)
 
     async def _scan_regularly(self) -> None:
         while True:
@@ -199,14 +197,11 @@ class Cluster:
             other.has_gap = False
             other.groups_changed = False
             try:
-                if wire.UPDATE in other.peer.services:
-                    asked = time.time()
-                    answer = await self._node.call(
-                        wire.UPDATE, encode(wire.Update(statements, has_gap)), peer=other.peer
-                    )
-                    other.read_clock(wire.decode_time(answer), asked, time.time())
-                elif statements:
-                    await self._node.publish(wire.TOPIC, encode(statements))
+                asked = time.time()
+                answer = await self._node.call(
+                    wire.UPDATE, encode(wire.Update(statements, has_gap)), peer=other.peer
+                )
+                other.read_clock(wire.decode_time(answer), asked, time.time())
             except (CoveyError, msgspec.DecodeError, TypeError) as error:
                 _log.info("the broker %s did not accept an update: %s", other.peer.name, error)
                 # The statements are not sent again. The next update makes the broker read the whole state instead.
@@ -262,23 +257,6 @@ class Cluster:
             other.needs_catch_up.set()
         return encode(time.time())
 
-    async def _read_topic(self) -> None:
-        async with self._node.subscribe(wire.TOPIC, exact=True) as messages:
-            async for message in messages:
-                other = self.others.get(message.sender.uuid)
-                # Only trusted brokers count, and those that offer UPDATE send their changes through it.
-                if other is None or wire.UPDATE in other.peer.services:
-                    continue
-                if message.missed:
-                    other.needs_catch_up.set()
-                try:
-                    statements = wire.decode_statements(message.data)
-                except (msgspec.DecodeError, UnicodeDecodeError):
-                    continue
-                other.shift = message.shift / 1e9
-                other.date_shift = other.shift
-                await self._apply(other, statements, is_news=True)
-
     async def _catch_up(self, other: OtherBroker) -> None:
         """Read the whole state of another broker whenever changes may have been missed."""
         while True:
@@ -323,7 +301,7 @@ class Cluster:
                     self._apply_connected(other, statement.client, statement.at + other.shift)
                 elif isinstance(statement, Shares):
                     other.groups = statement.by_group()
-                    other.connected = statement.connected.by_group() if statement.connected else None
+                    other.connected = statement.connected.by_group() if statement.connected else {}
                 elif _is_valid(statement):
                     other.set_will(statement.topic, statement.message)
         if other.peer.uuid not in self.others:  # It has left in the meantime.

@@ -125,12 +125,8 @@ class Handover:
     async def _fetch(self, session: ClientSession, *, is_clean: bool) -> ClientSession | None:
         others = list(self._cluster.others.values())
         # A clean start discards the session, so there is no gap to avoid, and it is claimed at once.
-        holding = set() if is_clean else {other for other in others if wire.HOLD in other.peer.services}
-        requests = []
-        for other in others:
-            service = wire.HOLD if other in holding else wire.CLAIM
-            requests.append(self._ask(other, service, session.key))
-        answers = await asyncio.gather(*requests)
+        service = wire.CLAIM if is_clean else wire.HOLD
+        answers = await asyncio.gather(*(self._ask(other, service, session.key) for other in others))
         found = {other: state for other, state in zip(others, answers, strict=True) if state is not None}
         if is_clean or not found:
             self._exchange.accounts.dropped += sum(state.message_count for state in found.values())
@@ -148,7 +144,7 @@ class Handover:
                 self._exchange.accounts.warn_of_unknown_loss(
                     "a publisher did not answer while a session moved here", repr(session.client[:80])
                 )
-            for other in holding & found.keys():
+            for other in found:
                 claimed = await self._ask(other, wire.CLAIM, session.key, _TRANSFER_TIMEOUT)
                 if claimed is not None:
                     found[other] = claimed

@@ -31,7 +31,8 @@ CLAIM: Final = "$covey/mqtt/claim"
 TELL: Final = "$covey/mqtt/tell"
 """Service that takes a position, and returns a `StatementPage`. Members that offer it are brokers."""
 TOPIC: Final = "$covey/mqtt"
-"""Carries lists of statements to and from brokers that do not offer `UPDATE`."""
+"""A topic without messages. Each broker subscribes to it to stay connected to the publishers, so that the first
+subscription of a client need not wait for those connections."""
 
 _Identifier = Annotated[int, Meta(ge=1, le=65535)]
 _STATEMENT_OVERHEAD = 300
@@ -52,8 +53,7 @@ class Shares(Value, tag="shares"):
     Attributes:
         permissions: the distinct lists of patterns that members of these groups may read.
         readers: maps the index of each group whose members are all restricted to indices into `permissions`.
-        connected: the same for only those clients that are connected. A broker that sends None does not prefer them,
-            and does not mark the messages that it has served.
+        connected: the same for only those clients that are connected. It is None only in that nested statement.
     """
 
     groups: list[tuple[str, str]]
@@ -167,8 +167,6 @@ class SessionState(Value):
     received: list[_Identifier]
     sent: dict[_Identifier, MessageState | None]
     queue: list[MessageState]
-    dropped: int = 0
-    """Unused, but required by brokers that do not offer `HOLD`."""
     connected_at: UnixTime = 0.0
 
     @classmethod
@@ -202,7 +200,6 @@ def _moves(pending: Pending) -> bool:
     return batch.sender != SERVICE and not batch.topic.startswith(RESERVED)
 
 
-decode_statements = Decoder(list[Statement]).decode
 decode_page = Decoder(StatementPage).decode
 decode_update = Decoder(Update).decode
 decode_session = Decoder(SessionState | None).decode

@@ -33,13 +33,11 @@ class MeshLink:
 
     Attributes:
         has_other_brokers: whether messages need the properties that only brokers read.
-        has_early_brokers: whether any would pass such properties on to its clients.
         drained: called when `outbox` is no longer congested.
     """
 
     def __init__(self, node: Node, accounts: Accounts) -> None:
         self.has_other_brokers = False
-        self.has_early_brokers = False
         self.drained: Callable[[], None] = lambda: None
         self.outbox = Outbox(self._failed, lambda: self.drained())
         self._node = node
@@ -85,7 +83,7 @@ class MeshLink:
             return await self._node.publish_many(
                 topic, payloads, wait=wait, encoding=encoding, properties=properties
             )
-        if batch.retain and not self.has_early_brokers:
+        if batch.retain:
             # Unlike a program's value, it yields to deletions.
             properties = {**(properties or {}), MQTT_RETAIN: "1"}
         if batch.retain and not payloads[0]:
