@@ -3,23 +3,28 @@
 Messages are made from pydantic's Python dump, which keeps bytes, times and arrays. But applications mask and omit
 fields with serializers that run only for JSON. A model that may have one is therefore dumped both ways. The JSON
 decides what is sent, and a part of the Python dump takes its place only where the JSON shows all of that part.
+
+Times, durations and decimals are the exception. Their serializers mostly format them for display, and no rule can tell
+a format from a partial mask. They are therefore sent as values, unless their JSON has no digit.
 """
 
 from __future__ import annotations
 
 import json
+import logging
 import re
 from base64 import b64encode, urlsafe_b64encode
-from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
 from importlib import import_module
 from itertools import count
 from math import isfinite
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
 import msgspec
@@ -29,12 +34,31 @@ from .models import is_binary, is_root_model, pydantic_fields
 from .parts import replace_parts, types_in
 from .serializers import Serializers, dump_with_hook, has_own_json, serializers_of
 
+_log = logging.getLogger(__name__)
+
 _STAND_IN = uuid4().hex
 """The start of the text that stands for a part without a JSON form. No value contains it by chance."""
 _SECRET = "*" * 10
 """What pydantic's JSON shows of a secret."""
 _NUMBERS = frozenset({int, float})
 _MSGPACK_INTEGERS = range(-(1 << 63), 1 << 64)
+_FORMATTED = (date, time, timedelta, Decimal)
+"""The types that are sent as values even if their JSON shows only a part of them."""
+_DIGIT = re.compile(r"\d")
+_MAX_WARNINGS = 1024
+"""How many fields are remembered. A program that creates types at run time must not keep them all alive."""
+
+
+class _Field(NamedTuple):
+    """The field to which a part belongs."""
+
+    path: tuple[str, ...]
+    """The names of the fields that lead to it. Each occurs once, so that a recursive model has few paths."""
+    is_parsed: bool
+    """Whether a validator may expect the form that the serializer writes."""
+
+
+_WHOLE_MODEL = _Field((), is_parsed=False)
 
 
 class Mask:
@@ -51,6 +75,7 @@ class Mask:
     """
 
     def __init__(self, model: Any, dumped: Any, serializers: Serializers, rewind: Callable[[], None]) -> None:
+        self._kind = type(model)
         self._dumped = dumped
         self._serializers = serializers
         self._rewind = rewind
@@ -75,9 +100,9 @@ class Mask:
             TypeError: a serializer has made text of a part that has no JSON form.
         """
         if not self._exempt:
-            return self._merge(self._dumped, self._shown, is_parsed=False)
+            return self._merge(self._dumped, self._shown, _WHOLE_MODEL)
         checked = {key: part for key, part in self._dumped.items() if key not in self._exempt}
-        merged = self._merge(checked, self._shown, is_parsed=False)
+        merged = self._merge(checked, self._shown, _WHOLE_MODEL)
         merged |= {name: self._dumped[name] for name in self._exempt}
         return {key: merged[key] for key in self._dumped if key in merged} | merged
 
@@ -166,43 +191,62 @@ class Mask:
 
     # -- Merging
 
-    def _merge(self, dumped: Any, shown: Any, *, is_parsed: bool) -> Any:
+    def _merge(self, dumped: Any, shown: Any, field: _Field) -> Any:
         if isinstance(shown, str) and _STAND_IN in shown:
             if shown not in self._originals:
                 raise TypeError("a serializer needs the JSON of an array or of binary data, which have none")
             return self._originals[shown]
+        if type(dumped) is str and type(shown) is str:
+            return shown
         if type(dumped) is list and _NUMBERS.issuperset(map(type, dumped)) and dumped == shown:
             return shown  # This saves a long list of numbers the loop below.
         if isinstance(dumped, (set, frozenset)) and isinstance(shown, list):
-            # The two dumps may list the members in different orders.
-            members = {repr(form): member for member in dumped for form in _other_forms(member)}
-            members |= {repr(self._to_json(member)): member for member in dumped}
-            dumped = [members.get(repr(item)) for item in shown]
+            dumped = self._align_members(dumped, shown)
         elif isinstance(dumped, (tuple, deque, Iterator)) and isinstance(shown, list):
             dumped = list(dumped)
 
-        if not isinstance(dumped, (list, dict)) and self._shows_all(dumped, shown, is_parsed=is_parsed):
+        if not isinstance(dumped, (list, dict)) and self._is_sent_as_value(dumped, shown, field):
             return dumped
         if isinstance(shown, dict):
-            return self._merge_dict(dumped if isinstance(dumped, dict) else {}, shown, is_parsed=is_parsed)
+            return self._merge_dict(dumped if isinstance(dumped, dict) else {}, shown, field)
         if isinstance(shown, list):
             is_aligned = isinstance(dumped, list) and len(dumped) == len(shown)
             pairs = zip(dumped if is_aligned else [None] * len(shown), shown, strict=True)
-            return [self._merge(part, item, is_parsed=is_parsed) for part, item in pairs]
+            return [self._merge(part, item, field) for part, item in pairs]
         return shown
 
-    def _merge_dict(
-        self, dumped: dict[Any, Any], shown: dict[str, Any], *, is_parsed: bool
-    ) -> dict[Any, Any]:
-        keys = {} if is_parsed else {form: key for key in dumped for form in _other_forms(key)}
-        keys |= {key if type(key) is str else self._key_to_json(key): key for key in dumped}
-        if self._may_have_aliases and not shown.keys() <= keys.keys():
+    def _align_members(self, members: Collection[Any], shown: list[Any]) -> list[Any]:
+        """Return the members of a set in the order of its JSON, with None for those that are not recognized."""
+        by_form = {repr(form): member for member in members for form in _standard_forms(member)}
+        by_form |= {repr(self._to_json(member)): member for member in members}
+        aligned = [by_form.get(repr(item)) for item in shown]
+        if any(member is None for member in aligned) and _are_formatted(members, shown):
+            return list(members)  # All are sent as values, so the order does not matter.
+        return aligned
+
+    def _align_keys(self, dumped: dict[Any, Any], shown: dict[str, Any], field: _Field) -> dict[Any, Any]:
+        """Return the keys of a dump by their forms in the JSON."""
+        keys = {key if type(key) is str else self._key_to_json(key): key for key in dumped}
+        if shown.keys() <= keys.keys():
+            return keys
+        if not field.is_parsed:
+            keys = {form: key for key in dumped for form in _standard_forms(key)} | keys
+        if self._may_have_aliases:
             keys |= {alias: key for key in dumped for alias in self._serializers.aliases.get(key, ())}
+        if shown.keys() <= keys.keys() or not _are_formatted(dumped, shown):
+            return keys
+        # A serializer of the keys leaves their order, but a serializer of the whole dict may sort it.
+        if self._serializers.formats_keys or self._to_json([*dumped.values()]) == [*shown.values()]:
+            pairs = zip(shown, dumped, strict=True)
+            return {text: key for text, key in pairs if self._is_sent_as_value(key, text, field)}
+        return keys
+
+    def _merge_dict(self, dumped: dict[Any, Any], shown: dict[str, Any], field: _Field) -> dict[Any, Any]:
+        keys = self._align_keys(dumped, shown, field)
         merged = {}
         for text, item in shown.items():
-            key = keys[text] if text in keys else self._merge(None, text, is_parsed=True)
-            is_field_parsed = is_parsed or key in self._serializers.parsed
-            merged[key] = self._merge(dumped.get(key), item, is_parsed=is_field_parsed)
+            key = keys[text] if text in keys else self._merge(None, text, field)
+            merged[key] = self._merge(dumped.get(key), item, self._field_at(key, field))
         if len(merged) < len(dumped) and merged.keys() < dumped.keys():
             # Omitting None hides nothing, and the reader may require the field.
             is_field = self._serializers.aliases.__contains__
@@ -212,6 +256,22 @@ class Mask:
                 if key in merged or (dumped[key] is None and is_field(key))
             }
         return merged
+
+    def _field_at(self, key: Any, outer: _Field) -> _Field:
+        if key not in self._serializers.aliases:
+            return outer
+        path = outer.path if key in outer.path else (*outer.path, key)
+        return _Field(path, outer.is_parsed or key in self._serializers.parsed)
+
+    def _is_sent_as_value(self, part: Any, shown: Any, field: _Field) -> bool:
+        """Return whether a part is sent with its type, and not as its JSON. Warn if that bypasses a format."""
+        if self._shows_all(part, shown, is_parsed=field.is_parsed):
+            return True
+        if field.is_parsed or not _is_formatted(part, shown):
+            return False
+        if not _parses_as(part, shown):
+            _warn_of_bypass(self._kind, field.path)
+        return True
 
     def _shows_all(self, part: Any, shown: Any, *, is_parsed: bool) -> bool:
         """Return whether `shown` is merely the JSON form of a part, so that the part can be sent with its type."""
@@ -230,9 +290,7 @@ class Mask:
             return True
         if isinstance(part, (date, time)) and shown == part.isoformat():
             return True
-        if is_parsed:
-            return False
-        return shown in _other_forms(part) or (isinstance(shown, str) and _is_spelled_as(part, shown))
+        return not is_parsed and shown in _standard_forms(part)
 
     def _to_json(self, part: Any) -> Any:
         """Return the JSON form that a part has without a serializer, or an object that equals no JSON."""
@@ -246,7 +304,7 @@ class Mask:
         return next(iter(converted)) if isinstance(converted, dict) else converted
 
 
-def _other_forms(part: Any) -> list[Any]:
+def _standard_forms(part: Any) -> list[Any]:
     """Return the usual ways in which serializers write a value without losing any of it."""
     if type(part) is str:
         return []
@@ -274,22 +332,31 @@ def _other_forms(part: Any) -> list[Any]:
     return [str(part)] if is_number else []
 
 
-def _is_spelled_as(part: Any, shown: str) -> bool:
-    """Return whether text is a date, a time or a decimal number, in any format that has all of it."""
-    with suppress(ValueError, ArithmeticError):
+def _is_formatted(part: Any, shown: Any) -> bool:
+    """Return whether a part is a time, a duration or a decimal whose JSON is not a mask such as None or "***"."""
+    return isinstance(part, _FORMATTED) and _DIGIT.search(str(shown)) is not None
+
+
+def _are_formatted(parts: Collection[Any], shown: Collection[Any]) -> bool:
+    return len(parts) == len(shown) and all(map(_is_formatted, parts, shown))
+
+
+def _parses_as(part: Any, shown: Any) -> bool:
+    """Return whether JSON is exactly this part, as ISO 8601 text or as a decimal number."""
+    with suppress(TypeError, ValueError, ArithmeticError):
         if isinstance(part, (date, time)):
-            # Their order differs by country, as in "31.12.2026 8:30". Text with further numbers may be a mask, such as
-            # the range "2026-01-01 to 2026-12-31".
-            numbers = _numbers_in(part.isoformat())
-            has_same_numbers = bool(numbers) and numbers == _numbers_in(shown)
-            return has_same_numbers or type(part).fromisoformat(shown) == part
-        return isinstance(part, Decimal) and Decimal(shown) == part
+            return type(part).fromisoformat(shown) == part
+        return bool(Decimal(shown) == part)
     return False
 
 
-def _numbers_in(text: str) -> Counter[str]:
-    """Count the numbers in text, except for zero."""
-    return Counter(re.findall(r"[1-9][0-9]*", text))
+@lru_cache(maxsize=_MAX_WARNINGS)
+def _warn_of_bypass(model: type, path: tuple[str, ...]) -> None:
+    _log.warning(
+        "%s is sent as its exact value, and not as its JSON shows it; if the JSON is meant to hide a part of the"
+        ' value, give that field a serializer with when_used="always"',
+        ".".join((model.__name__, *path)),
+    )
 
 
 def _is_within(shown: Any, usual: Any) -> bool:

@@ -17,7 +17,16 @@ from typing import Annotated, Any, NamedTuple
 from .iterators import is_iterator
 from .models import PLAIN_TYPES, is_pydantic
 from .parts import types_in
-from .schemas import Schema, all_fields, parses_input, rewrite, runs_application_code, schema_of, schemas_in
+from .schemas import (
+    Schema,
+    alias_of,
+    all_fields,
+    parses_input,
+    rewrite,
+    runs_application_code,
+    schema_of,
+    schemas_in,
+)
 
 _CACHE_SIZE = 256
 """A program uses few types, but one that creates them at run time must not keep them all alive."""
@@ -41,6 +50,8 @@ class Serializers(NamedTuple):
     """The classes whose instances `dump_watched` reaches. pydantic dumps a model in an `Any` field by itself."""
     uses_aliases: bool
     """Whether the JSON of a class has aliases by default, which its serializer may look for."""
+    formats_keys: bool
+    """Whether the keys of a dict have a serializer."""
     aliases: dict[str, set[str]]
     """The aliases in JSON, by the names of all fields."""
     unmasked: set[str]
@@ -62,7 +73,6 @@ def serializers_of(kinds: frozenset[type], suspects: frozenset[int] = frozenset(
 
     aliases: dict[str, set[str]] = {}
     masked = set()
-    parsed = set()
     outside_fields = set(hiding)
     for name, field in all_fields(schemas):
         aliases.setdefault(name, set()).add(field.get("serialization_alias", name))
@@ -72,9 +82,6 @@ def serializers_of(kinds: frozenset[type], suspects: frozenset[int] = frozenset(
         if found := hiding.intersection(map(id, _serializers_in(parts))):
             masked.add(name)
             outside_fields -= found
-        own = list(schemas_in(field, enters_records=False))
-        if any(map(_depends_on_dump, _serializers_in(own))) and any(map(_may_expect_json, own)):
-            parsed.add(name)
 
     # The items of an iterator may be models of any class.
     is_unknown = any(has_own_json(kind) or is_iterator(kind) for kind in kinds)
@@ -90,9 +97,10 @@ def serializers_of(kinds: frozenset[type], suspects: frozenset[int] = frozenset(
         has_info=has_info,
         watched=set() if has_any else classes,
         uses_aliases=any(schema.get("config", {}).get("serialize_by_alias") for schema in schemas),
+        formats_keys=any(_serializers_in(list(schemas_in(one.get("keys_schema")))) for one in schemas),
         aliases=aliases,
         unmasked=set() if outside_fields else aliases.keys() - masked,
-        parsed=parsed,
+        parsed=_parsed_fields(schemas),
     )
 
 
@@ -117,6 +125,34 @@ def _may_use_info(function: Any) -> bool:
     # An instruction may name two variables.
     operands = [instruction.argval for instruction in dis.get_instructions(code)]
     return any(name in (operand if isinstance(operand, tuple) else (operand,)) for operand in operands)
+
+
+def _parsed_fields(schemas: list[Schema]) -> set[str]:
+    """Return the fields that have both a serializer for JSON and a validator that may expect its form.
+
+    Either may belong to the whole class. Such a validator counts only for the fields that its code names.
+    """
+    parsed = set()
+    for record in (schema for schema in schemas if schema["type"] in ("model", "dataclass", "typed-dict")):
+        of_class = list(schemas_in(record, enters_records=False))
+        named = _keys_named_by_validators(record.get("cls"))
+        for name, field in all_fields(of_class):
+            of_field = list(schemas_in(field, enters_records=False))
+            is_named = name in named or alias_of(field) in named
+            is_validated = is_named or any(map(_may_expect_json, of_field))
+            if is_validated and any(map(_depends_on_dump, _serializers_in(of_field + of_class))):
+                parsed.add(name)
+    return parsed
+
+
+def _keys_named_by_validators(kind: Any) -> set[str]:
+    """Return the strings in the code of the validators that get the input of a whole class."""
+    validators = kind.__pydantic_decorators__.model_validators.values() if is_pydantic(kind) else ()
+    functions = [validator.func for validator in validators if validator.info.mode != "after"]
+    codes = [function.__code__ for function in functions if hasattr(function, "__code__")]
+    constants = [constant for code in codes for constant in code.co_consts]
+    in_tuples = [item for constant in constants if isinstance(constant, tuple) for item in constant]
+    return {constant for constant in constants + in_tuples if isinstance(constant, str)}
 
 
 def _may_expect_json(schema: Schema) -> bool:

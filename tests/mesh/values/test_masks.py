@@ -86,26 +86,160 @@ def test_a_field_that_json_only_writes_differently_keeps_its_type():
     assert round_trip(frame, type(frame)).pixels.dtype == "f4"
 
 
+TIMES = [
+    NOW,
+    datetime.datetime(2026, 3, 1, 14, 30, 5, 123456, datetime.timezone(datetime.timedelta(hours=2))),
+]
+
+
+def for_display(at):
+    return at.strftime("%d.%m.%Y %H:%M")
+
+
 @pytest.mark.parametrize(
-    ("pattern", "is_complete"),
+    ("kind", "serialize", "values"),
     [
-        ("%d.%m.%Y %H:%M", True),
-        ("%m/%d/%Y, %H.%M.%S", True),
-        ("%Y%m%dT%H%M", True),
-        ("%d.%m.%Y %H", False),
-        ("%d.%m. %H:%M", False),
-        ("**.%m.%Y %H:%M", False),
+        (datetime.datetime, for_display, TIMES),
+        (datetime.datetime, lambda at: at.strftime("%Y-%m-%d %H:%M:%S"), TIMES),
+        (datetime.datetime, lambda at: {"year": at.year}, TIMES),
+        (datetime.date, lambda day: day.year, [datetime.date(1990, 1, 1), datetime.date(1990, 5, 6)]),
+        (datetime.time, lambda at: f"{at.hour}h", [datetime.time(8), datetime.time(8, 9)]),
+        (
+            datetime.timedelta,
+            lambda span: f"{span.days} days",
+            [datetime.timedelta(1), datetime.timedelta(1.5)],
+        ),
+        (decimal.Decimal, lambda price: f"${price:.2f}", [decimal.Decimal(1), decimal.Decimal("0.125")]),
     ],
 )
-def test_a_time_keeps_its_type_in_any_format_that_has_all_of_it(pattern, is_complete):
-    at = datetime.datetime(2026, 3, 3, 8, 30)
-    value = model(at=(in_json(datetime.datetime, lambda at: at.strftime(pattern)), at))
-    assert sent(value) == {"at": at.isoformat() if is_complete else at.strftime(pattern)}
+def test_a_formatted_time_or_decimal_is_sent_as_its_value_with_one_warning(kind, serialize, values, caplog):
+    formatted = type(model(part=(in_json(kind, serialize), values[0])))
+    for value in values:
+        assert sent(formatted(part=value)) == sent({"part": value})
+        assert round_trip(formatted(part=value), formatted).part == value
+    (warning,) = caplog.messages
+    assert warning.startswith("Model.part ")
+    assert 'when_used="always"' in warning
 
 
-def test_a_date_is_not_sent_because_the_range_that_masks_it_has_its_numbers():
-    year = in_json(datetime.date, lambda day: f"{day.year}-01-01 to {day.year}-12-31")
-    assert sent(model(born=(year, datetime.date(1990, 1, 12)))) == {"born": "1990-01-01 to 1990-12-31"}
+@pytest.mark.parametrize(
+    "wrap",
+    [
+        lambda kind: (list[kind | None], [*TIMES, None]),
+        lambda kind: (set[kind], set(TIMES)),
+        lambda kind: (dict[str, kind], dict(zip("ab", TIMES, strict=True))),
+        lambda kind: (dict[kind, kind], dict(zip(TIMES, TIMES, strict=True))),
+        lambda kind: (list[type(inner := model(at=(kind, TIMES[1])))], [inner, inner]),
+        lambda _: (in_json(list[datetime.datetime], lambda times: list(map(for_display, times))), TIMES),
+        lambda _: (
+            in_json(
+                dict[datetime.datetime, int], lambda counts: {for_display(at): counts[at] for at in counts}
+            ),
+            {TIMES[0]: 1, TIMES[1]: 2},
+        ),
+    ],
+)
+def test_a_formatted_time_arrives_equal_inside_a_container(wrap, caplog):
+    value = model(times=wrap(in_json(datetime.datetime, for_display)))
+    assert round_trip(value, type(value)) == value
+    assert len(caplog.messages) == 1
+
+
+def test_formatted_keys_that_a_serializer_has_sorted_keep_their_values():
+    kind = in_json(
+        dict[datetime.date, int], lambda counts: {f"{day:%d.%m.}": counts[day] for day in sorted(counts)}
+    )
+    counts = {datetime.date(2026, 1, 2): 2, datetime.date(2026, 1, 1): 1}
+    assert sent(model(counts=(kind, counts))) == {"counts": {"01.01.": 1, "02.01.": 2}}
+
+
+def test_each_bypassed_field_has_its_own_warning_at_any_depth(caplog):
+    import pydantic
+
+    class Task(pydantic.BaseModel):
+        start: in_json(datetime.datetime, for_display) = NOW
+        end: in_json(datetime.datetime, for_display) = NOW
+        steps: list["Task"] = []
+
+    encode_value(Task(steps=[Task(steps=[Task(steps=[Task()])])]))
+    fields = [message.split()[0] for message in caplog.messages]
+    assert fields == ["Task.start", "Task.end", "Task.steps.start", "Task.steps.end"]
+
+
+@pytest.mark.parametrize(
+    ("value", "serialize"),
+    [
+        (TIMES[1], datetime.datetime.isoformat),
+        (TIMES[1], datetime.datetime.timestamp),
+        (TIMES[1], lambda at: at.astimezone(datetime.UTC).isoformat()),
+        (datetime.timedelta(1.5), datetime.timedelta.total_seconds),
+        (decimal.Decimal("0.1"), float),
+        (decimal.Decimal("0.1"), "{:.2f}".format),
+    ],
+)
+def test_a_standard_lossless_form_causes_no_warning(value, serialize, caplog):
+    assert sent(model(part=(in_json(type(value), serialize), value))) == sent({"part": value})
+    assert not caplog.messages
+
+
+@pytest.mark.parametrize("mask", [None, "", "***", "redacted"])
+@pytest.mark.parametrize("value", [NOW, NOW.date(), datetime.timedelta(1), decimal.Decimal(1)])
+def test_a_time_or_decimal_is_masked_by_json_without_a_digit(value, mask, caplog):
+    kind = in_json(type(value), lambda _: mask)
+    fields = {"one": (kind, value), "many": (set[kind], {value})}
+    assert sent(model(**fields)) == {"one": mask, "many": [mask]}
+    assert not caplog.messages
+
+
+def test_a_serializer_that_always_runs_hides_a_part_of_a_time(caplog):
+    assert sent(model(born=(always(datetime.datetime, lambda at: at.year), NOW))) == {"born": 2026}
+    assert not caplog.messages
+
+
+def test_a_time_is_sent_in_the_form_that_a_validator_may_expect(caplog):
+    import pydantic
+
+    def parse(text):
+        return datetime.datetime.strptime(text, "%d.%m.%Y %H:%M")
+
+    class ByField(pydantic.BaseModel):
+        at: Annotated[in_json(datetime.datetime, for_display), pydantic.BeforeValidator(parse)]
+
+    class ByClassSerializer(pydantic.BaseModel):
+        at: Annotated[datetime.datetime, pydantic.BeforeValidator(parse)]
+
+        @pydantic.model_serializer(when_used="json")
+        def write(self):
+            return {"at": for_display(self.at)}
+
+    class ByClassValidator(pydantic.BaseModel):
+        at: in_json(datetime.datetime, for_display)
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def read(cls, fields):
+            return {"at": parse(fields["at"])}
+
+    for kind in (ByField, ByClassSerializer, ByClassValidator):
+        value = kind(at="01.03.2026 14:30")
+        assert sent(value) == {"at": "01.03.2026 14:30"}
+        assert round_trip(value, kind) == value
+    assert not caplog.messages
+
+
+def test_a_validator_of_other_fields_does_not_change_how_a_time_is_sent():
+    import pydantic
+
+    class Visit(pydantic.BaseModel):
+        at: in_json(datetime.datetime, for_display)
+        name: str
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def add_name(cls, fields):
+            return {"name": "guest"} | fields
+
+    assert round_trip(Visit(at=TIMES[1]), Visit).at == TIMES[1]
 
 
 def test_times_keep_their_types_in_a_model_whose_json_has_them_as_numbers():
@@ -153,12 +287,12 @@ def test_a_computed_field_is_not_computed_for_a_message():
 def test_a_field_of_which_json_shows_a_part_is_sent_as_that_part():
     raw = b"\xff\xfe"
     value = model(
-        born=(in_json(datetime.date, lambda day: day.year), datetime.date(1990, 5, 6)),
+        card=(in_json(str, lambda number: number[-2:]), "1234"),
         key=(in_json(bytes, len), raw),
         face=(in_json(numpy.ndarray, lambda pixels: pixels.shape), numpy.ones(3)),
         raw=(bytes, raw),
     )
-    assert sent(value) == {"born": 1990, "key": 2, "face": [3], "raw": raw}
+    assert sent(value) == {"card": "34", "key": 2, "face": [3], "raw": raw}
 
 
 @pytest.mark.parametrize(
