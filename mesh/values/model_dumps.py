@@ -227,18 +227,42 @@ def _correct(value: Any, dumped: Any, place: _Place, *, is_part: bool = True) ->
     if fields is None:
         return dumped
 
-    if is_part:
-        _check_subclass(value, fields, dumped)
-    if clashes := (getattr(value, "__pydantic_extra__", None) or {}).keys() & fields:
+    extra = getattr(value, "__pydantic_extra__", None) or {}
+    if len(dumped) < len(fields) + len(extra):
+        _check_loaded(value, fields)
+        if is_part:
+            _check_subclass(value, [*fields, *extra], dumped)
+    if extra and (clashes := extra.keys() & fields):
         raise TypeError(
             f"this {kind.__name__} has both a field and an extra value named {min(clashes)}; remove one"
         )
     corrected = {
-        key: correct(getattr(value, key, None), part, key) if key in fields else part
+        key: part
+        if type(part) in SCALAR_TYPES or key not in fields
+        else correct(getattr(value, key, None), part, key)
         for key, part in dumped.items()
         if part is not UNSET  # As in other dataclasses, msgspec's marker for an absent value omits the field.
     }
     return _with_aliases(kind, corrected) if place.needs_aliases else corrected
+
+
+def _check_loaded(value: Any, fields: list[str]) -> None:
+    """Raise a TypeError if a model has lost fields, as a row of SQLModel does in a commit.
+
+    pydantic omits those fields silently, and a reader would fill in their defaults. Loading them here would query the
+    database from the event loop.
+    """
+    kind = type(value)
+    if not hasattr(kind, "model_fields"):
+        return
+    absent = [name for name in fields if name not in vars(value)]
+    # `model_construct` may leave out a required field on purpose. A column, in contrast, is an attribute of its class.
+    unset = {name for name in absent if kind.model_fields[name].is_required() and not hasattr(kind, name)}
+    if lost := [name for name in absent if name not in unset or name in value.model_fields_set]:
+        raise TypeError(
+            f"this {kind.__name__} has no value for {', '.join(lost)}; if it is a database row that a commit has"
+            " expired, call `session.refresh(row)` first, or open the session with `expire_on_commit=False`"
+        )
 
 
 def _check_subclass(value: Any, fields: list[str], dumped: dict[str, Any]) -> None:
@@ -246,11 +270,8 @@ def _check_subclass(value: Any, fields: list[str], dumped: dict[str, Any]) -> No
 
     They cannot be added, because programs rely on pydantic to hide them, for instance passwords.
     """
-    extra = getattr(value, "__pydantic_extra__", None) or {}
-    if len(dumped) >= len(fields) + len(extra):
-        return
     kind: Any = type(value)
-    missing = [name for name in [*fields, *extra] if name not in dumped and name not in derived_fields(kind)]
+    missing = [name for name in fields if name not in dumped and name not in derived_fields(kind)]
     bases = [base for base in kind.__mro__[1:] if dumped.keys() <= set(_dumped_fields(base) or ())]
     if bases and is_pydantic(kind):
         # The class may omit fields by itself, with a serializer or with `exclude_if`.

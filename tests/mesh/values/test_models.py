@@ -215,6 +215,25 @@ def test_a_pydantic_dataclass_does_not_send_the_fields_of_a_subclass_that_its_js
         encode_value(holder([sub(1, 2)]))
 
 
+def test_a_row_whose_fields_have_expired_is_refused():
+    import pydantic
+
+    class Order(pydantic.BaseModel):
+        id: int
+        status: str = "new"
+
+    class Report(pydantic.BaseModel):
+        orders: list[Order]
+
+    order = Order(id=1, status="paid")
+    report = Report(orders=[order])
+    vars(order).clear()  # SQLAlchemy does this in a commit.
+    for value in (order, [order], report):
+        with pytest.raises(TypeError, match=r"Order has no value for id, status.*session\.refresh"):
+            encode_value(value)
+    assert decode_value(*encode_value(Order.model_construct(status="paid"))) == {"status": "paid"}
+
+
 def test_a_field_that_the_application_excludes_is_left_out():
     import pydantic
 
