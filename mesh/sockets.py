@@ -145,7 +145,7 @@ class SocketNames(TrustListener):
 
     def _server_security(self, trust: Trust, service: str) -> Security:
         """Return server security that accepts only the members that may call a service."""
-        security = trust.server_security()
+        security = self.node._running.members.guard(trust.server_security())
         authenticator = security.authenticator
         assert authenticator is not None
 

@@ -106,6 +106,7 @@ async def wait_until_found(node: Node, wait: float, *, spares_evasive: bool = Fa
             if not node.peers():
                 await node.wait_for_peers(1)
                 await discovery.wait(until=has_enough)
+    await node._running.members.wait_for_held()
 
 
 async def wait_until_complete(node: Node, wait: float) -> None:
@@ -115,6 +116,7 @@ async def wait_until_complete(node: Node, wait: float) -> None:
             await node._running.discovery.wait_complete()
             if not node.peers():
                 await wait_until_found(node, wait)
+    await node._running.members.wait_for_held()
 
 
 async def wait_for_announced(node: Node) -> None:

@@ -11,7 +11,8 @@
 
 Each of these is a `_Gap` until it holds. Callers wait for a gap only for a few seconds (`deadlines.py`), so `wait`
 always ends. An empty result needs more than that: it can be trusted only once `is_complete` is true. Whatever is meant
-for all nodes asks `unheard` afterwards whether it has missed some.
+for all nodes asks `unheard` afterwards whether it has missed some. A peer that is held (`connections/hold.py`) does not
+count as found yet.
 """
 
 from __future__ import annotations
@@ -85,6 +86,7 @@ class Completeness:
 
     def __init__(self, connections: Connections, sources: Sources, settle: float) -> None:
         self._connections = connections
+        self._hold = connections.hold
         self._sources = sources
         self._settle = settle
         self._quiet_period = max(0.0, settle - _QUIET_REDUCTION)
@@ -118,7 +120,7 @@ class Completeness:
     def is_complete(self) -> bool:
         """Whether the node has found all peers that it can find, so that an empty result can be trusted."""
         now = self._deadlines.now()
-        return all(gap.expires <= now for gap in self._check(now))
+        return all(gap.expires <= now for gap in self._check(now)) and not self._hold.has_peers
 
     @property
     def is_confirmed(self) -> bool:
@@ -140,6 +142,8 @@ class Completeness:
 
     def is_searching(self) -> bool:
         """Return whether further peers are expected soon, so that `wait_for_anybody` would not end yet."""
+        if self._hold.has_peers:
+            return True
         now = self._deadlines.now()
         return any(gap.wait_until > now for gap in self._check(now)) or self.is_answer_pending
 
@@ -169,6 +173,8 @@ class Completeness:
     def _reasons(self, gaps: list[_Gap], *, includes_overdue: bool) -> list[str]:
         if gaps:
             return [gap.reason for gap in gaps]
+        if self._hold.has_peers:
+            return ["this node is still asking its peers for revocations"]
         if self._has_given_up and self.missing_members.has_unverified():
             return ["a node on the link has not answered"]
         # On a slow path, a connection can outlast all waits.
@@ -220,29 +226,39 @@ class Completeness:
         """
         with suppress(TimeoutError):
             async with timers.timeout(timeout):
-                is_old = self._deadlines.now() > self._deadlines.started_at + _MAX_WAIT
-                was_past_startup = self._has_found_all or is_old
-                await self._wait(is_strict=False, until=until)
-                if not was_past_startup:
-                    return
-                # A peer that has just started is probably about to publish or serve.
-                left = self._entered_at + self._quiet_period - self._deadlines.now()
-                if left > 0:
-                    await asyncio.sleep(left)
-                await self._connections.arrivals.wait()
+                await self._wait_for_expected(until)
+                await self._hold.wait_for_held()
+
+    async def _wait_for_expected(self, until: Callable[[], bool] = lambda: False) -> None:
+        is_old = self._deadlines.now() > self._deadlines.started_at + _MAX_WAIT
+        was_past_startup = self._has_found_all or is_old
+        await self._wait(is_strict=False, until=until)
+        if not was_past_startup:
+            return
+        # A peer that has just started is probably about to publish or serve.
+        left = self._entered_at + self._quiet_period - self._deadlines.now()
+        if left > 0:
+            await asyncio.sleep(left)
+        await self._connections.arrivals.wait()
 
     async def wait_for_anybody(self, *, until: Callable[[], bool] = lambda: False) -> None:
         """Like `wait`, but allow for a slow link before giving up on a seed or a neighbour."""
-        await self.wait(until=until)
+        await self.search(until=until)
+        await self._hold.wait_for_held()
+
+    async def search(self, *, until: Callable[[], bool]) -> None:
+        """Like `wait_for_anybody`, but the peers may still be held afterwards."""
+        await self._wait_for_expected(until)
         if not self._connections.table.peers or self.is_answer_pending:
             await self.wait_for_known()
-            await self.wait()
+            await self._wait_for_expected()
 
     async def wait_complete(self, timeout: float | None = None) -> None:
         """Wait until `is_complete`, or `timeout` seconds have passed. An unreachable server delays this for ever."""
         with suppress(TimeoutError):
             async with timers.timeout(timeout):
                 await self._wait(is_strict=True)
+                await self._hold.wait_for_held()
 
     async def wait_for_known(self) -> None:
         """Wait for the neighbours and seeds that are known to exist, for a node that has to reach all of them."""

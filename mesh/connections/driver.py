@@ -25,6 +25,7 @@ from ..peers.actions import Action, Probe, SendIndirectProbe, SendPing, SendRepo
 from ..peers.host import MembershipHost, PortReport
 from ..peers.membership import Membership
 from .arrivals import Arrivals
+from .hold import PeerHold
 from .ports import Ports
 from .publishers import Publishers
 
@@ -52,6 +53,7 @@ class PeerDriver(MembershipHost, ABC):
         is_open: whether the node has its connection machinery, and with it `core` and `topics`.
         core: the ZRE protocol, which wraps the table's actions and timeouts.
         arrivals: the nodes that are announced, but not reached yet.
+        hold: hides the peers from the rest of a new node that may lack a revocation.
         publishers: the peers whose topics are read.
         relays: reaches peers through hubs; None until a hub is used.
     """
@@ -79,9 +81,13 @@ class PeerDriver(MembershipHost, ABC):
         self.announcer = self.membership.announcer
         self.arrivals = Arrivals(self.table.round_trip, timeouts.ARRIVAL)
         self._answers: Answers | None = None
-        self.publishers = Publishers(self.table, lambda: self.topics if self.is_open else None)
+        self.hold = PeerHold(is_active=config.trust is not None and config.trust.enforces_permissions)
+        self.publishers = Publishers(self.table, self._topics_for_peers)
         self._background: dict[str, dict[object, asyncio.Task[None]]] = {}
         self._port_checks = asyncio.Semaphore(_MAX_PORT_CHECKS)
+
+    def _topics_for_peers(self) -> Topics | None:
+        return self.topics if self.is_open and not self.hold.is_active else None
 
     @abstractmethod
     def _perform(self, action: Action) -> None:
@@ -145,7 +151,7 @@ class PeerDriver(MembershipHost, ABC):
             elif table.events and not self._is_reporting:  # A nested call would reorder events.
                 self._is_reporting = True
                 try:
-                    self._report(table.events.popleft())
+                    self._report(table.events.popleft(), self.owner.handle_event)
                 finally:
                     self._is_reporting = False
             else:
@@ -162,15 +168,20 @@ class PeerDriver(MembershipHost, ABC):
         events = table.events
         is_one_whisper = len(events) == 1 and type(events[0]) is Whisper
         if is_one_whisper and not (table.actions or table.changes):
-            self._report(events.popleft())
+            self._report(events.popleft(), self.owner.handle_event)
             has_more = events or table.actions or table.changes
             if not has_more and table.detector.wake_at >= wake_at:
                 return
         self.process_actions()
 
-    def _report(self, event: AnyEvent) -> None:
+    def report_held(self, event: AnyEvent, handle: Callable[[AnyEvent], None]) -> None:
+        """Report an event that the hold has released, and perform the actions that this causes."""
+        self._report(event, handle)
+        self.process_actions()
+
+    def _report(self, event: AnyEvent, handle: Callable[[AnyEvent], None]) -> None:
         try:
-            self.owner.handle_event(event)
+            handle(event)
         except Exception as error:
             note("a peer event", error)
             if isinstance(event, Whisper) and is_application_message(event.frames):

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Self
 from uuid import UUID
@@ -25,13 +25,11 @@ from covey.errors import OptionError
 from covey.unexpected import keep_running
 
 from ..config import NodeConfig, announced_mesh_name
-from ..events import Event
 from ..headers import HEADER_SILENCE, MAX_GROUPS
 from ..peer import ExitReason
 from ..peers.actions import Action, Evidence, Introduce, Probe
 from ..peers.path import MAILBOX
 from ..peers.ping_schedule import OwnIntervals
-from ..peers.table import entry_events
 from .diagnosis import why_unreached
 from .driver import PeerDriver
 from .ports import Ports
@@ -243,7 +241,7 @@ class Connections(PeerDriver):
 
     def shout(self, group: str, content: Sequence[bytes]) -> int:
         """Send a message to the peers in a group whose queues have room; return their number."""
-        members = [record.uuid for record in self.table.peers.values() if group in record.groups]
+        members = [record.uuid for record in self.admitted.values() if group in record.groups]
         if not members:
             return 0
         for uuid in members:
@@ -271,6 +269,11 @@ class Connections(PeerDriver):
     # -- current peers
 
     @property
+    def admitted(self) -> Mapping[UUID, PeerRecord]:
+        """The peers that the rest of the node may know of."""
+        return {} if self.hold.is_active else self.table.peers
+
+    @property
     def groups(self) -> set[str]:
         """The groups of this node."""
         return self.membership.own_groups.groups
@@ -286,10 +289,6 @@ class Connections(PeerDriver):
                 if relay.uuid not in self.table:
                     return True
         return False
-
-    def as_events(self) -> list[Event]:
-        """Return the current peers as synthetic events, for late readers."""
-        return [event for peer in self.membership.peers() for event in entry_events(peer)]
 
     def is_connected(self, uuid: UUID) -> bool:
         """Whether there is a connection to a peer, or one is being made."""
@@ -355,8 +354,8 @@ class Connections(PeerDriver):
                 self._probe(action)
             case Introduce(uuid=uuid):
                 self.publishers.mark_publishing(uuid)  # From now on it may only be heard over the connection.
-                if (peer := self.table.peer(uuid)) is not None:
-                    self.owner.introduce(peer)
+                if (record := self.admitted.get(uuid)) is not None:
+                    self.owner.introduce(self.table.value(record))
             case _:
                 self.open().zre_io.perform(action)
 

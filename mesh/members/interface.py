@@ -13,8 +13,11 @@ from ..completeness.tracker import Completeness
 from ..headers import HEADER_DETAILS
 from ..peers.directory import ChangeStream, Known
 from ..peers.record import ConnectionState
+from ..peers.table import entry_events
 
 if TYPE_CHECKING:
+    from covey.security.mechanism import Security
+
     from ..connections.manager import Connections
     from ..events import Event
     from ..peer import ExitReason, Peer
@@ -36,7 +39,8 @@ class PeerPath(Value):
 class Members:
     """A node's view of the other members of its mesh. Times are those of the event loop.
 
-    Peer events arrive at the `handle_event` of each part, from `Runtime.handle_event`.
+    Peer events arrive at the `handle_event` of each part, from `Runtime.handle_event`. Peers that are held
+    (`connections/hold.py`) have no events yet, and are not listed.
 
     Attributes:
         config: the node's settings.
@@ -48,19 +52,30 @@ class Members:
         self.discovery = discovery
         self._connections = connections
         self._table = connections.table
+        self._hold = connections.hold
 
     # -- peers
 
     def __contains__(self, uuid: UUID) -> bool:
-        return uuid in self._table.peers
+        return uuid in self._connections.admitted
 
     def peers(self) -> tuple[Peer, ...]:
         """Return all peers, in the order in which they entered."""
+        return () if self._hold.is_active else self.peers_with_held()
+
+    def peers_with_held(self) -> tuple[Peer, ...]:
+        """Like `peers`, but include those that are held, to which changes of trust apply too."""
         return self._connections.membership.peers()
+
+    def has_exited(self, uuid: UUID) -> bool:
+        """Return whether a node that has entered is gone. Unlike `in`, this is right for a held peer too."""
+        return uuid not in self._table.peers
 
     def connected_peers(self) -> Sequence[Peer]:
         """Return the peers to which this node has a connection."""
-        return self._connections.core.peers() if self._connections.is_open else ()
+        if self._hold.is_active or not self._connections.is_open:
+            return ()
+        return self._connections.core.peers()
 
     def known(self) -> Collection[UUID]:
         """Return the peers, and the nodes that are about to become peers."""
@@ -68,7 +83,7 @@ class Members:
 
     def peer(self, uuid: UUID) -> Peer | None:
         """Return the peer with a UUID, if there is one."""
-        return self._table.peer(uuid)
+        return None if self._hold.is_active else self._table.peer(uuid)
 
     def key_at(self, endpoint: str) -> bytes | None:
         """Return the public key of the peer at an endpoint, if there is one."""
@@ -114,7 +129,7 @@ class Members:
 
     def as_events(self) -> list[Event]:
         """Return the current peers as synthetic events, for late readers."""
-        return self._connections.as_events()
+        return [event for peer in self.peers() for event in entry_events(peer)]
 
     def set_details(self, uuid: UUID, details: str) -> None:
         """Set the details that a node has sent over its connection."""
@@ -134,7 +149,7 @@ class Members:
 
     def expel(self, public_key: bytes, reason: ExitReason) -> None:
         """Remove all peers with a key that is no longer accepted, and close their connections."""
-        for peer in self.peers():
+        for peer in self.peers_with_held():
             if peer.public_key == public_key:
                 self._connections.topics.peer_expelled(peer.uuid)
         self._connections.expel(public_key, reason)
@@ -245,3 +260,12 @@ class Members:
     async def wait_for_arrivals(self) -> None:
         """Wait until the nodes that were announced have entered, or have turned out to be unreachable."""
         await self._connections.arrivals.wait()
+        await self.wait_for_held()
+
+    async def wait_for_held(self) -> None:
+        """Wait until the peers that are being held have entered, or were refused."""
+        await self._hold.wait_for_held()
+
+    def guard(self, security: Security) -> Security:
+        """Return server security whose handshakes wait while peers are held."""
+        return self._hold.guard(security)

@@ -32,7 +32,6 @@ from covey import timeouts, timers
 
 from ..completeness.tracker import Completeness
 from ..connections.manager import Connections
-from ..gate import Gate
 from ..peers.path import Datagrams
 from ..peers.record import ConnectionState
 
@@ -54,10 +53,9 @@ class Shutdown:
         missed: the names of the subscribing peers that did not appear in time; known once the node has left.
     """
 
-    def __init__(self, timeout: float, list_gate: Gate) -> None:
+    def __init__(self, timeout: float) -> None:
         self.missed: list[str] = []
         self._timeout = timeout
-        self._list_gate = list_gate
         self._loop = asyncio.get_running_loop()
         self._last_peer_at = 0.0
         self._is_cancelled = False
@@ -162,7 +160,7 @@ class Shutdown:
         discovery.expect_only_subscribers()
         if is_reliable:
             discovery.missing_members.require(self._loop.time())
-        await self._list_gate.wait()  # Until then, no subscriber is served.
+        await connections.hold.wait()  # Until then, no subscriber is served.
         await connections.arrivals.wait()
         if is_reliable:
             await discovery.wait_for_known()

@@ -19,7 +19,6 @@ from ..completeness.tracker import Completeness
 from ..config import SMALL_MESH
 from ..connections.manager import Connections
 from ..connections.wifi import wifi_addresses
-from ..gate import Gate
 from ..headers import HEADER_PREFIXES, HEADER_TOPICS, TOPICS_PREFIX
 from ..peer import Peer
 from ..topics.host import NodeCounters, ServiceCounters, Snapshot, TopicHost
@@ -40,7 +39,6 @@ class NodeTopicHost(TopicHost):
         connections: Connections,
         *,
         discovery: Completeness,
-        list_gate: Gate,
         entered_at: Callable[[], float],
         service_counters: Callable[[], list[ServiceCounters]],
         on_tampering: Callable[[str, str], None],
@@ -52,7 +50,6 @@ class NodeTopicHost(TopicHost):
         self._prefixes = ""
         self._is_publishing = False
         self._discovery = discovery
-        self.list_gate = list_gate
         self._service_counters = service_counters
         self._on_tampering = on_tampering
         """Called with the source and a description of forged traffic."""

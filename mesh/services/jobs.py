@@ -31,7 +31,6 @@ from covey.system.loops import check_loop, check_loop_to_close
 from covey.timers import EarliestTimer
 from covey.values import Value
 
-from ..gate import Gate
 from ..streams import EventBus
 from ..trust_mode import Trust
 from ..values.codec import EncodingName, read_value
@@ -107,10 +106,7 @@ class Jobs(Generic[J, R]):
         authority: Trust | None = None,
         properties: bytes = b"",
         is_searching: Callable[[], bool] = bool,
-        gate: Gate | None = None,
     ) -> None:
-        self._gate = gate or Gate()
-        """No job is sent before it opens."""
         self._caller: Caller = services.caller
         self._service = service
         self._max_attempts = attempts
@@ -160,9 +156,6 @@ class Jobs(Generic[J, R]):
             StateError: the node has left the mesh.
             Exception: whatever the job source raised, once the results of all earlier jobs have been returned.
         """
-        if not self._gate.is_open:
-            check_loop(self._loop)
-            await self._gate.wait()
         if not (self._is_started or self._is_closed):
             check_loop(self._loop)
             self._start()

@@ -9,12 +9,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
-from covey import timeouts, timers
-from covey.errors import CallRefused, CallTimeout, NoRoute, NoService, OptionError
+from covey import timeouts
+from covey.errors import CallRefused, NoRoute, NoService, OptionError
 from covey.unexpected import run_until_one_ends
 
 from ..config import as_tags, checked_group, checked_timeout
-from ..gate import Gate
 from ..headers import HEADER_MESH
 from ..members.interface import Members
 from ..peer import Peer
@@ -42,7 +41,6 @@ class Services:
 
     Args:
         authority: the trust mode, if members have certificates with permissions.
-        list_gate: calls wait until it opens, because a new node may not know of a revocation yet.
     """
 
     def __init__(
@@ -51,9 +49,7 @@ class Services:
         members: Members,
         bus: EventBus,
         authority: Trust | None,
-        list_gate: Gate,
     ) -> None:
-        self._list_gate = list_gate
         self._authority = authority
         self._dispatcher = dispatcher
         self._members = members
@@ -85,7 +81,7 @@ class Services:
             check_type(kind)
         code, request = encode_content(data, encoding)
         encoded_properties = encode_properties(properties) if properties else b""
-        if peer is None and service in self._caller.providers and self._list_gate.is_open:
+        if peer is None and service in self._caller.providers:
             # A provider is known, so the call need not wait for discovery.
             return self._caller.call(
                 service, request, None, timeout, code, encoded_properties, self._wait_for
@@ -136,15 +132,12 @@ class Services:
         """
         clock = asyncio.get_running_loop().time
         began = clock()
-        time_left = timeout
-        if not self._list_gate.is_open:
-            time_left = await self._pass_list_gate(service, timeout)
         providers = self._caller.providers
         chosen = None
         if peer is not None:
-            chosen = self._checked(await self.find_provider(peer, service, time_left), service)
+            chosen = self._checked(await self.find_provider(peer, service, timeout), service)
         elif service not in providers:
-            await self._wait_for(lambda: service in providers, time_left)
+            await self._wait_for(lambda: service in providers, timeout)
         waited = clock() - began
         has_timed_out = bool(timeout and waited >= timeout)
         if chosen is not None and has_timed_out and service not in chosen.services:
@@ -152,23 +145,6 @@ class Services:
         if isinstance(timeout, timeouts.Default) and not has_timed_out:
             waited = 0.0
         return chosen, waited
-
-    async def _pass_list_gate(self, service: str, timeout: float | None) -> float | None:
-        """Wait until calls may be sent, and return what is left of the timeout."""
-        if timeout is None or isinstance(timeout, timeouts.Default):
-            await self._list_gate.wait()
-            return timeout
-        clock = asyncio.get_running_loop().time
-        deadline = clock() + timeout
-        try:
-            async with timers.timeout_at(deadline):
-                await self._list_gate.wait()
-        except TimeoutError:
-            if service not in self._caller.providers:
-                raise self._caller.no_service(service) from None
-            reason = "it was not sent, because this new node was still asking its peers for revocations"
-            raise CallTimeout(f"no answer within {timeout:g} s: {reason}", service) from None
-        return max(0.0, deadline - clock())
 
     async def find_provider(
         self,
@@ -275,7 +251,6 @@ class Services:
             authority=self._authority,
             properties=encode_properties(properties),
             is_searching=self._discovery.is_searching,
-            gate=self._list_gate,
         )
 
     def call_all(
@@ -299,7 +274,6 @@ class Services:
         encoded_properties = encode_properties(properties)
 
         async def choose() -> list[Peer | str]:
-            await self._list_gate.wait()
             await self._discovery.wait_for_anybody()
             unheard = await self._discovery.unheard_providers(service, groups)
             peers = self._members.peers()

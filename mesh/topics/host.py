@@ -9,7 +9,6 @@ from uuid import UUID
 
 import msgspec
 
-from ..gate import Gate
 from ..peer import Peer
 from .wire import MAX_TIME
 
@@ -61,7 +60,6 @@ class TopicHost:
     Attributes:
         multicast: the node's `multicast` option.
         is_protected: whether its traffic must be encrypted.
-        list_gate: subscribers' requests wait until it opens, because a new node may not know of a revocation yet.
     """
 
     multicast: bool | None = False
@@ -69,7 +67,6 @@ class TopicHost:
 
     def __init__(self, uuid: UUID | None = None) -> None:
         self.uuid = uuid or UUID(int=0)
-        self.list_gate = Gate()
 
     def as_peer(self) -> Peer:
         """Return this node as the sender of its own messages."""

@@ -190,7 +190,6 @@ class Topics:
         try:
             async with timers.timeout(timeout):
                 await self._host.wait_for_discovery()
-                await self._host.list_gate.wait()
                 await self.publication.flush()
         except TimeoutError:
             if unconnected := self.publication.count_unflushed():

@@ -26,14 +26,14 @@ from covey.transports.zmtp.events import WrongListener
 from covey.transports.zmtp.greeting import ForeignProtocol
 from covey.unexpected import contained, keep_running
 
-from ..events import Entered, Event, Exited, Offence, Refused, Whisper
+from ..events import AnyEvent, Entered, Exited, Offence, Refused, Shout, Whisper
 from ..headers import SEALED_GROUP_PREFIX
 from ..peer import ExitReason, Peer
 from ..streams import EventBus
 from ..topics.host import UNRESTRICTED, AccessPolicy
 from .audit import Audit
 from .key_checks import HEADER_MACHINE, DuplicateKeyCheck, ExclusionCheck
-from .revocations import RevocationExchange
+from .revocations import RevocationExchange, is_list
 
 if TYPE_CHECKING:
     from ..members.interface import Members
@@ -86,7 +86,8 @@ class Authorization:
         self._workers: list[asyncio.Task[None]] = []
         self.refused_by: set[str] = set()
         """Endpoints of nodes that refused this node's key; only the first few dozen."""
-        self.has_received_list = False
+        self.list_senders: set[UUID] = set()
+        """The peers that have sent this node their list."""
         self.stopped: asyncio.Future[None] = self._loop.create_future()
         """Done once this node no longer watches its security mode."""
 
@@ -126,7 +127,7 @@ class Authorization:
             self._renewals = Renewals(self.permissions, members, self._dispatcher, set_header)
         if trust.shares_list:
             self._exchange = RevocationExchange(
-                trust, self._listener, members.peers, whisper, set_header, self._report_invalid_list
+                trust, self._listener, members.peers_with_held, whisper, set_header, self._report_invalid_list
             )
 
         watching = keep_running("the membership watcher", lambda: trust.watch(self._listener, self._timings))
@@ -169,40 +170,50 @@ class Authorization:
         if self._exchange is not None:
             self._exchange.changed()
 
-    def intercept(self, event: Event) -> bool:
-        """Intercept internal and unauthorized whispers; return True to hide the event from the application."""
-        if not isinstance(event, Whisper):
+    def handle_document(self, event: Whisper) -> bool:
+        """Handle a whisper that carries a list or a certificate; return False for any other."""
+        if self._renewals is not None:
+            refusal = self._renewals.handle_whisper(event.peer, event.frames)
+            if refusal:
+                self.report_ignored_node(event.peer.endpoint, refusal)
+            if refusal is not None:
+                return True
+        if self._exchange is None or not is_list(event.frames):
             return False
+        before = self.trust.list_number
+        self.list_senders.add(event.peer.uuid)
+        self._exchange.handle_list(event.peer, event.frames)
+        if self.trust.list_number != before:
+            # Delay forwarding, because most peers will get the list from the same sender.
+            self._loop.call_later(_FORWARD_DELAY, self._exchange.broadcast)
+        return True
+
+    def hides(self, event: Whisper) -> bool:
+        """Return whether to hide a whisper from the application, because it is internal or unauthorized."""
         first = event.frames[0] if event.frames else b""
         may_have_magic = MAGIC.startswith(first[: len(MAGIC)])  # It may continue in the next frame.
         if may_have_magic and (sealed_group := group_of(event.data)) is not None:
             # A key message: the group consumes it if this node is a member. Applications must never see it.
             return SEALED_GROUP_PREFIX + sealed_group.decode(errors="replace") not in self._members.groups
-        if self._exchange is None:
-            return False
-        if self._renewals is not None:
-            refusal = self._renewals.handle_whisper(event.peer, event.frames)
-            is_renewal = refusal is not None
-            if refusal:
-                self.report_ignored_node(event.peer.endpoint, refusal)
-            if is_renewal:
-                return True
-        before = self.trust.list_number
-        is_consumed = self._exchange.handle_whisper(event.peer, event.frames)
-        self.has_received_list |= is_consumed
-        is_consumed = is_consumed or not self.permissions.may_whisper(event.peer)
-        if self.trust.list_number != before:
-            # Delay forwarding, because most peers will get the list from the same sender.
-            self._loop.call_later(_FORWARD_DELAY, self._exchange.broadcast)
-        return is_consumed
+        return self._exchange is not None and not self.permissions.may_whisper(event.peer)
 
-    def handle_event(self, event: Event) -> None:
+    def permits_held(self, event: AnyEvent) -> bool:
+        """Return whether the current revocation list permits an event that was held."""
+        peer = event.peer
+        if self.trust.certificate_of(peer.public_key) is None and self._members.has_exited(peer.uuid):
+            return False
+        if isinstance(event, Shout):  # Unlike other messages, it was checked when it arrived.
+            return self.permissions.permits_shout(event.group, peer.endpoint, peer.name, peer.public_key)
+        return True
+
+    def handle_event(self, event: Entered | Exited) -> None:
         """Handle peers that enter or exit."""
         if self._exchange is None:
             return
         if isinstance(event, Entered):
             self._exchange.entered(event.peer.uuid, event.peer.headers)
-        elif isinstance(event, Exited):
+        else:
+            self.list_senders.discard(event.peer.uuid)
             self._exchange.exited(event.peer.uuid)
 
     def filter_advertisement(self, advertisement: Advertisement, where: Sighting) -> Advertisement:

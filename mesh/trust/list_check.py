@@ -1,8 +1,8 @@
-"""Keeps a new node from sending to a member that was revoked while the node was not running.
+"""Decides when a new node's revocation list is as current as that of the members in its reach.
 
-A program that starts from an old copy of its folder, as in a container, trusts such a member until another one has sent
-it the current revocation list. A short program would be done by then. So its calls and its subscribers' requests wait
-at a gate, which `check_list` opens. Publishing need not wait, because new subscribers get the recent messages.
+A program that starts from an old copy of its folder, as in a container, trusts a member that was revoked meanwhile,
+until another one has sent it the current list. A short program would be done by then. So its peers are held until
+`check_list` returns (`connections/hold.py`). Publishing need not wait, because new subscribers get the recent messages.
 """
 
 from __future__ import annotations
@@ -12,25 +12,23 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from ..gate import Gate
     from ..members.interface import Completeness
 
 _LIST_TIMEOUT = 3.0
 """Seconds for which a newer list is awaited. A rumour of one is not authenticated, so it must not stop the node."""
 _POLL_INTERVAL = 0.01
-"""Seconds between checks. The node's first calls wait for the result, so this is short."""
+"""Seconds between checks. The node's peers wait for the result, so this is short."""
 
 
-async def check_list(gate: Gate, discovery: Completeness, hears_newer_list: Callable[[], bool]) -> None:
-    """Open the gate once the node has met the members that it can find, and has the newest list among them."""
+async def check_list(discovery: Completeness, hears_newer_list: Callable[[], bool]) -> None:
+    """Wait until the node has met the members that it can find, and has the newest list among them."""
 
     def only_evasive_are_missing() -> bool:
         # A stopped member sends no list, and would delay every command.
         return discovery.missing_members.ask_and_check_dispensable(spares_evasive=True)
 
-    await discovery.wait_for_anybody(until=only_evasive_are_missing)
+    await discovery.search(until=only_evasive_are_missing)
     clock = asyncio.get_running_loop().time
     deadline = clock() + _LIST_TIMEOUT
     while hears_newer_list() and clock() < deadline:  # noqa: ASYNC110 - no event reports the end of a rumour
         await asyncio.sleep(_POLL_INTERVAL)
-    gate.open()

@@ -26,6 +26,13 @@ ROTATED_REVOCATIONS_PREFIX = b"\0covey revocations 2"
 """Like `REVOCATIONS_PREFIX`, with the authority's key rotation proof in the third frame."""
 
 
+def is_list(frames: Sequence[bytes]) -> bool:
+    """Return whether a whisper carries a list."""
+    if len(frames) == 2:
+        return frames[0] == REVOCATIONS_PREFIX
+    return len(frames) == 3 and frames[0] == ROTATED_REVOCATIONS_PREFIX
+
+
 class RevocationExchange:
     """Exchanges the revocation list with peers.
 
@@ -72,26 +79,19 @@ class RevocationExchange:
         self._known.pop(uuid, None)
         self._sent_rotation.discard(uuid)
 
-    def handle_whisper(self, peer: Peer, frames: Sequence[bytes]) -> bool:
-        """Handle a whisper that carries a revocation list; return False for any other whisper."""
-        if len(frames) < 2:
-            return False
-        is_list = len(frames) == 2 and frames[0] == REVOCATIONS_PREFIX
-        is_list_with_rotation = len(frames) == 3 and frames[0] == ROTATED_REVOCATIONS_PREFIX
-        if not is_list and not is_list_with_rotation:
-            return False
+    def handle_list(self, peer: Peer, frames: Sequence[bytes]) -> None:
+        """Handle a whisper for which `is_list` holds."""
         try:
             is_new = self._trust.apply_list(*frames[1:], listener=self._listener)
         except ProtocolError as error:
             self._refused(peer, str(error))
             self._send_rotation(peer.uuid)
-            return True
+            return
         if is_new:
             self._forget_numbers()
             # Unordered lists are merged, so the result may be new to the sender.
             self._known[peer.uuid] = self._trust.list_number if self._trust.has_ordered_numbers else 0
             self._advertise_number()
-        return True
 
     def _send_rotation(self, uuid: UUID) -> None:
         """Send our list to a peer that missed the authority's key rotation, regardless of its list number."""

@@ -127,7 +127,6 @@ class Publication:
 
     async def _wait_for_first_subscribers(self) -> None:
         await self._host.wait_for_discovery()
-        await self._host.list_gate.wait()
         round_trip = max(map(self._host.round_trip, self._recipients.peers()), default=0.0)
         with suppress(TimeoutError):
             async with timers.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):

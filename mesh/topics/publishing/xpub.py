@@ -28,7 +28,7 @@ from covey.transports.stream import StreamLink
 from ..host import AccessPolicy, NodeCounters, TopicHost
 from ..interest import read_interest
 from ..log.batch import Reason
-from ..log.frames import CURSORS_PROPERTY, Clock, Hello, encode, read_request
+from ..log.frames import CURSORS_PROPERTY, Hello, read_request
 from ..log.log import Log
 from ..tombstones import TombstoneLog
 from ..wire import NODE_PROPERTY, PROPERTY, PROTOCOL, Kind
@@ -53,9 +53,6 @@ would retry for a quarter of an hour. A node that no longer subscribes loses its
 _POLL_INTERVAL = 0.01
 """The polling interval in seconds for conditions that no event signals. It bounds the added delay, and costs wake-ups
 only while a program waits."""
-_MAX_HELD_BYTES = 16 << 20
-"""The limit for one subscriber's requests that wait for `TopicHost.list_gate`. One that exceeds it is disconnected, and
-asks again."""
 _SENDING_SHARE = 0.9
 """The fraction of the time for closing that is spent sending messages. The rest is for the final numbers."""
 _MIN_LINGER = 20
@@ -144,15 +141,12 @@ class PublisherSocket(Socket):
         self._start_multicast = start_multicast
         self._host = host
         self._memory_pool = MemoryPool()
-        self._held: dict[Pipe, list[Message]] = {}
-        """The requests that wait until this node knows the current revocation list."""
         self._silent: dict[Pipe, int] = {}
         """For each TCP connection, the number of consecutive checks that found its data unacknowledged."""
         self._absent = Counter[UUID]()
         """For each session without a connection, the number of consecutive checks that found it unneeded."""
         self._evictions_checked_at = 0
         self._check_timer: asyncio.TimerHandle | None = None
-        host.list_gate.when_open(self._answer_held)
 
     def _new_reporter(self, node_counters: Callable[[], NodeCounters]) -> CounterReporter:
         from .reporter import CounterReporter
@@ -330,9 +324,6 @@ class PublisherSocket(Socket):
 
     def pipe_received(self, pipe: Pipe, messages: list[Message]) -> list[Any]:
         """Handle subscriptions and other requests."""
-        if not self._host.list_gate.is_open:
-            self._hold(pipe, messages)
-            return []
         if not self.accepts_requests:
             return []
         self.log.flush()
@@ -352,25 +343,6 @@ class PublisherSocket(Socket):
         self.content.stored.flushed(pipe)
         self.changed.wake_all()
         return []
-
-    def _hold(self, pipe: Pipe, requests: list[Message]) -> None:
-        for request in requests:
-            if (clock := _clock_request(pipe, request)) is not None:
-                # Half of the delay would become an error in the age of every message.
-                pipe.write(encode(Clock(clock.asked_at, self.log.now())))
-            else:
-                self._held.setdefault(pipe, []).append(request)
-        self.batcher.expect_subscriber()
-        if pipe.link is not None and pipe.link.received > _MAX_HELD_BYTES:
-            self.pipe_refused(pipe, "it has sent too many requests to a node that is still starting")
-
-    def _answer_held(self) -> None:
-        while self._held:
-            pipe = next(iter(self._held))
-            try:
-                self.pipe_received(pipe, self._held.pop(pipe))
-            except ProtocolError as error:
-                self.pipe_refused(pipe, str(error))
 
     def give_out(self) -> None:
         """Send the messages that the log has collected."""
@@ -403,7 +375,6 @@ class PublisherSocket(Socket):
     def pipe_detached(self, pipe: Pipe) -> None:
         """Remove a connection."""
         self._silent.pop(pipe, None)
-        self._held.pop(pipe, None)
         self._detach(pipe)
 
     def _detach(self, pipe: Pipe) -> None:
@@ -528,7 +499,6 @@ class PublisherSocket(Socket):
 
     def socket_closed(self, error: SocketClosed) -> None:
         """Fail the waiting calls, and release everything."""
-        self._held.clear()
         self.changed.fail(error)
         self.prospects.close()
         if self.multicast is not None:
@@ -544,16 +514,6 @@ class PublisherSocket(Socket):
 def _is_silent(link: StreamLink) -> bool:
     """Return whether the other machine has stopped acknowledging, as far as the kernel tells."""
     return link.reports_silence and (link.is_retransmitting or link.is_unacknowledged)
-
-
-def _clock_request(pipe: Pipe, request: Message) -> Clock | None:
-    """Return a request if it asks for the time."""
-    knows_cursors = pipe.properties is not None and CURSORS_PROPERTY in pipe.properties.metadata
-    if knows_cursors and isinstance(request, bytes):
-        with suppress(ValueError):
-            frame = read_request(request)
-            return frame if isinstance(frame, Clock) else None
-    return None
 
 
 def _is_outdated(pipe: Pipe) -> bool:

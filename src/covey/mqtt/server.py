@@ -53,6 +53,7 @@ class MqttServer:
         # Refusals of clients belong in the same counters and events as those at the node's own ports.
         self.broker = Broker(node, access, limits, refusal_reporter(node))
         self._file = RetainedFile(store, self.broker.exchange.retention.messages) if store else None
+        self._node = node
         self._holders = holders_of(node)
         self._stack = AsyncExitStack()
 
@@ -65,6 +66,10 @@ class MqttServer:
         keep_freed_memory()  # asyncio allocates 256 KiB for each read.
         broker = self.broker
         exchange = self.broker.exchange
+        if self._node.certificate_of() is not None:
+            await (
+                self._node.wait_settled()
+            )  # A member may have a newer revocation list, which applies to guests too.
         async with AsyncExitStack() as stack:
 
             def start(work: Callable[[], Awaitable[None]], name: str) -> None:

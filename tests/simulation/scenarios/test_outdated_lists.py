@@ -1,24 +1,240 @@
-"""A new node whose folder lacks a revocation sends nothing to the revoked member, if an informed one is in reach."""
+"""A new node whose folder lacks a revocation exchanges nothing with the revoked member, if an informed one is near."""
 
 import asyncio
+from contextlib import suppress
+from functools import partial
 
 import pytest
 
 import covey
+from covey.mesh.connections import hold
 from covey.mesh.trust import list_check
-from tests.simulation import simulated
+from covey.mqtt.broker import ClientLimits
+from covey.mqtt.server import MqttServer
+from covey.mqtt.sessions.access import OpenAccess
+from tests.simulation import TCP, simulated
 from tests.simulation.explorer.security import MESH, Certificates
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("short_secret_chain")]
+
+SEALED = "udp://239.192.1.1:5555"
+
+
+class Way:
+    """One way for data: a node runs `give` with its name as the data, and another runs `take`, which records it."""
+
+    def __init__(self, give, take):
+        self.give = give
+        self.take = take
+
+
+async def repeat(action):
+    while True:
+        with suppress(covey.CoveyError, TimeoutError):
+            await action()
+        await asyncio.sleep(0.1)
+
+
+async def record(items, got, read=lambda item: item.value):
+    async with items as opened:
+        async for item in opened:
+            got.add(read(item))
+
+
+async def publish(node):
+    await repeat(lambda: node.publish("t", node.name))
+
+
+async def publish_once(node):
+    await node.publish("t", node.name)
+
+
+async def leave_last_words(node):
+    await node.last_words("t", node.name, always=True)
+
+
+async def subscribe(node, got):
+    await record(node.subscribe("t"), got)
+
+
+async def keep_own_topic(node):
+    await node.publish(f"t/{node.name}", node.name, keep=True)
+    await node.forever()
+
+
+async def subscribe_to_all(node, got):
+    await record(node.subscribe("t/"), got)
+
+
+async def get_all(node, got):
+    async def once():
+        got.update(message.value for message in await node.get("t/"))
+
+    await repeat(once)
+
+
+async def watch_traffic(node, got):
+    async with node.traffic("t/") as watch:
+        while True:
+            got.update(topic.topic.removeprefix("t/") for topic in watch.topics())
+            await asyncio.sleep(0.1)
+
+
+async def serve(node, got):
+    async with node.serve("store", lambda call: got.add(call.value), limit=100):
+        await node.forever()
+
+
+def calling(once):
+    async def give(node):
+        # Several at a time, so that the scheduler uses every provider.
+        await repeat(lambda: asyncio.gather(*(once(node) for _ in range(2)), return_exceptions=True))
+
+    return give
+
+
+async def call(node):
+    await node.call("store", node.name)
+
+
+async def call_chosen(node):
+    async with asyncio.TaskGroup() as tasks:
+        for name in ("stolen", "server", "cron"):
+            tasks.create_task(repeat(partial(node.call, "store", node.name, peer=name)))
+
+
+async def stream(node):
+    await record(node.stream("store", node.name), set(), str)
+
+
+async def call_all(node):
+    async for _ in node.call_all("store", node.name):
+        continue
+
+
+async def map_jobs(node):
+    async for _ in node.map("store", [node.name] * 4):
+        continue
+
+
+async def whisper(node):
+    async def once():
+        for name in ("stolen", "server", "cron"):
+            with suppress(covey.NoRoute):
+                await node.whisper(name, node.name.encode())
+
+    await repeat(once)
+
+
+async def shout(node):
+    await repeat(lambda: node.shout("g", node.name.encode()))
+
+
+async def listen(node, got):
+    events = node.events()
+    await node.join("g")
+    async for event in events:
+        if isinstance(event, covey.Whisper | covey.Shout):
+            got.add(event.data.decode())
+
+
+async def offer(node):
+    async with node.offer("web", 80, tags=[node.name], check="none"):
+        await node.forever()
+
+
+async def follow(node, got):
+    while True:
+        got.update(tag for instance in node.instances() for tag in instance.tags)
+        await asyncio.sleep(0.1)
+
+
+async def stay(node):
+    await node.forever()
+
+
+async def list_peers(node, got):
+    while True:
+        got.update(peer.name for peer in node.peers())
+        await asyncio.sleep(0.1)
+
+
+async def read_events(node, got):
+    async for event in node.events():
+        if isinstance(event, covey.Entered):
+            got.add(event.peer.name)
+
+
+def sockets(*, sender_binds):
+    async def attach(socket, *, binds):
+        await (socket.bind if binds else socket.connect)("mesh://prices")
+
+    async def give(node):
+        async with covey.Pub(node=node, linger=0) as socket:
+            await attach(socket, binds=sender_binds)
+            await repeat(lambda: socket.send(node.name.encode()))
+
+    async def take(node, got):
+        socket = covey.Sub(node=node)
+        socket.subscribe(b"")
+        await attach(socket, binds=not sender_binds)
+        await record(socket, got, bytes.decode)
+
+    return Way(give, take)
+
+
+async def send_sealed(node):
+    async with node.sealed_group("g") as group, covey.Radio(security=group.keys) as radio:
+        await radio.connect(SEALED)
+        await repeat(lambda: radio.send(node.name.encode(), group="today"))
+
+
+async def receive_sealed(node, got):
+    async with node.sealed_group("g") as group:
+        dish = covey.Dish(security=group.keys)
+        dish.join("today")
+        await dish.bind(SEALED)
+        await record(dish, got, lambda message: message.decode())
+
+
+WAYS = {
+    "topic": Way(publish, subscribe),
+    "kept value": Way(keep_own_topic, subscribe_to_all),
+    "traffic": Way(keep_own_topic, watch_traffic),
+    "call": Way(calling(call), serve),
+    "call to a chosen peer": Way(call_chosen, serve),
+    "stream": Way(calling(stream), serve),
+    "call_all": Way(calling(call_all), serve),
+    "map": Way(calling(map_jobs), serve),
+    "whisper": Way(whisper, listen),
+    "shout": Way(shout, listen),
+    "socket that binds to send": sockets(sender_binds=True),
+    "socket that binds to receive": sockets(sender_binds=False),
+    "sealed group": Way(send_sealed, receive_sealed),
+}
+# A node's name and offers are in its announcements, which a revoked member can read.
+INTO_THE_NODE = {
+    "get": Way(keep_own_topic, get_all),
+    "catalog": Way(offer, follow),
+    "peers": Way(stay, list_peers),
+    "events": Way(stay, read_events),
+}
+OUT_OF_THE_NODE = {
+    "short publisher": Way(publish_once, subscribe),
+    "last words": Way(leave_last_words, subscribe),
+}
+CASES = [
+    *((name, "in") for name in (*WAYS, *INTO_THE_NODE)),
+    *((name, "out") for name in (*WAYS, *OUT_OF_THE_NODE)),
+]
 
 
 class Lab:
-    """A `server` and a `stolen` machine, which record what they get, and a machine for short programs."""
+    """An informed `server`, a `stolen` machine, and `cron`, a machine for new programs whose folder stays old."""
 
     def __init__(self, world, folder):
+        self.world = world
         self.security = Certificates(folder)
-        self.members = {}
-        self.got = {"server": [], "stolen": []}
         link = world.link()
         self.hosts = {name: world.host(name, link) for name in ("server", "stolen", "cron")}
         for name in self.hosts:
@@ -28,98 +244,139 @@ class Lab:
         return await self.hosts[name].start_node(mesh=MESH, **self.security.credentials(name))
 
     async def start(self):
-        for name, got in self.got.items():
-            member = self.members[name] = await self.start_node(name)
-            await member.enter(member.node.serve("store", lambda call, got=got: got.append(call.value)))
-            member.run(collect(member.node, got))
-        await asyncio.sleep(5)
+        self.server = await self.start_node("server")
+        self.stolen = await self.start_node("stolen")
+        await asyncio.sleep(3)
         return self
 
-    async def revoke(self):
-        self.security.revoke("stolen", self.members["server"])
-        await asyncio.sleep(12)  # A member that is no longer heard counts for another 10 s.
+    async def revoke(self, since=12):
+        """Revoke `stolen`, and slow down the list, so that nothing but the hold keeps the two others apart."""
+        self.security.revoke("stolen", self.server)
+        await asyncio.sleep(since)
+        self.world.delay(0.2, lambda packet, host: packet.protocol is TCP and host is self.server.host)
 
 
-async def collect(node, got):
-    async with node.subscribe("secret") as messages:
-        async for message in messages:
-            got.append(message.value)
+async def exchange(lab, name, direction, since=8):
+    """Return the names that `cron` has got, or the members that have got its name."""
+    way = {**WAYS, **INTO_THE_NODE, **OUT_OF_THE_NODE}[name]
+    got = {"server": set(), "stolen": set(), "cron": set()}
+    await lab.revoke(since - 1)
+    for member in (lab.server, lab.stolen):
+        member.run(way.give(member.node) if direction == "in" else way.take(member.node, got[member.name]))
+    await asyncio.sleep(1)
+    cron = await lab.start_node("cron")
+    program = way.take(cron.node, got["cron"]) if direction == "in" else way.give(cron.node)
+    running = cron.run(program)
+    await asyncio.wait([running], timeout=3.5)
+    if running.done():
+        running.result()
+        await cron.exit()
+        await asyncio.sleep(1)
+    if direction == "in":
+        return got["cron"] - {"cron"}
+    return {member for member, names in got.items() if "cron" in names}
 
 
-async def publish(node):
-    await node.publish("secret", 1)
-
-
-async def call(node):
-    await node.call("store", 1)
-
-
-async def call_when_offered(node):
-    await node.wait_for_service("store")
-    await node.call("store", 1)
-
-
-async def stream(node):
-    async with node.stream("store", 1) as items:
-        async for _ in items:
-            continue
-
-
-async def call_all(node):
-    assert [result.error async for result in node.call_all("store", 1)] == [None]
-
-
-async def map_jobs(node):
-    assert [result.error async for result in node.map("store", [1])] == [None]
-
-
-@pytest.mark.parametrize("program", [publish, call, call_when_offered, stream, call_all, map_jobs])
+# At first the members still use the old announcement secret. Later, the new node cannot read the informed one.
+@pytest.mark.parametrize("since", [pytest.param(2, marks=pytest.mark.repetition), 8])
+@pytest.mark.parametrize(("way", "direction"), CASES)
 @simulated
-async def test_a_short_program_with_an_old_list_reaches_only_the_honest_member(world, tmp_path, program):
+async def test_a_node_with_an_old_list_deals_only_with_the_honest_member(
+    world, tmp_path, way, direction, since
+):
+    lab = await Lab(world, tmp_path).start()
+    assert await exchange(lab, way, direction, since) == {"server"}
+
+
+@pytest.mark.repetition
+@pytest.mark.parametrize(("way", "direction"), CASES)
+@simulated
+async def test_each_way_would_be_open_without_the_hold(world, tmp_path, monkeypatch, way, direction):
+    lab = await Lab(world, tmp_path).start()
+    monkeypatch.setattr(list_check, "check_list", lambda *_: asyncio.sleep(0))
+    assert "stolen" in await exchange(lab, way, direction)
+
+
+@simulated
+async def test_a_broker_with_an_old_list_knows_of_revocations_before_it_accepts_guests(world, tmp_path):
     lab = await Lab(world, tmp_path).start()
     await lab.revoke()
     cron = await lab.start_node("cron")
-    await cron.run(program(cron.node))
-    await cron.exit()
-    await asyncio.sleep(5)
-    assert lab.got == {"server": [1], "stolen": []}
+    await cron.enter(cron.call(MqttServer, cron.node, OpenAccess(), ClientLimits()))
+    assert not cron.node._config.trust.admits(lab.stolen.node.public_key)
+
+
+async def call_once(node):
+    await node.call("store", 1)
 
 
 @pytest.mark.parametrize("stops_one", [False, True])
+@pytest.mark.parametrize(
+    "program", [call_once, lambda node: node.get("t"), lambda node: node.wait_for_peers(1)]
+)
 @simulated
-async def test_a_call_is_not_delayed_without_a_newer_list(world, tmp_path, stops_one):
+async def test_a_program_is_not_delayed_without_a_newer_list(world, tmp_path, program, stops_one):
     lab = await Lab(world, tmp_path).start()
+    lab.server.run(serve(lab.server.node, set()))
+    lab.server.run(keep_own_topic(lab.server.node))
     if stops_one:
-        lab.members["stolen"].stop()
-        await asyncio.sleep(10)
+        lab.stolen.stop()
+    await asyncio.sleep(10)
     started = world.now
     cron = await lab.start_node("cron")
-    await cron.run(call(cron.node))
+    await cron.run(program(cron.node))
     assert world.now - started < 0.2
+
+
+@simulated
+async def test_publishing_does_not_wait_for_the_list(world, tmp_path):
+    lab = await Lab(world, tmp_path).start()
+    await lab.revoke()
+    cron = await lab.start_node("cron")
+    started = world.now
+    await cron.run(cron.node.publish("t", 1))
+    await cron.run(cron.node.publish("t", 2, wait=True))
+    assert world.now - started < 0.01
 
 
 @simulated
 async def test_a_newer_list_that_never_arrives_delays_calls_for_a_limited_time(world, tmp_path):
     lab = await Lab(world, tmp_path).start()
+    got = set()
+    lab.stolen.run(serve(lab.stolen.node, got))
     await lab.revoke()
-    server = lab.members["server"]
-    world.drop(lambda packet, host: host is server.host)  # It is heard, but hears nobody.
+    world.drop(lambda packet, host: host is lab.server.host)  # It is heard, but hears nobody.
     cron = await lab.start_node("cron")
     await asyncio.sleep(2)
-    with pytest.raises(covey.CallTimeout, match="not sent"):
+    with pytest.raises(covey.NoService):
         await cron.run(cron.node.call("store", 0, timeout=0.1))
     await cron.run(cron.node.call("store", 1, timeout=15))
-    assert lab.got["stolen"] == [1]
+    assert got == {1}
 
 
 @simulated
-async def test_waiting_for_a_list_does_not_distort_the_age_of_messages(world, tmp_path, monkeypatch):
+async def test_a_list_from_the_revoked_member_does_not_end_the_wait_for_a_newer_one(world, tmp_path):
     lab = await Lab(world, tmp_path).start()
+    lab.security.enroll("earlier", restricted=False)
+    lab.security.revoke("earlier", lab.server)
+    await asyncio.sleep(12)
+    assert await exchange(lab, "topic", "in", since=2) == {"server"}
+
+
+@pytest.fixture
+def hold_for_long(monkeypatch):
+    """Return a function that makes new nodes hear of a list that never comes."""
     check_list = list_check.check_list
-    monkeypatch.setattr(
-        list_check, "check_list", lambda gate, discovery, _: check_list(gate, discovery, lambda: True)
+    return lambda: monkeypatch.setattr(
+        list_check, "check_list", lambda discovery, _: check_list(discovery, lambda: True)
     )
-    server = lab.members["server"]
+
+
+@simulated
+async def test_waiting_for_a_list_does_not_distort_the_age_of_messages(world, tmp_path, hold_for_long):
+    lab = await Lab(world, tmp_path).start()
+    hold_for_long()
+    server = lab.server
     lab.hosts["cron"].clock_offset = 100
     commands = await server.enter(server.call(server.node.subscribe, "drive", max_age=0.5))
     cron = await lab.start_node("cron")
@@ -127,3 +384,65 @@ async def test_waiting_for_a_list_does_not_distort_the_age_of_messages(world, tm
     await cron.run(cron.node.publish("drive", "stop"))
     command = await asyncio.wait_for(server.run(anext(commands)), 5)
     assert command.value == "stop"
+
+
+@simulated
+async def test_a_short_publisher_reaches_its_subscribers_after_a_long_hold(world, tmp_path, hold_for_long):
+    lab = await Lab(world, tmp_path).start()
+    hold_for_long()
+    got = set()
+    lab.server.run(subscribe(lab.server.node, got))
+    await asyncio.sleep(1)
+    cron = await lab.start_node("cron")
+    await cron.run(publish_once(cron.node))
+    await cron.exit()
+    await asyncio.sleep(1)
+    assert got == {"cron"}
+
+
+async def whisper_to_held_node(lab, count):
+    """Return the events that a new node gets from a peer that whispers to it during the hold."""
+    cron = await lab.start_node("cron")
+    events = []
+
+    async def read():
+        async for event in cron.node.events():
+            if isinstance(event, covey.Missed) or event.peer.name == "server":
+                events.append(event)  # noqa: PERF401 - the test reads it meanwhile
+
+    async def send():
+        with suppress(covey.NoRoute):
+            for number in range(count):
+                await lab.server.node.whisper("cron", b"%d" % number)
+
+    cron.run(read())
+    await asyncio.sleep(1)
+    await lab.server.run(send())
+    await asyncio.sleep(1)
+    assert not events
+    await asyncio.sleep(3)
+    return events
+
+
+@simulated
+async def test_held_whispers_arrive_in_order_although_they_exceed_a_readers_queue(
+    world, tmp_path, hold_for_long
+):
+    lab = await Lab(world, tmp_path).start()
+    hold_for_long()
+    entered, *whispers = await whisper_to_held_node(lab, 12_000)
+    assert isinstance(entered, covey.Entered)
+    assert [int(whisper.data) for whisper in whispers] == list(range(12_000))
+
+
+@simulated
+async def test_a_peer_exits_if_its_held_messages_exceed_the_limit(
+    world, tmp_path, hold_for_long, monkeypatch
+):
+    lab = await Lab(world, tmp_path).start()
+    hold_for_long()
+    monkeypatch.setattr(hold, "_MAX_BYTES", 5000)
+    _, *events = await whisper_to_held_node(lab, 20)
+    exit_at = [type(event) for event in events].index(covey.Exited)
+    assert 0 < exit_at < 20
+    assert [int(whisper.data) for whisper in events[:exit_at]] == list(range(exit_at))

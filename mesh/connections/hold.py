@@ -1,0 +1,115 @@
+"""Holds a new node's peers at its entrance, until it knows that none of them has been revoked.
+
+A held peer is a peer to membership, so discovery goes on, and a revocation list can arrive. Topics, services, the
+catalog and the application learn of it only when the hold ends (`trust/list_check.py`), and so need no checks of their
+own. A peer comes in by its events, which wait in a queue, and by connections of its own, which wait in their handshake.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+from ..events import AnyEvent, Shout, Whisper
+
+if TYPE_CHECKING:
+    from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Security
+
+_MAX_BYTES = 256 << 20
+"""The limit for the held whispers and shouts. A reader of events gets as much room."""
+_BYTES_PER_MESSAGE = 500
+"""What a held message takes besides its frames."""
+_RELEASE_BATCH = 1000
+"""Messages that are released in one iteration of the event loop. All at once could overflow the readers' queues. It is
+more than the mailbox reads in an iteration, so the queue shrinks."""
+
+
+class PeerHold:
+    """The events and handshakes that wait.
+
+    Attributes:
+        is_active: whether the peers are hidden.
+        is_queueing: whether events must go to `add`. That lasts until the earlier ones have been released.
+    """
+
+    def __init__(self, *, is_active: bool) -> None:
+        self.is_active = is_active
+        self.is_queueing = is_active
+        self._events: deque[AnyEvent] = deque()
+        self._bytes = 0
+        self._ended = asyncio.Event()
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether any peer is being held."""
+        return len(self._events) > 0
+
+    def add(self, event: AnyEvent) -> bool:
+        """Queue an event; return False for a message that exceeds the limit."""
+        size = _size_of(event)
+        if size and self._bytes + size > _MAX_BYTES:
+            return False
+        self._bytes += size
+        self._events.append(event)
+        return True
+
+    def guard(self, security: Security) -> Security:
+        """Return server security that decides about a client only when the hold has ended."""
+        if not self.is_queueing:
+            return security
+        from covey.transports.authentication import with_authenticator
+
+        authenticator = security.authenticator
+        assert authenticator is not None
+
+        async def decide_later(request: AuthenticationRequest) -> AuthenticationReply:
+            await self.wait()
+            reply = authenticator(request)
+            return await reply if isinstance(reply, Awaitable) else reply
+
+        def decide(request: AuthenticationRequest) -> AuthenticationReply | Awaitable[AuthenticationReply]:
+            return decide_later(request) if self.is_queueing else authenticator(request)
+
+        return with_authenticator(security, decide)
+
+    async def wait(self) -> None:
+        """Wait until the hold has ended."""
+        if self.is_queueing:
+            await self._ended.wait()
+
+    async def wait_for_held(self) -> None:
+        """Wait until the peers that are being held, if there are any, have entered or were refused."""
+        if self.has_peers:
+            await self.wait()
+
+    async def release(
+        self, is_permitted: Callable[[AnyEvent], bool], deliver: Callable[[AnyEvent], None]
+    ) -> None:
+        """End the hold, and deliver the events that are still permitted."""
+        self._events = deque(filter(is_permitted, self._events))
+        self._bytes = sum(map(_size_of, self._events))
+        self.is_active = False
+        messages = 0
+        while self._events:
+            event = self._events.popleft()
+            deliver(event)
+            if size := _size_of(event):
+                self._bytes -= size
+                messages += 1
+                if messages % _RELEASE_BATCH == 0:
+                    await asyncio.sleep(0)
+        self.close()
+
+    def close(self) -> None:
+        """Discard the queued events, and end all waits."""
+        self.is_queueing = False
+        self._events.clear()
+        self._ended.set()
+
+
+def _size_of(event: AnyEvent) -> int:
+    if isinstance(event, Whisper | Shout):
+        return _BYTES_PER_MESSAGE + sum(map(len, event.frames))
+    return 0
