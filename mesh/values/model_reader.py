@@ -3,6 +3,9 @@
 pydantic reads JSON differently from Python objects: only in JSON is text as good as a `Decimal` or a `UUID`, and a list
 as good as a tuple. A message is therefore validated as JSON, unless it has parts that JSON would change, such as an
 array. Before that, the names of fields become their aliases, because validators lose pydantic's `by_name` on the way.
+
+That takes a walk through the value in Python, which is many times slower than pydantic. Most models need none, because
+they read both kinds of input alike, or because their value is JSON already.
 """
 
 from __future__ import annotations
@@ -10,8 +13,9 @@ from __future__ import annotations
 import json
 import logging
 import re
+import typing
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import lru_cache, partial
@@ -21,19 +25,23 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from .models import SCALAR_TYPES, derived_fields, is_binary
-from .parts import all_parts, parts_of
+from .parts import all_parts, is_pure_json, parts_of
 from .schemas import (
+    ANY,
     RECORDS,
     Schema,
     Validator,
     alias_of,
     decodes_text,
     fields_in,
+    inner_schema,
     is_plain,
+    is_required,
     parses_input,
     runs_application_code,
     schemas_in,
 )
+from .unions import UNIONS, Alternatives
 
 _log = logging.getLogger(__name__)
 
@@ -42,11 +50,7 @@ _CACHE_SIZE = 256
 _NUMBERS = frozenset({int, float})
 _MAX_BYTES_AS_TEXT = 64 << 10
 """Longer bytes, such as an image, would take far longer to write and read as JSON than the rest of the model."""
-_ANY: Schema = {"type": "any"}
-_MODE_DEPENDENT = frozenset({"union", "json-or-python", "lax-or-strict", "json", "dataclass"})
-_JSON_SCHEMAS = frozenset({"none", "bool", "int", "float", "str", "list", "union"})
-_WRAPPERS = {"json-or-python": "json_schema", "lax-or-strict": "lax_schema", "call": "arguments_schema"}
-"""The keys of the schemas that get the input of these. Other wrappers use the key `schema`."""
+_MODE_DEPENDENT = frozenset({"json-or-python", "lax-or-strict", "json"})
 _SCALARS: dict[str, tuple[type, ...]] = {
     "none": (type(None),),
     "bool": (bool,),
@@ -73,13 +77,17 @@ class ModelReader:
 
     def __init__(self, adapter: Any) -> None:
         self._core = import_module("pydantic_core")
-        self._validator = Validator(adapter)
         self._schema = adapter.core_schema
         schemas = list(schemas_in(self._schema))
+        definitions = {schema["ref"]: schema for schema in schemas if "ref" in schema}
+        unions = [schema for schema in schemas if schema["type"] in UNIONS]
         self._index = _SchemaIndex(
-            definitions={schema["ref"]: schema for schema in schemas if "ref" in schema},
+            definitions=definitions,
             records={id(schema): _Structure(schema) for schema in schemas if schema["type"] in RECORDS},
+            unions={id(union): Alternatives(union, definitions) for union in unions},
         )
+        ambiguous = [union for union in unions if not self._index.unions[id(union)].is_unambiguous]
+        self._validator = Validator(adapter, has_rivals=not all(map(is_plain, ambiguous)))
         self._has_bytes = any(schema["type"] == "bytes" for schema in schemas)
         has_aliases = any("validation_alias" in schema for schema in schemas)
         is_renamed = has_aliases and not self._validator.reads_all_names
@@ -88,8 +96,21 @@ class ModelReader:
         self._parses_input = any(parses_input(schema) or _asks_for_mode(schema) for schema in validators)
         has_serializers = len(validators) < len(custom)
         self._may_undo_serializers = has_serializers and any(map(_asks_for_mode, validators))
-        self._depends_on_mode = self._may_undo_serializers or any(map(_depends_on_mode, schemas))
-        self._is_simple = not is_renamed and not self._depends_on_mode
+        is_trimmed = any(
+            schema["type"] == "dataclass" and derived_fields(schema["cls"]) for schema in schemas
+        )
+        has_modes = bool(ambiguous) or any(map(_depends_on_mode, schemas))
+        self._depends_on_mode = self._may_undo_serializers or has_modes
+        self._is_simple = not (is_renamed or is_trimmed or self._depends_on_mode)
+        """Whether pydantic can read every decoded value as it is."""
+        may_take_text_for_bytes = self._has_bytes and bool(ambiguous)
+        self._takes_pure_json = self._depends_on_mode and not (
+            is_renamed or is_trimmed or may_take_text_for_bytes
+        )
+        """Whether a value that is pure JSON is best read as JSON, and needs no change."""
+        has_choices = any(schema["type"] in ("union", "dataclass", "json-or-python") for schema in schemas)
+        self._may_need_json = self._parses_input or has_choices
+        """Whether a simple model may accept as JSON what it has refused as Python objects."""
         self._union_validators = {
             id(schema): self._core.SchemaValidator(schema) for schema in schemas if _is_plain_union(schema)
         }
@@ -128,9 +149,10 @@ class ModelReader:
         has_base64 = adapter.is_json and self._has_bytes
         if self._is_simple and not has_base64:
             yield partial(validate_python, value)
-            if not self._parses_input:
+            if not self._may_need_json:
                 return
-        adapted = adapter.adapt(self._schema, value)
+        needs_no_walk = self._takes_pure_json and not has_base64 and is_pure_json(value)
+        adapted = _Adapted(value) if needs_no_walk else adapter.adapt(self._schema, value)
         as_json = partial(self._validate_json, adapted)
         validators: list[Callable[..., Any]] = [validate_python, self._validator.validate_in_json_mode]
         if self._may_undo_serializers:
@@ -165,11 +187,17 @@ class ModelReader:
 
 def _depends_on_mode(schema: Schema) -> bool:
     """Return whether a schema may read the same data differently as JSON and as Python objects."""
-    if schema["type"] == "union" and all(part["type"] in _JSON_SCHEMAS for part in schemas_in(schema)):
+    if _is_sequence(schema):
         return False
     is_strict = schema.get("strict") or schema.get("config", {}).get("strict")
     is_pydantic_asking = _asks_for_mode(schema) and not runs_application_code(schema)
     return bool(schema["type"] in _MODE_DEPENDENT or is_strict or is_pydantic_asking)
+
+
+def _is_sequence(schema: Schema) -> bool:
+    """Return whether a schema is that of `Sequence[...]`, whose two halves read a list alike."""
+    steps = schema.get("python_schema", {}).get("steps", [{}])
+    return steps[0].get("cls") in (Sequence, typing.Sequence)
 
 
 def _asks_for_mode(schema: Schema) -> bool:
@@ -192,6 +220,18 @@ def _is_due_to_encoding(problem: dict[str, Any]) -> bool:
     return False
 
 
+def _fitting_scalars(schema: Schema) -> frozenset[type]:
+    """Return the types of `SCALAR_TYPES` in which `_Adapter` would find nothing to change or to note."""
+    match schema["type"]:
+        case "default":
+            return _fitting_scalars(schema["schema"])
+        case "nullable":
+            return _fitting_scalars(schema["schema"]) | {type(None)}
+        case "bool" | "int" | "float" | "str" as kind:
+            return frozenset(_SCALARS[kind][:1])
+    return frozenset()
+
+
 class _Structure:
     """The fields of a model, a dataclass or a `TypedDict`."""
 
@@ -200,19 +240,18 @@ class _Structure:
         self.fields: dict[str, Schema] = {name: field["schema"] for name, field in fields.items()}
         self.names = {alias_of(field) or name: name for name, field in fields.items()}
         """The names by the keys that pydantic reads. Of fields that share an alias, only the last is here."""
-        self.required = [
-            name
-            for name, field in fields.items()
-            if field.get("required", True) and field["schema"]["type"] != "default"
-        ]
+        self.required = [name for name, field in fields.items() if is_required(field)]
+        self.fitting = {name: _fitting_scalars(schema) for name, schema in self.fields.items()}
+        """The types that each field takes as they are. Most parts are of these, and need not be walked."""
         self._aliases = {name: alias for alias, name in self.names.items() if alias != name}
+        self.has_aliases = bool(self._aliases)
         self._ambiguous = self.fields.keys() & self._aliases.values()
         """The keys that are the name of one field and the alias of another."""
         self.dumped_by_name = {name for name in self._aliases if "serialization_alias" not in fields[name]}
 
     def has_names(self, items: dict[Any, Any]) -> bool:
         """Return whether the keys that are the names of fields mean these fields, and not others with that alias."""
-        if self._ambiguous.isdisjoint(items):
+        if not self._ambiguous or self._ambiguous.isdisjoint(items):
             return True
         if any(key in self.names and key not in self.fields for key in items):
             return False
@@ -236,13 +275,15 @@ class _SchemaIndex(NamedTuple):
     """The schemas to which others refer."""
     records: dict[int, _Structure]
     """By the IDs of their schemas."""
+    unions: dict[int, Alternatives]
+    """By the IDs of their schemas."""
 
 
 class _Adapted:
     """A value as pydantic expects it, and what was found on the way through it."""
 
-    def __init__(self) -> None:
-        self.value: Any = None
+    def __init__(self, value: Any = None) -> None:
+        self.value = value
         self.misfits = 0
         """How many parts do not look as their schemas demand. This only ranks the alternatives of a union."""
         self.defaults = 0
@@ -308,7 +349,8 @@ class _Adapter:
         return found
 
     def _part(self, schema: Schema, value: Any, scope: _Scope) -> Any:
-        while schema["type"] not in _SCALARS and (inner := self._inner(schema)) is not None:
+        definitions = self._index.definitions
+        while schema["type"] not in _SCALARS and (inner := inner_schema(schema, definitions)) is not None:
             if value is None and schema["type"] == "nullable":
                 return None
             if "config" in schema:
@@ -322,7 +364,7 @@ class _Adapter:
             schema = inner
 
         kind = schema["type"]
-        if kind in ("union", "tagged-union"):
+        if kind in UNIONS:
             return self._union(schema, value, scope)
         if type(value) is dict:
             return (self._record if kind in RECORDS else self._dict)(schema, value, scope)
@@ -331,22 +373,6 @@ class _Adapter:
         if kind == "json" and type(value) is str and "schema" in schema:
             return self._embedded_json(schema, value, scope)
         return self._scalar(schema, value, scope)
-
-    def _inner(self, schema: Schema) -> Schema | None:
-        """Return the schema to which a schema passes its input, if any."""
-        match schema["type"]:
-            case "definition-ref":
-                return self._index.definitions.get(schema["schema_ref"], _ANY)
-            case "chain":
-                first: Schema = schema["steps"][0]
-                return first
-            case "function-plain":
-                # The validator replaces the annotated type, which only its serializer still has.
-                annotated: Schema = schema.get("serialization", {}).get("schema", _ANY)
-                return annotated
-            case "json":
-                return None
-        return schema.get(_WRAPPERS.get(schema["type"], "schema"))
 
     def _scalar(self, schema: Schema, value: Any, scope: _Scope) -> Any:
         kind = schema["type"]
@@ -379,17 +405,17 @@ class _Adapter:
         schemas = _item_schemas(schema)
         if schemas is None:
             scope.found.misfits += schema["type"] in (*_SCALARS, *RECORDS, "dict", "literal")
-            schemas = repeat(_ANY)
+            schemas = repeat(ANY)
         if items and _NUMBERS.issuperset(map(type, items)):
             # The first item is enough to rank a union, which saves a long list of numbers the loop.
-            self._part(next(iter(schemas), _ANY), items[0], scope)
+            self._part(next(iter(schemas), ANY), items[0], scope)
             return items
-        return list(map(self._part, chain(schemas, repeat(_ANY)), items, repeat(scope)))
+        return list(map(self._part, chain(schemas, repeat(ANY)), items, repeat(scope)))
 
     def _dict(self, schema: Schema, items: dict[Any, Any], scope: _Scope) -> dict[Any, Any]:
         scope.found.misfits += schema["type"] in (*_SCALARS, "literal") or "items_schema" in schema
-        key_schema = schema.get("keys_schema", _ANY)
-        value_schema = schema.get("values_schema", _ANY)
+        key_schema = schema.get("keys_schema", ANY)
+        value_schema = schema.get("values_schema", ANY)
         adapted = {}
         for key, item in items.items():
             if type(key) is not str:
@@ -407,14 +433,17 @@ class _Adapter:
         needs_both_keys = scope.is_parsed and scope.config.get("extra_fields_behavior", "ignore") == "ignore"
         scope = _Scope(scope.found, scope.config, is_parsed=False, model=scope.model)
         has_names = record.has_names(items)
-        new_keys = record.new_keys(items, scope.config) if has_names else {}
+        new_keys = record.new_keys(items, scope.config) if has_names and record.has_aliases else {}
         adapted = {}
         missing = set(record.fields)
         for key, item in items.items():
             name = key if has_names and key in record.fields else record.names.get(key, key)
             missing.discard(name)
             if name in record.fields:
-                adapted[new_keys.get(key, key)] = self._part(record.fields[name], item, scope)
+                fits = type(item) in record.fitting[name]
+                adapted[new_keys.get(key, key)] = (
+                    item if fits else self._part(record.fields[name], item, scope)
+                )
                 is_renamed = needs_both_keys and key in new_keys
                 if is_renamed and key in record.dumped_by_name and key not in record.names:
                     adapted[key] = adapted[new_keys[key]]
@@ -422,19 +451,18 @@ class _Adapter:
             scope.found.misfits += 1
             if type(key) is not str:
                 scope.found.add_text(is_restorable=False)
-            adapted[key] = self._part(schema.get("extras_schema", _ANY), item, scope)
+            adapted[key] = self._part(schema.get("extras_schema", ANY), item, scope)
         scope.found.misfits += len(missing.intersection(record.required))
         scope.found.defaults += len(missing)
         return adapted
 
     def _union(self, schema: Schema, value: Any, scope: _Scope) -> Any:
+        candidates = self._index.unions[id(schema)].candidates(value)
+        if len(candidates) == 1:
+            return self._part(candidates[0], value, scope)
         key = id(schema), id(value)
         if key not in self._choices:
-            choices = schema["choices"]
-            # A choice may come with a label, and a tag may refer to another tag.
-            labelled = choices.values() if isinstance(choices, dict) else choices
-            alternatives = [choice[0] if isinstance(choice, tuple) else choice for choice in labelled]
-            results = [self.adapt(part, value, scope) for part in alternatives if isinstance(part, dict)]
+            results = [self.adapt(candidate, value, scope) for candidate in candidates]
             best = min(results, key=attrgetter("misfits", "defaults", "doubts", "conversions"))
             if any(result.doubts > best.doubts for result in results):
                 best.add_text(is_restorable=False)  # In JSON, pydantic would take this text for bytes.

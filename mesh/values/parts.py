@@ -6,6 +6,7 @@ import gc
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
+from itertools import chain
 from operator import is_
 from typing import Any
 
@@ -51,6 +52,19 @@ def all_parts(value: Any) -> Iterator[Any]:
 def types_in(value: Any) -> frozenset[type]:
     """Return the types of `all_parts`."""
     return frozenset(map(type, all_parts(value)))
+
+
+def is_pure_json(value: Any) -> bool:
+    """Return whether a decoded value has only the types of JSON. It is searched like in `may_hold_dataclass`."""
+    level = [value]
+    while containers := set(map(type, level)) - SCALAR_TYPES:
+        if not containers <= {dict, list}:
+            return False
+        keys = chain.from_iterable([part for part in level if type(part) is dict])
+        if not {str}.issuperset(map(type, keys)):
+            return False
+        level = gc.get_referents(*level)
+    return True
 
 
 def may_hold_dataclass(value: Any) -> bool:

@@ -12,6 +12,9 @@ from typing import Any, TypeAlias
 Schema: TypeAlias = dict[str, Any]
 RECORDS = ("model-fields", "dataclass-args", "typed-dict")
 """The schemas that have named fields."""
+ANY: Schema = {"type": "any"}
+_WRAPPERS = {"json-or-python": "json_schema", "lax-or-strict": "lax_schema", "call": "arguments_schema"}
+"""The keys of the schemas that get the input of these. Other wrappers use the key `schema`."""
 _PLAIN = frozenset(
     {"none", "bool", "int", "float", "str", "bytes", "decimal", "uuid", "url", "literal", "enum"}
     | {"datetime", "date", "time", "timedelta"}
@@ -27,12 +30,16 @@ class Validator:
 
     pydantic expects the arguments of a constructor. But a message also has the fields with `init=False`, and it has
     names in place of those aliases that `ModelReader` cannot restore, such as an `AliasPath`.
+
+    Args:
+        adapter: the type's `TypeAdapter`.
+        has_rivals: whether several classes of a union may accept the same value.
     """
 
-    def __init__(self, adapter: Any) -> None:
+    def __init__(self, adapter: Any, *, has_rivals: bool) -> None:
         # With `by_name`, a key that is the alias of one field and the name of another would fill both.
         schemas = list(schemas_in(adapter.core_schema))
-        accepts_names = not _has_ambiguous_keys(schemas)
+        accepts_names = not _has_ambiguous_keys(schemas, has_rivals=has_rivals)
         self.reads_all_names = accepts_names and not any(map(_needs_aliases, schemas))
         """Whether no name of a field has to be replaced with its alias first."""
         major, minor = sys.modules["pydantic"].VERSION.split(".")[:2]
@@ -94,6 +101,23 @@ def input_schemas(field: Schema) -> list[Schema]:
     return list(schemas_in(field, enters_records=False, skips=(*_DATA_KEYS, "serialization", "keys_schema")))
 
 
+def inner_schema(schema: Schema, definitions: dict[str, Schema]) -> Schema | None:
+    """Return the schema to which a schema passes its input, if any."""
+    match schema["type"]:
+        case "definition-ref":
+            return definitions.get(schema["schema_ref"], ANY)
+        case "chain":
+            first: Schema = schema["steps"][0]
+            return first
+        case "function-plain":
+            # The validator replaces the annotated type, which only its serializer still has.
+            annotated: Schema = schema.get("serialization", {}).get("schema", ANY)
+            return annotated
+        case "json":
+            return None
+    return schema.get(_WRAPPERS.get(schema["type"], "schema"))
+
+
 def is_plain(schema: Schema) -> bool:
     """Return whether a schema neither runs the application's code nor accepts a model."""
     return all(part["type"] in _PLAIN for part in schemas_in(schema))
@@ -108,6 +132,11 @@ def fields_in(schema: Schema) -> dict[str, Schema]:
 def all_fields(schemas: Iterable[Schema]) -> list[tuple[str, Schema]]:
     """Return the names and the fields of those schemas that have fields."""
     return [item for schema in schemas if schema["type"] in RECORDS for item in fields_in(schema).items()]
+
+
+def is_required(field: Schema) -> bool:
+    """Return whether a field must be in the input."""
+    return field.get("required", True) and field["schema"]["type"] != "default"
 
 
 def alias_of(field: Schema) -> str | None:
@@ -128,13 +157,12 @@ def _needs_aliases(schema: Schema) -> bool:
     return restarts or bool(schema.get("custom_init")) or callable(schema.get("discriminator"))
 
 
-def _has_ambiguous_keys(schemas: list[Schema]) -> bool:
+def _has_ambiguous_keys(schemas: list[Schema], *, has_rivals: bool) -> bool:
     """Return whether the name of a field may mean another field, of its own class or of an alternative to it."""
     has_path = any(
         "validation_alias" in field and alias_of(field) is None for _, field in all_fields(schemas)
     )
-    has_alternatives = any(schema["type"] == "union" and not is_plain(schema) for schema in schemas)
-    if has_alternatives and not has_path:  # Only `by_name` fills a path.
+    if has_rivals and not has_path:  # Only `by_name` fills a path.
         return True
     records = [fields_in(schema) for schema in schemas if schema["type"] in RECORDS]
     return any(

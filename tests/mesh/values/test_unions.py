@@ -1,0 +1,104 @@
+"""A union is left to pydantic wherever that gives the same result."""
+
+import dataclasses
+import datetime
+import decimal
+import uuid
+from collections.abc import Sequence
+from typing import Annotated, Literal, Union
+
+import pytest
+
+from covey.mesh.values import model_reader
+
+from .test_masks import NOW, model
+from .test_models import round_trip
+
+pytestmark = pytest.mark.needs("pydantic")
+
+
+@pytest.fixture
+def walked(monkeypatch):
+    """The values of the records that the reader has walked in Python."""
+    records = []
+    walk = model_reader._Adapter._record
+
+    def record(self, schema, items, scope):
+        records.append(items)
+        return walk(self, schema, items, scope)
+
+    monkeypatch.setattr(model_reader._Adapter, "_record", record)
+    return records
+
+
+def kind_with(config=None, **fields):
+    import pydantic
+
+    return pydantic.create_model(
+        "Kind", __config__=config, **{name: (kind, ...) for name, kind in fields.items()}
+    )
+
+
+def chat(*, has_discriminator, config=None, **fields):
+    """Return a model with one message of two parts, each of which has these fields."""
+    import pydantic
+
+    kinds = {name: kind for name, (kind, _) in fields.items()}
+    classes = [kind_with(config, type=Literal[tag], **kinds) for tag in ("text", "image", "audio")]
+    part = Union[tuple(classes)]  # noqa: UP007
+    if has_discriminator:
+        part = Annotated[part, pydantic.Field(discriminator="type")]
+    image = classes[1].model_construct(type="image", **{name: value for name, (_, value) in fields.items()})
+    return model(content=(str | list[part], [image, image]))
+
+
+@pytest.mark.parametrize("has_discriminator", [True, False])
+@pytest.mark.parametrize(
+    "field",
+    [
+        (str, "a"),
+        (datetime.datetime, NOW),
+        (bytes, b"\xff"),
+        (int | str | None, "1"),
+        (int | Literal["auto"], "auto"),
+        (str | Sequence[decimal.Decimal], [decimal.Decimal("0.1")]),
+        (uuid.UUID | str, uuid.UUID(int=5)),
+    ],
+)
+def test_tagged_models_are_read_without_a_walk(has_discriminator, field, walked):
+    value = chat(has_discriminator=has_discriminator, data=field)
+    assert round_trip(value, type(value)) == value
+    assert not walked
+
+
+def test_aliases_need_no_walk_in_tagged_models(walked):
+    from pydantic.alias_generators import to_camel
+
+    value = chat(
+        has_discriminator=True, config={"alias_generator": to_camel}, sent_at=(datetime.datetime, NOW)
+    )
+    assert round_trip(value, type(value)) == value
+    assert not walked
+
+
+def test_classes_with_different_required_fields_are_read_without_a_walk(walked):
+    opened = kind_with(at=datetime.datetime, by=str)
+    closed = dataclasses.make_dataclass("Closed", [("at", datetime.datetime), ("price", decimal.Decimal)])
+    value = model(events=(list[opened | closed], [opened(at=NOW, by="a"), closed(NOW, decimal.Decimal(1))]))
+    assert round_trip(value, type(value)) == value
+    assert not walked
+
+
+@pytest.mark.parametrize("has_discriminator", [True, False])
+def test_a_walk_tries_only_the_alternative_with_the_right_tag(has_discriminator, walked):
+    key = uuid.UUID | str, uuid.UUID(int=5)
+    value = chat(has_discriminator=has_discriminator, key=key, at=(datetime.datetime, NOW))
+    assert round_trip(value, type(value)) == value
+    assert len(walked) == 3
+
+
+def test_classes_with_the_same_fields_are_told_apart_as_in_json():
+    by_key = kind_with(id=uuid.UUID, at=datetime.datetime)
+    by_name = kind_with(id=str, at=datetime.datetime)
+    value = model(owner=(by_key | by_name, by_key(id=uuid.UUID(int=5), at=NOW)))
+    assert round_trip(value, type(value)) == type(value).model_validate_json(value.model_dump_json())
