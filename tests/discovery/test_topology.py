@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import socket
 import sys
 from ipaddress import ip_interface
 from pathlib import Path
 
+import ifaddr
 import pytest
 
 from covey.discovery.interfaces import choose
+from covey.system import bsd_interfaces
 from covey.system.interface import Flag, Hardware
 from covey.system.linux_devices import Address, Device, describe
 
@@ -72,27 +73,23 @@ def macos_rows(lines, monkeypatch):
         pytest.skip("Windows does without netifaces")
     import netifaces
 
-    from covey.system.bsd_interfaces import list_devices
+    def adapter(line):
+        addresses = [
+            ifaddr.IP(
+                str(one.ip) if one.version == 4 else (str(one.ip), 0, 0), one.network.prefixlen, line.name
+            )
+            for one in line.addresses
+        ]
+        return ifaddr.Adapter(line.name, line.name, addresses, line.index)
 
-    def entries(name):
-        (line,) = (line for line in lines if line.name == name)
-        found = {netifaces.AF_LINK: [{"addr": "82:02:9f:a3:0c:00" if line.kind == "ether" else ""}]}
-        for one in line.addresses:
-            entry = {"addr": str(one.ip), "netmask": str(one.netmask)}
-            if one.version == 6:
-                entry = {"addr": f"{one.ip}%{name}", "netmask": f"{one.netmask}/64", "flags": 1024}
-            elif line.kind == "peer":
-                entry["peer"] = str(one.ip)
-            elif not one.is_link_local:
-                entry["broadcast"] = str(one.network.broadcast_address)
-            found.setdefault(netifaces.AF_INET6 if one.version == 6 else netifaces.AF_INET, []).append(entry)
-        return found
-
+    kinds = {"loopback": Flag.LOOPBACK, "ether": Flag.BROADCAST, "peer": Flag.POINT_TO_POINT}
     gateways = [("192.168.1.1", line.name, True) for line in lines if "default" in line.facts]
-    monkeypatch.setattr(socket, "if_nameindex", lambda: [(line.index, line.name) for line in lines])
-    monkeypatch.setattr(netifaces, "ifaddresses", entries)
+    monkeypatch.setattr(ifaddr, "get_adapters", lambda **_: map(adapter, lines))
+    monkeypatch.setattr(
+        bsd_interfaces, "_device_flags", lambda: {line.name: kinds[line.kind] for line in lines}
+    )
     monkeypatch.setattr(netifaces, "gateways", lambda: {"default": {}, netifaces.AF_INET: gateways})
-    return list_devices()
+    return bsd_interfaces.list_devices()
 
 
 @pytest.mark.parametrize("host", HOSTS)

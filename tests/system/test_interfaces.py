@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import socket
+import struct
+import sys
 from collections.abc import Callable, Iterable
+from types import SimpleNamespace
 
 import pytest
 
-from covey.system import interfaces
+from covey.system import bsd_interfaces, interfaces
 from covey.system.interface import Flag, Interface
 from covey.system.interfaces import interface_addresses, zone_number, zone_of
 from tests.conftest import LanFactory
@@ -18,12 +22,6 @@ def query_ioctls():
     from covey.system import linux_interfaces
 
     return linux_interfaces._query_ioctls()
-
-
-def query_netifaces():
-    from covey.system import bsd_interfaces
-
-    return bsd_interfaces.list_devices()
 
 
 @linux_only("it asks the system for the interface `lo`")
@@ -64,7 +62,7 @@ async def test_kinds_and_masters_are_reported(lan: LanFactory) -> None:
 
 
 @pytest.mark.lan
-@pytest.mark.parametrize("ask", [query_ioctls, query_netifaces])
+@pytest.mark.parametrize("ask", [query_ioctls, bsd_interfaces.list_devices])
 async def test_other_methods_find_the_same_addresses(
     lan: LanFactory, ask: Callable[[], Iterable[Interface]]
 ) -> None:
@@ -92,13 +90,45 @@ async def test_a_socket_reports_the_aliases_of_an_interface(lan: LanFactory) -> 
 
 
 @pytest.mark.lan
-async def test_netifaces_reports_default_routes_and_point_to_point_links(lan: LanFactory) -> None:
+async def test_the_reader_for_bsd_reports_default_routes_and_point_to_point_links(lan: LanFactory) -> None:
     (host,) = lan(1).hosts
     host.add_interface("en1", "169.254.3.4/16", network="cable")
     host.shell("ip tuntap add office mode tun; ip addr add 10.8.0.1 peer 10.8.0.2 dev office")
     host.shell("ip route replace default via 10.77.0.254")
     with host.inside():
-        rows = {row.name: row for row in query_netifaces() if row.family == 4}
+        rows = {row.name: row for row in bsd_interfaces.list_devices() if row.family == 4}
     assert {name for name, row in rows.items() if row.has_gateway} == {"eth0"}
     assert {name for name, row in rows.items() if row.has(Flag.POINT_TO_POINT)} >= {"office"}
     assert {name for name, row in rows.items() if row.has(Flag.BROADCAST)} == {"eth0", "en1"}
+
+
+@linux_only("it reads Linux's devices with the reader for BSD")
+def test_the_reader_for_bsd_needs_only_the_gateways_of_netifaces(monkeypatch) -> None:
+    def gateways():
+        raise NotImplementedError  # netifaces2 does this on macOS.
+
+    monkeypatch.setitem(sys.modules, "netifaces", SimpleNamespace(gateways=gateways))
+    assert ("lo", "127.0.0.1", False) in {
+        (row.name, row.address, row.has_gateway) for row in bsd_interfaces.list_devices()
+    }
+
+
+@pytest.mark.lan
+async def test_the_reader_for_bsd_asks_for_the_state_of_ipv6_addresses(lan: LanFactory, monkeypatch) -> None:
+    (host,) = lan(1).hosts
+    states = {"fd00::1": 0x40, "fd00::2": 0x42, "fd00::3": 0xC0}
+    for address in states:
+        host.shell(f"ip addr add {address}/64 dev eth0 nodad")
+
+    def ioctl(_socket, command, request):
+        assert len(request) == command >> 16 & 0x1FFF  # A command of BSD includes the size of its argument.
+        address = socket.inet_ntop(socket.AF_INET6, request[24:40])
+        if request[:16].rstrip(b"\0") != b"eth0" or address not in states:
+            raise OSError(errno.EADDRNOTAVAIL, "Can't assign requested address")
+        return request[:16] + struct.pack("=I", states[address]) + request[20:]
+
+    with host.inside(), monkeypatch.context() as patch:
+        patch.setattr("fcntl.ioctl", ioctl)
+        found = {row.address: (row.is_tentative, row.is_temporary) for row in bsd_interfaces.list_devices()}
+    assert [found[address] for address in states] == [(False, False), (True, False), (False, True)]
+    assert found["::1"] == (False, False)

@@ -1,6 +1,6 @@
 """Lists Windows network interfaces (GetAdaptersAddresses, iphlpapi.h).
 
-netifaces reports neither the state nor the type of an adapter.
+ifaddr reports neither the state nor the type of an adapter.
 """
 
 from __future__ import annotations
