@@ -31,8 +31,8 @@ _NUMBER = struct.Struct("!I")
 _DUPLICATE_WINDOW = _MODULUS // 2
 """How far back a duplicate's sequence may be. The other half of the numbers shows a gap."""
 MAX_IN_FLIGHT = 15_000
-"""Unacknowledged messages at which whispers wait. All may be retransmitted, and older nodes recognize duplicates only
-16,384 numbers back. The difference is left for protocol messages."""
+"""Unacknowledged messages at which whispers wait. All may be retransmitted, and the peer recognizes duplicates only
+`_DUPLICATE_WINDOW` numbers back. The rest of that window is for shouts and protocol messages, which cannot wait."""
 _PING_AFTER_MESSAGES = 1000
 _PING_AFTER_BYTES = 4 << 20
 """A PING follows this many messages or bytes. A busy session has no other, and could release nothing without them."""

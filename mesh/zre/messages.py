@@ -122,7 +122,7 @@ class PingOk(Value):
 
     id: ClassVar[int] = 7
     echo: int | None = None
-    """The sequence of that PING. Plain ZRE nodes and earlier releases omit it."""
+    """The sequence of that PING. Plain ZRE nodes omit it."""
 
 
 class Election(Value):
@@ -233,7 +233,7 @@ def _decode_hello(fields: Fields) -> Hello:
     status = fields.number(1)
     name = fields.text()
     headers = {fields.text(): fields.text(4) for _ in range(fields.count(4, MAX_HEADERS))}
-    # The remaining fields are covey's extensions. Plain ZRE nodes send none, and earlier releases only the first ones.
+    # The remaining fields are covey's extensions. Plain ZRE nodes send none.
     session = 0
     heard = 0
     has_no_subscriptions = None

@@ -23,7 +23,6 @@ from covey.internals import socket_pair
 from covey.native import native
 from covey.unexpected import note
 
-from .gil import switch_interval
 from .signals import Lock
 
 TICK: Final = 0.01
@@ -119,7 +118,7 @@ class Helper:
         wakes_at = min(self._check_times.copy().values(), default=inf)
         self._wakes_at = wakes_at
         timeout = min(max(0.0, wakes_at - monotonic()), _MAX_SLEEP)
-        readable = switch_interval.sleep(self._wait_readable, timeout)
+        readable = self._wait_readable(timeout)
         self._wakes_at = -inf
         if self._reader.fileno() in readable:
             self._reader.recv(4096)

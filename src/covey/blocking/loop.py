@@ -32,7 +32,6 @@ from covey.system import greenlets
 from covey.unexpected import note
 
 from . import logs
-from .gil import switch_interval
 from .helper import BATCH_TICK, TICK, helper
 from .selector import Ready, Selector
 from .signals import Interrupted, Lock, signals
@@ -379,8 +378,6 @@ class Loop(NativeLoop):
             return bool(is_done())
         finally:
             self._hand_over()
-            if switch_interval.threads:
-                switch_interval.restore()
             if self.observer is not None:
                 self.observer()
         return True
@@ -470,13 +467,9 @@ class Loop(NativeLoop):
         Neither the result nor the next job then passes between threads. This does not count among the `waits`, because
         the helper must take over at once when the job begins.
         """
-        switch_interval.shorten()
-        try:
-            with self.lock:
-                if not self.is_closed():
-                    self._run_as_worker(report, has_job)
-        finally:
-            switch_interval.restore()
+        with self.lock:
+            if not self.is_closed():
+                self._run_as_worker(report, has_job)
 
     def _run_as_worker(self, report: Callable[[], object], has_job: Callable[[], object]) -> None:
         self._take_from_helper()  # The answer to the result might otherwise wake it.
@@ -621,11 +614,7 @@ class Loop(NativeLoop):
         if timeout is None or timeout > left:
             timeout = None if left == _NEVER else left
         changes = self._selecting.changes
-        # The main thread's first event is usually its own result. Only later ones show that it works for other threads.
-        if self._is_first_wait and self._leader == signals.main:
-            ready = self.lock.wait(select, timeout)
-        else:
-            ready = switch_interval.sleep(self.lock.wait, select, timeout)
+        ready = self.lock.wait(select, timeout)
         # asyncio still handles an event after `stop`, which saves an iteration. A wake-up needs that iteration, because
         # reading it may also consume the wake-up of a callback that comes too late for this one.
         if self._is_first_wait and len(ready) == 1 and ready[0][0].fd not in self._own_descriptors:
