@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from struct import Struct
 
+from covey import escaping
 from covey.errors import OptionError, ProtocolError
 
 HELLO = b"HELLO"
@@ -64,9 +65,8 @@ def decode_error(data: bytes) -> str:
 def printable(text: bytes) -> str:
     """Return the first 255 bytes of a peer's text, escaping any character that could control a terminal."""
     shown = text[:_MAX_TEXT_LENGTH].decode("utf-8", "backslashreplace")
-    escaped = (c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in shown)
     ending = "..." if len(text) > _MAX_TEXT_LENGTH else ""
-    return "".join(escaped) + ending
+    return escaping.printable(shown) + ending
 
 
 MAX_METADATA = 65_536

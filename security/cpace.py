@@ -3,15 +3,20 @@
 Each side sends a 32-byte share derived from the code. A man in the middle learns nothing about the code and gets only
 one guess per run.
 
-The draft maps a hash to a point of Curve25519. libsodium has this map, followed by a multiplication by 8, for the
-equivalent curve edwards25519. Dividing by 8 afterwards gives the draft's point up to a small-order component, which
-vanishes because X25519's scalars are multiples of 8. The shares and keys therefore match the draft's.
+The draft maps a hash to a point of Curve25519, the generator. libsodium has this map, followed by a multiplication by
+8, for the equivalent curve edwards25519. X25519's scalars are multiples of 8, so multiplying that point by an eighth of
+the scalar gives the draft's share.
+
+Timing must not reveal the generator, which depends on the code. libsodium's map and multiplication take constant time,
+but its conversion to Curve25519 does not. So only the share is converted, which is public.
 """
 
 from __future__ import annotations
 
 from functools import cache
 from hashlib import sha512
+
+from .sodium import shared_secret
 
 SHARE_SIZE = 32
 """Size of a share and of the secret scalar, in bytes."""
@@ -31,11 +36,9 @@ class CodeExchange:
     """
 
     def __init__(self, code: bytes, channel: bytes, session: bytes, secret: bytes) -> None:
-        from nacl.bindings import crypto_scalarmult
-
         self._secret = secret
         self._session = session
-        self.share = crypto_scalarmult(secret, _generator(code, channel, session))
+        self.share = _share(secret, _generator_times_eight(code, channel, session))
 
     def key(
         self, other: bytes, *, is_initiator: bool, ours: bytes = b"", theirs: bytes = b""
@@ -50,14 +53,10 @@ class CodeExchange:
             ours: associated data that this side sent.
             theirs: associated data that the peer sent.
         """
-        from nacl.bindings import crypto_scalarmult
-        from nacl.exceptions import RuntimeError as SmallOrder
-
         if len(other) != SHARE_SIZE:
             return None
-        try:
-            common = crypto_scalarmult(self._secret, other)
-        except SmallOrder:
+        common = shared_secret(self._secret, other)
+        if common is None:
             return None
         shares = [_length_prefixed(self.share, ours), _length_prefixed(other, theirs)]
         if not is_initiator:
@@ -65,23 +64,35 @@ class CodeExchange:
         return sha512(_length_prefixed(_DOMAIN + b"_ISK", self._session, common) + b"".join(shares)).digest()
 
 
-def _generator(code: bytes, channel: bytes, session: bytes) -> bytes:
-    """Map a code to a curve point, encoded as an X25519 public key."""
+def _generator_times_eight(code: bytes, channel: bytes, session: bytes) -> bytes:
+    """Map a code to a point of edwards25519."""
+    from nacl.bindings import crypto_core_ed25519_from_uniform
+
+    padding = bytes(max(0, _HASH_BLOCK - 1 - len(_length_prefixed(_DOMAIN, code))))
+    hashed = sha512(_length_prefixed(_DOMAIN, code, padding, channel, session)).digest()
+    return crypto_core_ed25519_from_uniform(hashed[:32])
+
+
+def _share(secret: bytes, generator_times_eight: bytes) -> bytes:
+    """Return the result of X25519 for a secret scalar and the generator."""
     from nacl.bindings import (
-        crypto_core_ed25519_from_uniform,
+        crypto_core_ed25519_scalar_mul,
         crypto_scalarmult_ed25519_noclamp,
         crypto_sign_ed25519_pk_to_curve25519,
     )
 
-    padding = bytes(max(0, _HASH_BLOCK - 1 - len(_length_prefixed(_DOMAIN, code))))
-    hashed = sha512(_length_prefixed(_DOMAIN, code, padding, channel, session)).digest()
-    point = crypto_core_ed25519_from_uniform(hashed[:32])
-    return crypto_sign_ed25519_pk_to_curve25519(crypto_scalarmult_ed25519_noclamp(_inverse_of_eight(), point))
+    clamped = bytearray(secret)  # RFC 7748, section 5
+    clamped[0] &= 0xF8
+    clamped[31] = clamped[31] & 0x7F | 0x40
+    eighth = crypto_core_ed25519_scalar_mul(bytes(clamped), _inverse_of_eight())
+    point = bytearray(crypto_scalarmult_ed25519_noclamp(eighth, generator_times_eight))
+    point[31] &= 0x7F  # The sign is no part of the share, so it is not public.
+    return crypto_sign_ed25519_pk_to_curve25519(bytes(point))
 
 
 @cache
 def _inverse_of_eight() -> bytes:
-    """Return the scalar that divides a point of edwards25519 by 8."""
+    """Return the inverse of 8, modulo the order of the group."""
     from nacl.bindings import crypto_core_ed25519_scalar_invert
 
     return crypto_core_ed25519_scalar_invert((8).to_bytes(32, "little"))
