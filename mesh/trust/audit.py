@@ -55,6 +55,7 @@ class Audit:
     def note(self, offence: Offence, source: str, who: str, reason: str, now: float) -> None:
         """Count a refusal; `now` is monotonic seconds."""
         self._counts[offence] += 1
+        reason = str(reason)  # Encoders refuse a subclass, such as `Rejection`.
         source = source.removeprefix("tcp://")
         # Ignore the port, which changes with every attempt.
         host = _host(source)
