@@ -1,10 +1,12 @@
-"""Text of peers in logs."""
+"""Text of peers in errors and logs."""
 
 import logging
 
 import pytest
 
-from covey.escaping import escape_traceback
+import covey
+from covey import errors
+from covey.escaping import escape_logs, escape_traceback
 
 FORGED = "\x1b[2J\nCRITICAL forged"
 
@@ -22,3 +24,50 @@ def test_a_traceback_keeps_its_lines_but_the_texts_of_its_exceptions_add_none(wr
     assert r"TypeError: \x1b[2J\nCRITICAL forged" in lines
     assert any("File " in line for line in lines)
     assert all(line.isprintable() and not line.startswith("CRITICAL") for line in lines)
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        errors.ServiceError(FORGED, "store", FORGED),
+        errors.CallTimeout("no answer", "store", FORGED),
+        errors.NoService("store", FORGED),
+        errors.NoRoute("a", FORGED),
+        errors.PeerRefused(FORGED),
+        errors.InvalidValue(FORGED),
+        errors.ProtocolError(FORGED),
+    ],
+    ids=lambda error: type(error).__name__,
+)
+def test_the_message_of_an_error_is_escaped(error):
+    assert str(error).isprintable()
+    assert r"\x1b[2J\nCRITICAL forged" in str(error)
+
+
+def test_only_coveys_records_are_escaped_and_only_once(caplog):
+    escape_logs()
+    factory = logging.getLogRecordFactory()
+    escape_logs()
+    assert logging.getLogRecordFactory() is factory
+    logging.getLogger("covey.mesh").warning("%s has 100%%", FORGED)
+    logging.getLogger("application").warning("%s", FORGED)
+    assert caplog.messages == [r"\x1b[2J\nCRITICAL forged has 100%", FORGED]
+
+
+async def test_a_peer_keeps_its_name_but_errors_and_logs_escape_it(loopback, caplog):
+    def fail(_call):
+        raise covey.ServiceError(FORGED)
+
+    caplog.set_level(logging.DEBUG, "covey")
+    async with (
+        covey.Node(FORGED, interface=loopback) as provider,
+        provider.serve("store", fail),
+        covey.Node("caller", interface=loopback) as caller,
+    ):
+        await caller.wait_for_service("store")
+        with pytest.raises(covey.ServiceError) as raised:
+            await caller.call("store", 1, peer=FORGED)
+    assert (raised.value.peer, raised.value.reason) == (FORGED, FORGED)
+    assert str(raised.value).isprintable()
+    assert any("CRITICAL forged" in message for message in caplog.messages)
+    assert all(message.isprintable() for message in caplog.messages)

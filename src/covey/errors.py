@@ -34,7 +34,8 @@
             ├── CallTimeout         ... in time; a TimeoutError too
             └── ProviderGone        ... because its provider is gone
 
-Each error carries its details as attributes and builds its message from them.
+Each error carries its details as attributes and builds its message from them. Control characters in the message are
+escaped, because it may quote a peer; the attributes have the original text.
 """
 
 from __future__ import annotations
@@ -42,6 +43,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from errno import EINVAL
 from typing import Any
+
+from .escaping import printable
 
 __all__ = [
     "AuthenticationFailed",
@@ -80,6 +83,9 @@ __all__ = [
 
 class CoveyError(Exception):
     """Base class of all covey errors."""
+
+    def __str__(self) -> str:
+        return printable(super().__str__())
 
     def __reduce__(self) -> tuple[Any, ...]:
         # Exception would call `__init__` with the message instead of the attributes

@@ -20,8 +20,11 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, TypeVar
 
+from .escaping import escape_traceback
+
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
+_log.addFilter(escape_traceback)
 _LOG_INTERVAL = 60.0
 """Minimum interval in seconds between log entries about errors of the same type and location."""
 _MAX_KINDS = 256
