@@ -159,8 +159,7 @@ async def test_senders_wait_for_acknowledgements_and_retransmissions_do_not_fill
     await running
 
 
-async def test_an_older_node_recognizes_all_retransmitted_messages_as_duplicates(router, monkeypatch):
-    monkeypatch.setattr("covey.mesh.peers.session._DUPLICATE_WINDOW", 1 << 14)  # As at 3a331db8.
+async def test_the_peer_recognizes_all_retransmitted_messages_as_duplicates(router):
     sender, receiver = PeerSession(), PeerSession()
     receiver.hear(1)
     socket, endpoint = router

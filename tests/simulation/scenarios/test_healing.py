@@ -86,6 +86,7 @@ async def test_members_with_separate_seeds_that_were_connected_by_hand_heal_afte
 
 @simulated
 async def test_vanished_members_do_not_delay_healing_without_a_seed(world):
+    """Each cut outlasts the first attempts, after which a peer must take turns with the 25 vanished nodes."""
     mesh = await Mesh(world, "routed").start(26)
     first, second, *others = mesh.members
     for process in (*mesh.seeds, *others):
@@ -94,7 +95,7 @@ async def test_vanished_members_do_not_delay_healing_without_a_seed(world):
     await asyncio.sleep(100)
     for _ in range(4):
         with world.cut(first.host, second.host):
-            await asyncio.sleep(15 + 9 * world.random.random())
+            await asyncio.sleep(60 + 25 * world.random.random())
         await mesh.heals()
 
 

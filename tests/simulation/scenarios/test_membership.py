@@ -118,7 +118,7 @@ async def test_two_halves_that_reach_only_the_seed_stay_together(world):
 
 @pytest.mark.parametrize(("broken", "connected"), [(0, False), (1, False), (0, True)])
 @simulated
-async def test_a_seeds_report_is_verified_through_the_other_seed(world, broken, connected):
+async def test_members_stay_peers_if_one_of_two_seeds_is_cut_off_from_a_site(world, broken, connected):
     mesh = await Mesh(world, "sites", seeds=2).start(4)
     if connected:
         await mesh.call_each_other()
@@ -127,6 +127,16 @@ async def test_a_seeds_report_is_verified_through_the_other_seed(world, broken, 
     await mesh.call_each_other()
     await asyncio.sleep(20)
     assert not mesh.exits_among_members()
+
+
+@simulated
+async def test_connected_members_take_a_detour_through_their_seed_if_their_direct_path_fails(world):
+    mesh = await Mesh(world, "routed").start(3)
+    await mesh.call_each_other()
+    world.cut(mesh.members[0].host, mesh.members[1].host)
+    await asyncio.sleep(30)
+    assert not mesh.exits
+    await mesh.call_each_other()
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from covey.mesh.events import Whisper
-from tests.simulation import simulated
+from tests.simulation import TCP, simulated
 from tests.simulation.meshes import Mesh
 
 pytestmark = pytest.mark.integration
@@ -58,7 +58,7 @@ async def test_large_answers_and_streams_survive(world, layout, fault, victim):
     assert not mesh.exits_among_members()
 
 
-@pytest.mark.parametrize(("count", "size"), [(35_000, 4), (6, MIB)])
+@pytest.mark.parametrize(("count", "size"), [(20_000, 4), (6, MIB)])
 @pytest.mark.parametrize("fault", ["move", "reset"])
 @simulated
 async def test_whispers_in_both_directions_arrive_once_and_in_order(world, fault, count, size):
@@ -86,3 +86,34 @@ async def test_whispers_in_both_directions_arrive_once_and_in_order(world, fault
     async with asyncio.timeout(60):
         assert await asyncio.gather(*receiving) == [list(range(count))] * 2
     assert not mesh.exits
+
+
+@simulated
+async def test_whispers_wait_before_their_retransmission_would_look_like_a_gap(world):
+    """The receiver has all whispers, but its acknowledgements are lost until the connection breaks."""
+    mesh = await Mesh(world, "link", evasive=30, expired=60).start(2)
+    await mesh.call_each_other()
+    sender, receiver = mesh.members
+    count = 35_000  # A duplicate is recognized only 32,768 numbers back.
+    numbers = []
+
+    async def send():
+        for number in range(count):
+            await sender.node.whisper(receiver.name, number.to_bytes(4))
+
+    async def receive():
+        async for event in receiver.node.events():
+            if not isinstance(event, Whisper):
+                continue
+            numbers.append(int.from_bytes(event.frames[0]))
+
+    receiver.run(receive())
+    with world.drop(
+        lambda packet, _to: packet.sender is receiver.host and packet.protocol is TCP and packet.data
+    ):
+        sender.run(send())
+        await asyncio.sleep(2)
+        sender.host.reset_connections()
+    await asyncio.sleep(20)
+    assert not mesh.exits
+    assert numbers == list(range(count))

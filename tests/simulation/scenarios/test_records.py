@@ -12,6 +12,7 @@ import covey
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import KIND_MEMBER_HINT, KIND_MEMBER_QUERY
 from covey.mesh.config import MEDIA
+from covey.mesh.peers.member_queries import MemberQueries
 from covey.security.secret import Successor
 from tests.marks import further_seeds_repeat
 from tests.simulation import simulated
@@ -59,7 +60,7 @@ async def test_two_lans_meet_again_after_a_long_outage(world, monkeypatch):
 @SECRETS
 @pytest.mark.parametrize("change", ["restart", "other gateway", "address"])
 @simulated
-async def test_a_neighbour_stays_published(world, change, secret):
+async def test_a_neighbour_stays_published(world, monkeypatch, change, secret):
     await start_seed(world, secret=secret)
     lan = world.link(routed=True)
     neighbour = await world.host("neighbour", lan).start_node(discover="beacon", secret=secret)
@@ -75,6 +76,8 @@ async def test_a_neighbour_stays_published(world, change, secret):
     else:
         neighbour.host.interface.change_address()
     await asyncio.sleep(OUTLAST_RECORD)
+    # A new node also asks its first peers for members, so the answers must not reveal the neighbour.
+    monkeypatch.setattr(MemberQueries, "ask", lambda *_: None)
     new = await world.host("new", world.link(routed=True)).start_node(seeds="seed", secret=secret)
     await until(lambda: "neighbour" in names(new), timeout=5)
 
