@@ -9,14 +9,14 @@ import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Self
 
 from msgspec.structs import replace
 
 from covey.errors import InterfaceError, OptionError, ResourceError
 from covey.forked import import_between_forks
 from covey.marks import asynchronous
-from covey.system.interface import Interface
+from covey.system.interface import Flag, Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import list_interfaces
 from covey.system.loops import check_loop_to_close, running_loop
@@ -29,6 +29,8 @@ from .service import MAX_INSTANCE_LENGTH, Service, full_type
 if TYPE_CHECKING:
     from zeroconf import Zeroconf
     from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
+
+    from .responder import LinkResponder
 
 _DOT = "\u2024"
 """Looks like a dot. With a real one, the zeroconf package would end the label, and Avahi would show nothing."""
@@ -64,6 +66,7 @@ class Zone:
 
     Attributes:
         interfaces: one row for each address in use.
+        zeroconf: the responder's `Zeroconf` object, with its cache and listeners.
 
     Raises:
         InterfaceError: on entry, if the interface does not exist or is down.
@@ -81,6 +84,7 @@ class Zone:
         self._pins = tuple(pins)
         self._ipv6: bool | None = ipv6 or None
         self.responder: AsyncZeroconf
+        self.zeroconf: LinkResponder
         self._service: Service | None = None
         self._task: asyncio.Task[None] | None = None
         self.interfaces: tuple[Interface, ...] = ()
@@ -89,12 +93,15 @@ class Zone:
 
     async def __aenter__(self) -> Self:
         current = current_interfaces(self._pins, ipv6=self._ipv6)
-        self.interfaces = tuple(current or usable_interfaces(self._pins))
+        self.interfaces = _assigned(current or usable_interfaces(self._pins))
         await run_with_subprocess(partial(import_between_forks, "zeroconf.asyncio"))
+        from zeroconf.asyncio import AsyncZeroconf
+
         try:
-            self.responder = self._open_responder()
+            self.zeroconf = self._open_responder()
         except OSError as error:
             raise ResourceError.of("mDNS (UDP port 5353)", error) from error
+        self.responder = AsyncZeroconf(zc=self.zeroconf)
         _zeroconf_log.addFilter(self._should_log)
         try:
             await self._wait_started()
@@ -104,18 +111,18 @@ class Zone:
         self._task = asyncio.create_task(self._watch_interfaces(), name="mdns interfaces")
         return self
 
-    def _open_responder(self) -> AsyncZeroconf:
-        from zeroconf.asyncio import AsyncZeroconf
+    def _open_responder(self) -> LinkResponder:
+        from .responder import LinkResponder
 
         try:
-            return AsyncZeroconf(**self._socket_arguments())
+            return LinkResponder(self.interfaces)
         except OSError:
             # For IPv6, zeroconf lists the interfaces over netlink, which a sandbox may forbid.
             self._ipv6 = False
             self.interfaces = tuple(interface for interface in self.interfaces if interface.family == 4)
             if not self.interfaces:
                 raise
-            return AsyncZeroconf(**self._socket_arguments())
+            return LinkResponder(self.interfaces)
 
     async def __aexit__(self, *_: object) -> None:
         """Send a goodbye for the registered service, if any, and close; the goodbye takes about 0.3 s."""
@@ -146,11 +153,6 @@ class Zone:
             _log.debug("mDNS cannot send on an interface: %s", error)
             return False
         return True
-
-    @property
-    def zeroconf(self) -> Zeroconf:
-        """The responder's `Zeroconf` object, with its cache and listeners."""
-        return self.responder.zeroconf
 
     def watch_packets(self, on_packet: Callable[[int], None]) -> None:
         """Call `on_packet` with the number of records in each received packet."""
@@ -232,6 +234,7 @@ class Zone:
     async def _watch_interfaces(self) -> None:
         """Adapt to changes of interfaces and addresses."""
         changed = asyncio.Event()
+        changed.set()  # An interface may have changed while zeroconf started.
         async with InterfaceWatch(changed.set):
             while True:
                 await changed.wait()
@@ -240,12 +243,16 @@ class Zone:
                     await self._update_interfaces()
 
     async def _update_interfaces(self) -> None:
+        self.zeroconf.rows = list_interfaces()
         try:
-            interfaces = tuple(usable_interfaces(self._pins, ipv6=self._ipv6))
-        except InterfaceError:
-            return  # The next change may bring a usable one.
+            interfaces = _assigned(usable_interfaces(self._pins, ipv6=self._ipv6))
+        except InterfaceError:  # The next change may bring a usable one.
+            interfaces = tuple(row for row in self.interfaces if row.has(Flag.LOOPBACK))
         is_same = interfaces == self.interfaces
         self.interfaces = interfaces
+        if not interfaces:
+            await self.zeroconf.use(())
+            return
         if is_same and (self._service is None or self._service.addresses == self._addresses()):
             return
         if (service := self._service) is not None:
@@ -255,7 +262,7 @@ class Zone:
             service = replace(service, addresses=self._addresses(), properties=properties)
             self._service = service
             self.zeroconf.registry.async_update(_info(service))
-        await self.responder.async_update_interfaces(**self._socket_arguments())
+        await self.zeroconf.use(interfaces)
         if service is not None:
             await self._announce(_info(service))
         if self._on_interfaces_changed is not None:
@@ -278,22 +285,6 @@ class Zone:
         found = [interface.address for interface in self.interfaces]
         found += [row.address for row in list_interfaces() if row.family == 6 and row.name in with_ipv6]
         return tuple(dict.fromkeys(found))
-
-    def _socket_arguments(self) -> dict[str, Any]:
-        """Return the interfaces for zeroconf: addresses for IPv4, indexes for IPv6."""
-        from zeroconf import IPVersion
-
-        names = [
-            interface.address if interface.family == 4 else interface.index for interface in self.interfaces
-        ]
-        families = {interface.family for interface in self.interfaces}
-        if len(families) == 2:
-            version = IPVersion.All
-        elif 4 in families:
-            version = IPVersion.V4Only
-        else:
-            version = IPVersion.V6Only
-        return {"interfaces": names, "ip_version": version}
 
 
 @asynchronous
@@ -326,7 +317,7 @@ def advertise(
 
 @asynchronous
 class AdvertisedService:
-    """Announces a service while the context is open, always with the current addresses of this host.
+    """Announces a service while the context is open, on each link with this host's current addresses there.
 
     Raises:
         InterfaceError: on entry, if the interface does not exist or is down.
@@ -377,6 +368,11 @@ def names_for(name: str) -> Iterator[str]:
     for number in range(2, _MAX_NAME_ATTEMPTS + 1):
         suffix = f"-{number}"
         yield base.encode()[: MAX_INSTANCE_LENGTH - len(suffix)].decode("utf-8", "ignore") + suffix
+
+
+def _assigned(rows: Sequence[Interface]) -> tuple[Interface, ...]:
+    """Leave out tentative addresses, because zeroconf tries only once to bind to an address."""
+    return tuple(row for row in rows if not row.is_tentative)
 
 
 def _own_host_name() -> str:

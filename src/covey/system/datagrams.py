@@ -221,7 +221,7 @@ def receive_only_joined(sock: socket.socket) -> None:
 def leave_group(sock: socket.socket, group: str, interface: str, index: int) -> None:
     """Undo `join_group`, unless the membership has vanished with the interface or its address."""
     with suppress(OSError):
-        if sock.family == socket.AF_INET6:
+        if ":" in group:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_LEAVE_GROUP, _ipv6_request(group, index))
         else:
             request = _ipv4_request(group, interface, index)

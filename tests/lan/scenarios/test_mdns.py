@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import signal
+import socket
 import sys
 from pathlib import Path
 from uuid import uuid4
 
 import pytest
+from zeroconf import DNSIncoming, DNSOutgoing, DNSQuestion
 
 from tests.conftest import LanFactory
 from tests.lan import Host, Program
@@ -151,3 +155,51 @@ async def test_subtypes_and_odd_names_of_avahi(lan: LanFactory) -> None:
     printers = await first.run([*browse, "_printer._sub._http._tcp"])
     (found,) = map(json.loads, printers.output.splitlines())
     assert (found["name"], found["type"], found["port"]) == ("Laser", "_http._tcp", 80)
+
+
+def legacy_query(host: Host, source: str, target: str) -> set[str]:
+    """Query as a simple resolver does, and return the IPv4 addresses in the unicast answer."""
+    query = DNSOutgoing(0)
+    query.add_question(DNSQuestion("_http._tcp.local.", 12, 1))
+    with host.inside(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        udp.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(source))
+        udp.settimeout(30)
+        udp.sendto(query.packets()[0], (target, 5353))
+        records = DNSIncoming(udp.recv(9000)).answers()
+    return {socket.inet_ntoa(record.address) for record in records if record.type == 1}
+
+
+async def test_each_link_hears_only_its_own_addresses(lan: LanFactory) -> None:
+    server, outer, inner = lan(3).hosts
+    server.add_interface("eth1", "10.88.0.1/24", network="br1")
+    inner.remove_interface("eth0")
+    inner.add_interface("eth1", "10.88.0.3/24", network="br1")
+    await (await server.start([sys.executable, "-c", ADVERTISE])).readline()
+    for client, source, own in ((outer, outer.address, server.address), (inner, "10.88.0.3", "10.88.0.1")):
+        found = await (await covey_mdns(client, "browse", "_http._tcp")).read_json(name="Kitchen")
+        assert [address for address in found["addresses"] if ":" not in address] == [own]
+        assert len(found["addresses"]) <= 2
+        for target in ("224.0.0.251", own):
+            await asyncio.sleep(1.1)  # zeroconf ignores a query that it has seen within a second.
+            assert await asyncio.to_thread(legacy_query, client, source, target) == {own}
+
+
+@pytest.mark.parametrize("pause", [0, 1], ids=["at once", "after a pause"])
+async def test_mdns_works_after_the_interface_is_recreated(lan: LanFactory, pause: float) -> None:
+    first, second = lan(2).hosts
+    for host in (first, second):
+        host.shell("for name in all default; do echo 1 > /proc/sys/net/ipv6/conf/$name/disable_ipv6; done")
+    first.shell("echo 1 > /proc/sys/net/ipv4/igmp_max_memberships")  # The former one must be released.
+    one, two = str(uuid4()), str(uuid4())
+    here = await covey_mdns(first, "node", one, "4001")
+    await here.read_json()
+    address = str(first.network_address)
+    if not pause:
+        here.send_signal(signal.SIGSTOP)
+    first.remove_interface("eth0")
+    await asyncio.sleep(pause)
+    first.add_interface("eth0", address)
+    here.send_signal(signal.SIGCONT)
+    there = await covey_mdns(second, "node", two, "4002")
+    await there.read_json(uuid=one)
+    await here.read_json(uuid=two)

@@ -1,0 +1,119 @@
+"""A zeroconf instance that gives each link only the addresses that are reachable on it (RFC 6762, section 6.2).
+
+Importing this module imports zeroconf, which is slow.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any
+
+from zeroconf import DNSAddress, DNSOutgoing, DNSRecord, IPVersion, Zeroconf
+
+from covey.system.datagrams import leave_group
+from covey.system.interface import Flag, Interface
+from covey.system.interfaces import list_interfaces, route_source
+
+_PORT = 5353
+_IPV4_GROUP = "224.0.0.251"
+_MAPPED_PREFIX = "::ffff:"
+"""A dual-stack socket reports IPv4 senders with this prefix."""
+
+
+class LinkResponder(Zeroconf):
+    """Uses several links with one cache and one set of services, and filters the addresses in what it sends.
+
+    Args:
+        used: one row for each address on which to send and receive.
+
+    Attributes:
+        rows: all rows of this host. The owner keeps them current.
+    """
+
+    def __init__(self, used: Sequence[Interface]) -> None:
+        self._used = used
+        self.rows = list_interfaces()
+        super().__init__(**_socket_arguments(used))
+
+    async def use(self, used: Sequence[Interface]) -> None:
+        """Adapt to changed interfaces."""
+        current = {(row.index, row.address) for row in used}
+        kept = [row for row in self._used if (row.index, row.address) in current]
+        gone = [row for row in self._used if row not in kept]
+        if gone:
+            # zeroconf knows an IPv4 interface only by its address, and would not notice that this has a new one.
+            self._leave(gone)
+            await self.async_update_interfaces(**_socket_arguments(kept))
+        self._used = used
+        await self.async_update_interfaces(**_socket_arguments(used))
+
+    def _leave(self, gone: Sequence[Interface]) -> None:
+        """Leave the groups by index. Linux keeps the memberships of removed interfaces, and allows only 20."""
+        with_ipv4 = {row.index for row in self._used if row.family == 4 and row not in gone}
+        for reader in self.engine.readers:
+            for row in gone:
+                if row.family == 4 and row.index not in with_ipv4:
+                    leave_group(reader.sock, _IPV4_GROUP, row.address, row.index)
+
+    def async_send(
+        self,
+        out: DNSOutgoing,
+        addr: str | None = None,
+        port: int = _PORT,
+        v6_flow_scope: tuple[()] | tuple[int, int] = (),
+        transport: Any = None,
+    ) -> None:
+        """Send a message to one host, or on all links. zeroconf sends everything through this method."""
+        for sender in [transport] if transport else self.engine.senders:
+            own = _host_of(sender.sock_name)
+            if addr is not None:
+                own = route_source(_host_of((addr.removeprefix(_MAPPED_PREFIX), port, *v6_flow_scope))) or own
+            message = _with_only(out, self._reachable_beside(own, is_unicast=addr is not None))
+            if message.questions or message.answers:
+                super().async_send(message, addr, port, v6_flow_scope, sender)
+
+    def _reachable_beside(self, own: str, *, is_unicast: bool) -> set[bytes]:
+        """Return the packed addresses of the interface that has an address of this host."""
+        host, _, zone = own.partition("%")
+        rows = [row for row in self.rows if row.address == host and zone in ("", row.name, str(row.index))]
+        indexes = {row.index for row in rows}
+        is_local = is_unicast and any(row.has(Flag.LOOPBACK) for row in rows)
+        return {row.packed for row in self.rows if row.address and (is_local or row.index in indexes)}
+
+
+def _host_of(address: tuple[Any, ...]) -> str:
+    """Return the host of a socket address, with the index of its interface if it is link-local."""
+    host: str = address[0].partition("%")[0]
+    scope = address[3] if len(address) > 3 else 0
+    return f"{host}%{scope}" if scope else host
+
+
+def _with_only(out: DNSOutgoing, addresses: Collection[bytes]) -> DNSOutgoing:
+    """Return a message without the records of other addresses than these."""
+
+    def is_kept(record: DNSRecord) -> bool:
+        return not isinstance(record, DNSAddress) or record.address in addresses
+
+    answers = [(record, now) for record, now in out.answers if is_kept(record)]
+    additionals = list(filter(is_kept, out.additionals))
+    if len(answers) == len(out.answers) and len(additionals) == len(out.additionals):
+        return out
+    message = DNSOutgoing(out.flags, out.multicast, out.id)
+    message.questions = out.questions
+    message.answers = answers
+    message.authorities = out.authorities
+    message.additionals = additionals
+    return message
+
+
+def _socket_arguments(used: Sequence[Interface]) -> dict[str, Any]:
+    """Return the interfaces for zeroconf: addresses for IPv4, indexes for IPv6."""
+    names = [row.address if row.family == 4 else row.index for row in used]
+    families = {row.family for row in used}
+    if len(families) == 2:
+        version = IPVersion.All
+    elif 6 in families:
+        version = IPVersion.V6Only
+    else:
+        version = IPVersion.V4Only
+    return {"interfaces": list(dict.fromkeys(names)), "ip_version": version}
