@@ -121,3 +121,20 @@ def test_errors_name_the_file_that_is_wrong(files, tmp_path):
         with pytest.raises(KeyFileError, match=reason) as raised:
             server_context(*given)
         assert raised.value.path == path
+
+
+@pytest.mark.parametrize("newline", ["\n    ", " ", "", "\\n", "\r\n"])
+def test_a_pasted_certificate_is_accepted(files, tmp_path, newline):
+    certificate, key = files
+    pasted = tmp_path / "pasted.pem"
+    pasted.write_bytes(("\ufeff  " + Path(certificate).read_text("ascii").replace("\n", newline)).encode())
+    assert client_context(str(pasted), None, None).cert_store_stats()["x509"] == 1
+    server_context(str(pasted), key)
+
+
+def test_a_damaged_second_authority_is_reported(files, tmp_path):
+    bundle = tmp_path / "bundle.pem"
+    damaged = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+    bundle.write_bytes(Path(files[0]).read_bytes() + damaged)
+    with pytest.raises(KeyFileError, match="damaged certificate"):
+        client_context(str(bundle), None, None)

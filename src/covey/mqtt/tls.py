@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import socket
 import ssl
-from collections.abc import Sequence
-from contextlib import suppress
+from base64 import b64decode
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
+from tempfile import TemporaryDirectory
 from typing import NoReturn
 
 from cryptography import x509
@@ -32,6 +35,8 @@ _RSA_BITS = 2048
 _MAX_COMMON_NAME = 64
 """The limit of X.509."""
 _MAX_FILE_SIZE = 1 << 20
+_PEM_CERTIFICATE = re.compile(rb"-----BEGIN (?:X509 )?CERTIFICATE-----([^-]*)-----END")
+_ESCAPED_NEWLINE = re.compile(rb"\\[nr]")
 
 
 def server_context(certificate: str, key: str | None = None) -> ssl.SSLContext:
@@ -58,11 +63,20 @@ def client_context(ca_file: str | None, certificate: str | None, key: str | None
     Raises:
         KeyFileError: a file cannot be used.
     """
-    if ca_file is not None:
-        _read_certificate(ca_file)
-    context = ssl.create_default_context(cafile=ca_file)
+    context = ssl.create_default_context() if ca_file is None else _trusting(ca_file)
     if certificate is not None:
         _load_identity(context, certificate, key)
+    return context
+
+
+def _trusting(ca_file: str) -> ssl.SSLContext:
+    _read_certificate(ca_file)
+    try:
+        context = ssl.create_default_context(cadata=_certificates_in(ca_file))
+    except ssl.SSLError:
+        raise KeyFileError(ca_file, "contains a damaged certificate", "copy it again") from None
+    with suppress(ssl.SSLError):  # If OpenSSL can read the file, it also takes the other kinds of entries.
+        context.load_verify_locations(ca_file)
     return context
 
 
@@ -119,14 +133,16 @@ def _load_identity(context: ssl.SSLContext, certificate: str, key: str | None) -
         raise KeyFileError(key_file, "the key is encrypted", "decrypt it with `openssl pkey`")
 
     try:
-        context.load_cert_chain(certificate, key_file, refuse_passphrase)
+        with _for_openssl(certificate) as chain:
+            context.load_cert_chain(chain, key_file, refuse_passphrase)
     except OSError as error:
         reason = getattr(error, "reason", None) or "INVALID_KEY"
         if "MISMATCH" in reason or reason == "NO_CERTIFICATE_ASSIGNED":
             raise KeyFileError(
                 key_file, f"this key does not belong to the certificate {certificate}"
             ) from error
-        raise KeyFileError(key_file, f"cannot be used: {reason.lower().replace('_', ' ')}") from error
+        advice = "if it was pasted, restore its line breaks and remove any indentation"
+        raise KeyFileError(key_file, f"cannot be used: {reason.lower().replace('_', ' ')}", advice) from error
 
 
 def _read(path: str) -> bytes:
@@ -139,8 +155,31 @@ def _read(path: str) -> bytes:
         raise KeyFileError(path, (error.strerror or str(error)).lower()) from error
 
 
+def _certificates_in(path: str) -> str:
+    """Return a file's certificates in strict PEM format. Pasting may indent, join or escape their lines."""
+    strict = []
+    for body in _PEM_CERTIFICATE.findall(_read(path)):
+        with suppress(ValueError):  # It is no Base64.
+            strict.append(ssl.DER_cert_to_PEM_cert(b64decode(_ESCAPED_NEWLINE.sub(b"", body))))
+    return "".join(strict)
+
+
+@contextmanager
+def _for_openssl(certificate: str) -> Iterator[str]:
+    """Yield a certificate's file, or a strict copy of its certificates if they were pasted."""
+    strict = _certificates_in(certificate).encode()
+    if set(strict.splitlines()) <= set(_read(certificate).splitlines()):
+        yield certificate
+        return
+    with TemporaryDirectory() as folder:
+        copy = os.path.join(folder, CERTIFICATE_FILE)
+        with open(copy, "wb") as file:
+            file.write(strict)
+        yield copy
+
+
 def _read_certificate(path: str) -> x509.Certificate:
-    content = _read(path)
+    content = _certificates_in(path).encode()
     try:
         return x509.load_pem_x509_certificate(content)
     except ValueError:
