@@ -1,7 +1,7 @@
 """Works out where each interface leads: to a LAN, through a tunnel, or only to this machine's containers. No I/O.
 
 Linux reports each device's kind, its master and its routes. Names decide only where that is not enough: on other
-systems, for Open vSwitch and some hypervisors, and for a veth on a machine that is itself a container.
+systems, for Open vSwitch and some hypervisors, and for a veth that is no port of a bridge.
 """
 
 from __future__ import annotations
@@ -68,6 +68,7 @@ _GUEST_NAMES = (
     *_HYPERVISOR_NAMES,
     *("docker", "veth", "virbr", "lxc", "lxd", "incusbr", "cni", "podman", "fwpr", "fwln"),
     *("flannel", "cali", "cilium", "kube-", "nodelocaldns", "weave", "ovs-", "genev_", "dummy"),
+    *("eni", "gke", "azv"),  # The Kubernetes services of Amazon, Google and Microsoft use these.
     *("vEthernet", "VirtualBox Host-Only", "Hyper-V Virtual Ethernet"),
     *("VMware Network Adapter", "VMware Virtual Ethernet Adapter"),
 )
@@ -141,13 +142,12 @@ class _Topology:
 
     def _is_host_end(self, device: Interface) -> bool:
         """Whether a veth leads to a container. Inside a container, one that leads out looks just the same."""
-        if self._has_card:
+        if _has_guest_name(device.name):
             return True
-        is_unconfigured = device.name not in self._with_ipv4 and not device.part_of
+        if device.part_of:
+            return self._has_card
         has_other_end_here = device.parent in self._devices
-        if is_unconfigured and (device.has_host_route or has_other_end_here):
-            return True
-        return _has_guest_name(device.name)
+        return has_other_end_here and device.name not in self._with_ipv4
 
     def _is_uplink(self, port: str) -> bool:
         """Whether a bridge reaches other machines through a port. A tap device there leads to a virtual machine."""

@@ -64,8 +64,7 @@ def linux_rows(lines):
         for line in lines
         for one in line.addresses
     ]
-    routed = [{line.index for line in lines if fact in line.facts} for fact in ("default", "host-route")]
-    return describe(devices, addresses, *routed)
+    return describe(devices, addresses, {line.index for line in lines if "default" in line.facts})
 
 
 def macos_rows(lines, monkeypatch):

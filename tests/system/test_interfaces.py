@@ -132,3 +132,37 @@ async def test_the_reader_for_bsd_asks_for_the_state_of_ipv6_addresses(lan: LanF
         found = {row.address: (row.is_tentative, row.is_temporary) for row in bsd_interfaces.list_devices()}
     assert [found[address] for address in states] == [(False, False), (True, False), (False, True)]
     assert found["::1"] == (False, False)
+
+
+@pytest.mark.lan
+async def test_only_a_default_route_of_the_main_table_is_a_gateway(lan: LanFactory) -> None:
+    (host,) = lan(1).hosts
+    host.add_interface("proxy0", "10.88.0.1/24", network="br1")
+    host.shell("ip route replace default dev eth0; ip route add default dev proxy0 table 2005")
+    with host.inside():
+        assert {row.name for row in interfaces.list_interfaces() if row.has_gateway} == {"eth0"}
+
+
+@pytest.mark.lan
+async def test_a_route_to_one_host_changes_no_interface(lan: LanFactory) -> None:
+    from covey.system.linux_interfaces import LinkTable
+    from covey.system.netlink import subscribe
+
+    (host,) = lan(1).hosts
+    host.shell("ip -6 addr flush dev eth0")
+    with host.inside(), subscribe() as notifications:
+        table = LinkTable(notifications)
+        before = table.rows(may_lag=False)
+        host.shell("ip route add 10.9.0.1 dev eth0")
+        assert table.rows(may_lag=False) is before
+
+
+@pytest.mark.lan
+async def test_without_netlink_an_interface_without_an_address_is_listed(lan: LanFactory) -> None:
+    (host,) = lan(1).hosts
+    host.shell("ip addr flush dev eth0")
+    program = (
+        "from covey.system.linux_interfaces import _query_ioctls\n"
+        "print([row.address for row in _query_ioctls() if row.name == 'eth0'])"
+    )
+    assert (await host.run([sys.executable, "-c", program])).output.strip() == "['']"

@@ -67,8 +67,6 @@ class Interface(Value, gc=False):
     calls the adapter."""
     has_gateway: bool = False
     """Whether it has a default route."""
-    has_host_route: bool = False
-    """Whether it has a direct route to a single IPv4 address; known on Linux only."""
     parent: str = ""
     """The name of the interface that carries its frames, or of a veth's other end, if this host has that."""
     is_wifi: bool | None = None

@@ -156,7 +156,6 @@ def describe(
     devices: Mapping[int, Device],
     addresses: Collection[Address],
     with_default_route: Collection[int] = (),
-    with_host_route: Collection[int] = (),
 ) -> list[Interface]:
     """Return the rows of devices, which are keyed by index, with IPv4 addresses first."""
     ports: dict[int, list[Device]] = {}
@@ -190,7 +189,6 @@ def describe(
                 parent=parent.name if parent else "",
                 label=address.label,
                 has_gateway=index in with_default_route,
-                has_host_route=index in with_host_route,
                 is_wifi=wifi.is_used_by(device),
                 is_tentative=address.is_tentative,
                 is_temporary=address.is_temporary,

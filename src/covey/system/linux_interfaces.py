@@ -15,7 +15,7 @@ from covey.errors import ProtocolError
 
 from .interface import Hardware, Interface
 from .linux_devices import Address, Device, decode, describe, is_radio
-from .linux_routes import RoutedInterfaces, is_relevant, routed_interfaces
+from .linux_routes import is_default, with_default_route
 from .netlink import (
     NLMSG_OVERRUN,
     RECEIVE_SIZE,
@@ -48,6 +48,7 @@ _IFCONF = Struct("@iP")
 """Length and address of a list of requests (`struct ifconf`)."""
 _MAX_LISTED = 4096
 _IPV6_ADDRESSES = "/proc/net/if_inet6"
+_DEVICES = "/proc/net/dev"
 
 
 def list_links() -> list[Interface]:
@@ -69,8 +70,8 @@ class _Contents:
         """False if messages were lost, so that it must be loaded again."""
         self._devices: dict[int, Device] = {}
         self._addresses: dict[object, Address] = {}
-        self._routes: dict[int, RoutedInterfaces] = {}
-        """By address family. Outdated ones are removed, and read again when they are needed."""
+        self._routes: dict[int, frozenset[int]] = {}
+        """The interfaces with a default route, by family. An outdated entry is removed, and read again on demand."""
 
     def load(self) -> Iterator[None]:
         """Read the devices and addresses, and yield after each step."""
@@ -85,7 +86,7 @@ class _Contents:
         if kind == NLMSG_OVERRUN:
             self.is_complete = False
             return False
-        if kind in (RTM_NEWROUTE, RTM_DELROUTE) and is_relevant(body):
+        if kind in (RTM_NEWROUTE, RTM_DELROUTE) and is_default(body):
             self._routes.pop(body[0], None)
             return True
         if (subject := decode(kind, body)) is None:
@@ -104,18 +105,18 @@ class _Contents:
     def _doubt_routes(self, index: int) -> None:
         """Forget the routes that involve a changed device, because the kernel removes them without a notification."""
         for family, routed in list(self._routes.items()):
-            if index in routed.default or index in routed.to_hosts:
+            if index in routed:
                 del self._routes[family]
 
-    def routes(self, family: int) -> RoutedInterfaces:
+    def routes(self, family: int) -> frozenset[int]:
         if family not in self._routes:
-            self._routes[family] = routed_interfaces(family)
+            self._routes[family] = with_default_route(family)
         return self._routes[family]
 
     def rows(self) -> list[Interface]:
         ipv4 = self.routes(socket.AF_INET)
         ipv6 = self.routes(socket.AF_INET6)
-        return describe(self._devices, self._addresses.values(), ipv4.default | ipv6.default, ipv4.to_hosts)
+        return describe(self._devices, self._addresses.values(), ipv4 | ipv6)
 
 
 class LinkTable:
@@ -233,25 +234,34 @@ class LinkTable:
 
 
 def _query_ioctls() -> Iterator[Interface]:
-    """Yield the addresses of all interfaces, without their kinds."""
-    buffer = array.array("B", bytes(_MAX_LISTED * _IFREQ_SIZE))
+    """Yield the rows of all interfaces, without their kinds."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        listed = fcntl.ioctl(sock, _SIOCGIFCONF, _IFCONF.pack(len(buffer), buffer.buffer_info()[0]))
-        for at in range(0, _IFCONF.unpack(listed)[0], _IFREQ_SIZE):
-            request = buffer[at : at + _IFREQ_SIZE].tobytes()
-            label = request[:_NAME_SIZE].partition(b"\0")[0].decode("ascii", "replace")
-            address = socket.inet_ntoa(request[_ADDRESS])
-            mask = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFNETMASK, request)[_ADDRESS])
-            yield _interface(sock, label, 4, address, mask.bit_count())
-        for line in _ipv6_addresses():
-            raw, _, prefix_length, _, _, name = line.split()
-            address = socket.inet_ntop(socket.AF_INET6, bytes.fromhex(raw))
-            yield _interface(sock, name, 6, address, int(prefix_length, 16))
+        rows = list(_query_addresses(sock))
+        yield from rows
+        names = {line.rpartition(":")[0].strip() for line in _read_lines(_DEVICES) if ":" in line}
+        for name in names - {row.name for row in rows}:
+            with suppress(OSError):  # It has just been removed.
+                yield _interface(sock, name, 4, "", 0)
 
 
-def _ipv6_addresses() -> list[str]:
+def _query_addresses(sock: socket.socket) -> Iterator[Interface]:
+    buffer = array.array("B", bytes(_MAX_LISTED * _IFREQ_SIZE))
+    listed = fcntl.ioctl(sock, _SIOCGIFCONF, _IFCONF.pack(len(buffer), buffer.buffer_info()[0]))
+    for at in range(0, _IFCONF.unpack(listed)[0], _IFREQ_SIZE):
+        request = buffer[at : at + _IFREQ_SIZE].tobytes()
+        label = request[:_NAME_SIZE].partition(b"\0")[0].decode("ascii", "replace")
+        address = socket.inet_ntoa(request[_ADDRESS])
+        mask = int.from_bytes(fcntl.ioctl(sock, _SIOCGIFNETMASK, request)[_ADDRESS])
+        yield _interface(sock, label, 4, address, mask.bit_count())
+    for line in _read_lines(_IPV6_ADDRESSES):
+        raw, _, prefix_length, _, _, name = line.split()
+        address = socket.inet_ntop(socket.AF_INET6, bytes.fromhex(raw))
+        yield _interface(sock, name, 6, address, int(prefix_length, 16))
+
+
+def _read_lines(path: str) -> list[str]:
     try:
-        with open(_IPV6_ADDRESSES, encoding="ascii", errors="replace") as lines:
+        with open(path, encoding="ascii", errors="replace") as lines:
             return list(lines)
     except OSError:  # Android hides the file, other sandboxes all of /proc
         return []

@@ -2,55 +2,36 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator
 from itertools import islice
 from struct import Struct
 
-from covey.values import Value
+from .netlink import RTA_OIF, RTM_GETROUTE, attributes, dump_messages, integer
 
-from .netlink import RTA_GATEWAY, RTA_OIF, RTM_GETROUTE, attributes, dump_messages, integer
-
-_HEAD = Struct("=BB5xB4x")
-"""Family, length of the destination's prefix, and type (rtmsg)."""
+_HEAD = Struct("=BB2xB2xB4x")
+"""Family, length of the destination's prefix, table, and type (rtmsg)."""
 _NEXT_HOP = Struct("=H2xi")
 """Length and interface index (rtnexthop)."""
 _RTA_MULTIPATH = 9
 _RTN_UNICAST = 1
-_HOST_PREFIX = 32
+_RT_TABLE_MAIN = 254
 _MAX_ROUTES = 4096
 """Routes of one family that are read. A BGP router has a million, and the kernel lists IPv4's default route first."""
 
 
-class RoutedInterfaces(Value):
-    """The indexes of the interfaces that have certain routes."""
-
-    default: frozenset[int] = frozenset()
-    to_hosts: frozenset[int] = frozenset()
-    """Those with a direct route to a single IPv4 address."""
+def is_default(route: bytes) -> bool:
+    """Whether this is a default route of the main table. Other tables hold those of proxies and containers."""
+    _, prefix_length, table, kind = _HEAD.unpack_from(route)
+    return bool(prefix_length == 0 and table == _RT_TABLE_MAIN and kind == _RTN_UNICAST)
 
 
-def is_relevant(route: bytes) -> bool:
-    """Whether a route can affect `routed_interfaces`."""
-    family, prefix_length, kind = _HEAD.unpack_from(route)
-    is_to_host = family == socket.AF_INET and prefix_length == _HOST_PREFIX
-    return bool(kind == _RTN_UNICAST and (prefix_length == 0 or is_to_host))
-
-
-def routed_interfaces(family: int) -> RoutedInterfaces:
-    """Read the routes of an address family. Raises OSError or ProtocolError if netlink fails."""
-    default: set[int] = set()
-    to_hosts: set[int] = set()
-    for _, route in islice(dump_messages(RTM_GETROUTE, _HEAD.pack(family, 0, 0)), _MAX_ROUTES):
-        if not route or not is_relevant(route):
-            continue
-        fields = attributes(route[_HEAD.size :])
-        _, prefix_length, _ = _HEAD.unpack_from(route)
-        if prefix_length == 0:
-            default.update(_next_hops(fields))
-        elif RTA_GATEWAY not in fields:
-            to_hosts.add(integer(fields, RTA_OIF))
-    return RoutedInterfaces(frozenset(default), frozenset(to_hosts))
+def with_default_route(family: int) -> frozenset[int]:
+    """Return the indexes of the interfaces with a default route. Raises OSError or ProtocolError if netlink fails."""
+    indexes: set[int] = set()
+    for _, route in islice(dump_messages(RTM_GETROUTE, _HEAD.pack(family, 0, 0, 0)), _MAX_ROUTES):
+        if route and is_default(route):
+            indexes.update(_next_hops(attributes(route[_HEAD.size :])))
+    return frozenset(indexes)
 
 
 def _next_hops(fields: dict[int, bytes]) -> Iterator[int]:
