@@ -151,6 +151,8 @@ class PathFlag(enum.IntFlag):
     ANSWER = 4
     AGREED = 8
     """The sender of an answer has proved the path in its direction, and would move along."""
+    ESCAPING = 16
+    """The path in use loses the sender's full packets, so that a worse one has to do."""
 
 
 class Suspicion(enum.Enum):

@@ -7,6 +7,7 @@ import socket
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
+from functools import cached_property, partial
 from math import inf
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -38,12 +39,15 @@ if TYPE_CHECKING:
     from ..topics.manager import Topics
     from ..zre.core import ZreCore
     from .owner import Owner
+    from .stalls import StallMonitor
 
 _BACKLOG_TIME = 10.0
 """Seconds allowed for reading the datagrams that piled up while the process was stalled. They look like replays, so
 none is reported meanwhile."""
 _MAX_PORT_CHECKS = 128
 """Maximum concurrent port checks, each of which needs a file descriptor; the rest are queued."""
+_MAX_EXAMINED_PATHS = 8
+"""Maximum paths that are examined at once after a failure. One that is skipped gets its turn after its next stall."""
 
 
 class PeerDriver(MembershipHost, ABC):
@@ -210,6 +214,25 @@ class PeerDriver(MembershipHost, ABC):
             # An error may have kept the timer from being set. The delay keeps a lasting one from spinning the loop.
             self.timer.set(max(self._next_timeout(), now + self.config.timings.late))
 
+    # -- stalls
+
+    @cached_property
+    def _stalls(self) -> StallMonitor:
+        from .stalls import StallMonitor
+
+        return StallMonitor(self)
+
+    def connection_failed(self, uuid: UUID, *, has_stalled: bool) -> None:
+        """Examine the path to a live peer after a connection has broken, or its data has stayed unacknowledged."""
+        record = self.table.peers.get(uuid)
+        if record is None or record.is_suspect or record.connection.had_outage:
+            return  # The peer's silence explains it.
+        if record.place is None or record.is_on_tipc:
+            return  # It is no covey node on an IP network.
+        if has_stalled:
+            self._stalls.count_stall(uuid)
+        self._spawn("the check of a path", uuid, partial(self._stalls.examine, record), _MAX_EXAMINED_PATHS)
+
     # -- hubs
 
     @property
@@ -283,13 +306,24 @@ class PeerDriver(MembershipHost, ABC):
         return LinkKind.LOCAL if is_local_address(host) else link_kind_towards(host)
 
     def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
+        self._check(place, timeout, owner, report, with_full_packet=False)
+
+    def check_path(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
+        self._check(place, timeout, owner, report, with_full_packet=True)
+
+    def _check(
+        self, place: Place, timeout: float, owner: UUID | None, report: PortReport, *, with_full_packet: bool
+    ) -> None:
         def timed(round_trip: float) -> None:
             if (record := self.table.record_at(place.endpoint(place.port))) is not None:
                 record.path.timing.timed_by_kernel(round_trip, self.clock())
 
         async def check() -> None:
             async with self._port_checks:
-                report(await port_failure(place, timeout, owner, timed))
+                failure = await port_failure(place, timeout, owner, timed)
+                if failure is None and owner is not None and with_full_packet:
+                    failure = await self._stalls.full_packet_failure(owner, place.endpoint(place.port))
+                report(failure)
             self.flush()
 
         # With a unique key, no check is skipped as a duplicate.

@@ -16,6 +16,7 @@ from covey.unexpected import note
 from ..config import NodeConfig
 from ..headers import HEADER_KEY, IDENTITY_PREFIX
 from ..peers.actions import Action, Connect, Redial
+from ..peers.record import ConnectionState
 from ..zre.core import ZreCore
 from ..zre.identity import OwnNode
 from .addresses import OwnAddresses
@@ -118,12 +119,22 @@ class ZreIo:
     def perform(self, action: Action) -> None:
         """Open, close or write to an outgoing connection."""
         if isinstance(action, Redial):
+            self._report_stall(action)
             is_replaced = self._replace_stuck(action)
             if is_replaced:
                 return
         if isinstance(action, Connect) and action.uuid not in self._table:
             self._driver.arrivals.announced(action.uuid)
         self.outgoing.perform(action)
+
+    def _report_stall(self, action: Redial) -> None:
+        """Report a connection that is replaced because it makes no progress, and not because it has broken."""
+        record = self._table.records.get(action.uuid)
+        connection = self.outgoing.get(action.uuid)
+        if record is None or connection is None or record.connection.state is ConnectionState.LOST:
+            return
+        if connection.is_dead and connection.endpoint == action.endpoint:
+            self._driver.connection_failed(action.uuid, has_stalled=True)
 
     def _replace_stuck(self, action: Redial) -> bool:
         """Replace unresponsive connections unless they may only be busy; return whether that was done.

@@ -95,6 +95,9 @@ class NodeTopicHost(TopicHost):
             return True
         return announces_match(record.announced_prefixes, [topic])
 
+    def connection_failed(self, uuid: UUID, *, has_stalled: bool) -> None:
+        self._connections.connection_failed(uuid, has_stalled=has_stalled)
+
     def round_trip(self, uuid: UUID) -> float:
         return self._connections.table.round_trip(uuid)
 

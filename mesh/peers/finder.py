@@ -231,6 +231,7 @@ class Finder:
         *,
         asks_owner: bool = True,
         min_timeout: float = 0.0,
+        is_move: bool = False,
     ) -> None:
         def checked(failure: OSError | None) -> None:
             path.attempt(MeetingStep.CHECKED)
@@ -240,7 +241,8 @@ class Finder:
             path.attempt(MeetingStep.CHECK_PORT)
             owner = path.uuid if asks_owner else None
             timeout = max(min_timeout, timeouts.PORT_CHECK.at(self._table.round_trip(path.uuid)))
-            self._host.check_port(place, timeout, owner, checked)
+            check = self._host.check_path if is_move else self._host.check_port
+            check(place, timeout, owner, checked)
 
     def _check_unproven(self, sighting: Sighting, place: Place | None, *, asks_owner: bool = True) -> None:
         """Check a port from which no datagram has come, unless a check is under way."""
@@ -524,7 +526,7 @@ class Finder:
             self._check_port(path, place, partial(self._topics_port_checked, record), asks_owner=False)
         else:
             self._selector.probe_failed_path(record, place, self._clock())
-            self._check_port(path, place, partial(self._rechecked, record))
+            self._check_port(path, place, partial(self._rechecked, record), is_move=path.is_indirect)
 
     def _topics_port_checked(self, record: PeerRecord, failure: OSError | None) -> None:
         if not record.is_ready:

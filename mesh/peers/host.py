@@ -56,6 +56,10 @@ class MembershipHost:
     def check_port(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
         """Connect to a port, report the error or None, and flush. With `owner`, another node's counts as closed."""
 
+    def check_path(self, place: Place, timeout: float, owner: UUID | None, report: PortReport) -> None:
+        """Like `check_port`, but a path that loses full packets counts as closed too."""
+        self.check_port(place, timeout, owner, report)
+
     def greet(self, sighting: Sighting) -> None:
         """Pass a sighting to the ZRE core, which connects to an unknown node."""
 

@@ -507,6 +507,11 @@ class Membership(AnnouncementListener):
             self._selector.probed(uuid, place, flags, self._clock())
         self._host.flush()
 
+    def path_loses_full_packets(self, uuid: UUID, endpoint: str) -> None:
+        """Look for another path to a peer, because only small packets reach this endpoint."""
+        self._selector.escape(uuid, endpoint, self._clock())
+        self._host.flush()
+
     def relocated(self) -> None:
         """Handle the loss of a local address by contacting peers, whose ARP entries for the new one may be stale."""
         now = self._clock()

@@ -3,12 +3,12 @@
 ::
 
     an address that looks better ──► probes ── answered for some seconds without a gap ─┐
-                                     its port is open, and belongs to the peer ─────────┼──► both nodes move
+                                     its port is the peer's, and full packets arrive ───┼──► both nodes move
                                      the peer has found the same in its direction ──────┘
 
 The two move together, because a node follows its peer's datagrams to another address once the old one is silent. That
-rule also leaves a path that has failed, so this module only ever moves to a better one. Probes are no sign of life for
-the failure detector.
+rule also leaves a path that has failed, so this module only ever moves to a better one. A path that loses only full
+packets never falls silent, so it counts as the worst. Probes are no sign of life for the failure detector.
 """
 
 from __future__ import annotations
@@ -59,6 +59,8 @@ _SLOW_POLL_INTERVAL = 60.0
 _PATIENCE = 15.0
 """Seconds beyond the hold time after which a path that carries only datagrams rests for `_SLOW_POLL_INTERVAL`. A
 firewall probably blocks its port, and two probes a second would otherwise go on for ever."""
+_ESCAPE_TIME = 60.0
+"""Seconds for which a path in use counts as losing full packets. If it still does, the next stall shows that."""
 _MAX_CANDIDATES = 8
 """Addresses that are tracked for one peer. Few hosts share more links with another, and each address costs probes."""
 
@@ -72,7 +74,7 @@ class _Cost(NamedTuple):
 
 _BEST = _Cost(LinkKind.CABLE, LinkKind.CABLE)
 _INDIRECT = _Cost(LinkKind.TUNNEL, LinkKind.TUNNEL)
-"""The cost of a path that needs a hub or a dial-back."""
+"""The cost of a path that needs a hub or a dial-back, or that loses full packets."""
 
 
 class _Candidate:
@@ -137,6 +139,9 @@ class _Choice:
         """For each address in use, the worst link that has led to it. A connection stays there when routes improve."""
         self.cost = _BEST
         """The cost of the path in use."""
+        self.lossy_address = ""
+        """An address in use to which full packets are lost."""
+        self.lossy_until = -inf
         self.reviewed_at = -inf
         self.moved_at = -inf
         self.histories: defaultdict[_Cost, _History] = defaultdict(_History)
@@ -148,6 +153,10 @@ class _Choice:
         if address not in self.candidates:
             self.candidates[address] = _Candidate(place, now)
         return self.candidates[address]
+
+    def is_escaping(self, now: float) -> bool:
+        """Whether the path in use loses full packets."""
+        return now < self.lossy_until and self.lossy_address in self.local_kinds
 
     def set_cost(self, cost: _Cost, now: float) -> None:
         has_move_failed = cost > self.cost and self.moved_at > -inf
@@ -176,7 +185,9 @@ class PathSelector:
             return
         choice = self._choices.setdefault(uuid, _Choice())
         choice.reviewed_at = now
-        choice.set_cost(self._cost_in_use(record, choice), now)
+        cost = self._cost_in_use(record, choice)
+        is_escaping = choice.is_escaping(now)
+        choice.set_cost(_INDIRECT if is_escaping else cost, now)
         due = inf
         if choice.cost > _BEST and record.path.is_direct:
             self._add_known_addresses(record, choice, now)
@@ -185,12 +196,26 @@ class PathSelector:
                 due = (now // _ROUTE_INTERVAL + 1) * _ROUTE_INTERVAL
         elif record.path.reversed_targets and not record.path.is_indirect:
             due = now + _POLL_INTERVAL  # Its port is open, and its datagrams are about to leave the hub.
+        if is_escaping:
+            due = min(due, choice.lossy_until)
+        preference = PathFlag.BETTER | PathFlag.ESCAPING if is_escaping else PathFlag.BETTER
         for address, candidate in choice.candidates.items():
-            is_better = self._cost(record, address) < choice.cost
+            is_lossy = is_escaping and address == choice.lossy_address
+            is_better = not is_lossy and self._cost(record, address) < choice.cost
             if is_better or candidate.is_wanted(now):
-                due = min(due, self._probe(uuid, candidate, now, is_better=is_better))
+                due = min(due, self._probe(uuid, candidate, preference if is_better else PathFlag(0), now))
         if due < inf:
             self._reviews.plan(uuid, due)
+
+    def escape(self, uuid: UUID, endpoint: str, now: float) -> None:
+        """Move to any other address of a peer, because full packets to this endpoint are lost."""
+        if (choice := self._choices.get(uuid)) is None:
+            return
+        choice.lossy_address = _address_in(endpoint)
+        choice.lossy_until = now + _ESCAPE_TIME
+        if (candidate := choice.candidates.get(choice.lossy_address)) is not None:
+            candidate.is_port_open = False
+        self.review(uuid, now)
 
     def heard_at(self, uuid: UUID, place: Place, now: float) -> None:
         """Handle a peer's broadcast from another address, or on another interface."""
@@ -211,7 +236,8 @@ class PathSelector:
         candidate.source = place
         candidate.noticed_at = now
         was_wanted = candidate.is_wanted(now)
-        is_acceptable = self._cost(record, _address_in(place.endpoint(0))) <= choice.cost
+        is_no_worse = self._cost(record, _address_in(place.endpoint(0))) <= choice.cost
+        is_acceptable = is_no_worse or PathFlag.ESCAPING in flags
         agrees = is_acceptable and candidate.is_proven(now)
         if PathFlag.MOVING in flags:
             if agrees:
@@ -247,13 +273,17 @@ class PathSelector:
         history = choice.histories[cost]
         history.note_answer(now)
         held_at = candidate.working_since + history.hold_time
-        is_due = now >= held_at or now < record.met_at + _FIRST_CHOICE
+        is_escaping = choice.is_escaping(now)
+        is_due = now >= held_at or now < record.met_at + _FIRST_CHOICE or is_escaping
         if not is_due or cost >= choice.cost:
             return
         # A peer that wants this path may only have a longer hold time.
         may_agree_later = candidate.is_port_open and candidate.is_wanted(now)
-        if candidate.is_port_open and PathFlag.AGREED in flags:
-            self._announcer.send_path_probe(uuid, place, PathFlag.MOVING, now)
+        # A peer of the previous release never agrees to a worse path. This node's own connections still escape.
+        moves_alone = is_escaping and now >= held_at
+        if candidate.is_port_open and (PathFlag.AGREED in flags or moves_alone):
+            moving = PathFlag.MOVING | PathFlag.ESCAPING if is_escaping else PathFlag.MOVING
+            self._announcer.send_path_probe(uuid, place, moving, now)
             self._move(record, choice, candidate, now)
         elif now >= held_at + _PATIENCE and not may_agree_later:
             candidate.rests_until = now + _SLOW_POLL_INTERVAL
@@ -304,11 +334,8 @@ class PathSelector:
         """Return the cost of the worse of two paths: that of the datagrams and topics, and that to the mailbox."""
         if not record.path.is_direct or record.path.reversed_targets:
             return _INDIRECT
-        endpoints = [record.endpoint]
-        if record.place is not None and record.place.endpoint not in (None, record.endpoint):
-            endpoints.append(str(record.place.endpoint))
         kinds = {}
-        for address in map(_address_in, endpoints):
+        for address in map(_address_in, record.endpoints_in_use):
             kind = choice.local_kinds.get(address, LinkKind.LOCAL)
             kinds[address] = max(kind, self._host.link_kind_towards(address) or kind)
         choice.local_kinds = kinds
@@ -323,7 +350,7 @@ class PathSelector:
             if not is_known and (place := udp_place(sighting.endpoint)) is not None:
                 choice.add(place, now)
 
-    def _probe(self, uuid: UUID, candidate: _Candidate, now: float, *, is_better: bool) -> float:
+    def _probe(self, uuid: UUID, candidate: _Candidate, flags: PathFlag, now: float) -> float:
         """Send a probe if one is due, and return when the next one is."""
         is_resting = now < candidate.rests_until
         if is_resting and not candidate.is_wanted(now):
@@ -334,17 +361,16 @@ class PathSelector:
             if not place.host.startswith("fe80:"):
                 # It has to take the route that connections will take.
                 place = Place(place.host, place.port, "", 0)
-            flags = PathFlag.BETTER if is_better and not is_resting else PathFlag(0)
-            self._announcer.send_path_probe(uuid, place, flags, now)
+            self._announcer.send_path_probe(uuid, place, PathFlag(0) if is_resting else flags, now)
         return candidate.probe_due(now)
 
     def _check_port(self, record: PeerRecord, candidate: _Candidate, now: float) -> None:
-        """Check that no firewall on a path passes only datagrams."""
+        """Check that a path carries connections and full packets, which probes do not show."""
         candidate.port_checked_at = now
         place = candidate.source
         mailbox = Place(place.host, int(record.endpoint.rpartition(":")[2]), place.interface, place.index)
         timeout = timeouts.PORT_CHECK.at(self._table.round_trip(record.uuid))
-        self._host.check_port(mailbox, timeout, record.uuid, partial(_port_checked, candidate))
+        self._host.check_path(mailbox, timeout, record.uuid, partial(_port_checked, candidate))
 
     def _move(self, record: PeerRecord, choice: _Choice, candidate: _Candidate, now: float) -> None:
         _log.debug("%s (%s): traffic moves to %s", record.uuid, record.name, candidate.source.host)
@@ -352,6 +378,7 @@ class PathSelector:
         candidate.answered_at = -inf
         candidate.wanted_at = -inf
         choice.local_kinds = {}
+        choice.lossy_until = -inf
         choice.cost = self._cost(record, _address_in(candidate.source.endpoint(0)))
         choice.moved_at = now
         self._announcer.prefer(record.uuid, candidate.source, now)

@@ -303,6 +303,13 @@ class PeerRecord:
         return not is_near
 
     @property
+    def endpoints_in_use(self) -> list[str]:
+        """The endpoint of its mailbox, and that of its datagrams and topics if it is another one."""
+        if self.place is None or self.place.endpoint in (None, self.endpoint):
+            return [self.endpoint]
+        return [self.endpoint, str(self.place.endpoint)]
+
+    @property
     def is_suspect(self) -> bool:
         """Whether it is evasive, or a report about it is being verified."""
         if self.is_evasive:

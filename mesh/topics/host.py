@@ -188,6 +188,9 @@ class TopicHost:
         """Return the transport that reaches a peer, which may fall back to a relay."""
         return direct
 
+    def connection_failed(self, uuid: UUID, *, has_stalled: bool) -> None:
+        """Report that a connection to a node has broken, or was closed because its data stayed unacknowledged."""
+
     def on_connection_event(self, event: SocketEvent) -> None:
         """Handle an event of a connection to a publisher."""
 

@@ -438,6 +438,7 @@ class PublisherSocket(Socket):
         is_overdue = link.unanswered_for >= timeouts.DEAD_PATH.at(self._host.round_trip(recipient.uuid))
         if self._silent[pipe] >= _MAX_SILENT_CHECKS and is_overdue:
             self._cut_off(recipient, "its machine has stopped acknowledging data")
+            self._host.connection_failed(recipient.uuid, has_stalled=True)
 
     def _cut_off(self, recipient: Recipient, reason: str) -> None:
         pipe = recipient.pipe

@@ -393,6 +393,7 @@ class Connection(Socket):
         self._interrupt()
         self._disconnected.set()
         if not self._is_detached:
+            self._manager.host.connection_failed(self.peer.uuid, has_stalled=False)
             self._manager.switch_over(self.peer.uuid)
 
     def socket_closed(self, error: SocketClosed) -> None:

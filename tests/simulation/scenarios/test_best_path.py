@@ -34,7 +34,8 @@ class Traffic:
 
     def _record(self, packet):
         is_own = packet.process in self.members
-        if is_own and packet.protocol is TCP and len(packet.data) > SIZE // 2:
+        is_padding = not any(packet.data[-SIZE // 2 :])  # That of a path's check consists of zeros.
+        if is_own and packet.protocol is TCP and len(packet.data) > SIZE // 2 and not is_padding:
             self.connections.add(frozenset((packet.source, packet.destination)))
 
     async def start(self):
@@ -53,7 +54,7 @@ class Traffic:
 
     async def _call(self, member, other):
         while True:
-            await member.node.call(other.name, bytes(SIZE))
+            await member.node.call(other.name, b"x" * SIZE)
             await asyncio.sleep(PAUSE)
 
     async def _publish(self, member):
@@ -445,3 +446,99 @@ async def test_a_cable_that_passes_only_datagrams_is_not_probed_all_the_time(wor
         await asyncio.sleep(30)
     openings = [packet for _, packet in packets if packet.protocol is TCP and packet.header.kind is SYN]
     assert not [packet for packet in openings if packet.destination[0] in cable.interfaces]
+
+
+def drop_full_packets(world, link, sender=None):
+    """Drop the packets with data, as a switch with a smaller MTU does."""
+
+    def is_lost(packet, _):
+        is_full = packet.protocol is TCP and len(packet.data) > SIZE - 100
+        return is_full and packet.source[0] in link.interfaces and sender in (None, packet.process)
+
+    return world.drop(is_lost)
+
+
+@pytest.mark.parametrize("is_one_way", [False, True])
+@simulated
+async def test_traffic_moves_to_a_cable_only_once_it_carries_full_packets(world, caplog, is_one_way):
+    traffic, wifi = await on_wifi(world)
+    cable = lay_cable(world, traffic.members)
+    with drop_full_packets(world, cable, traffic.members[0] if is_one_way else None):
+        for _ in range(10):
+            await asyncio.sleep(4)
+            counts = [len(numbers) for numbers in traffic.received.values()]
+            await asyncio.sleep(1)
+            assert all(
+                len(numbers) > count for numbers, count in zip(traffic.received.values(), counts, strict=True)
+            )
+    assert "set the same MTU" in caplog.text
+    await asyncio.sleep(80)
+    assert await traffic.addresses() == set(cable.interfaces) != set(wifi.interfaces)
+    traffic.check()
+
+
+@pytest.mark.parametrize("kind", ["topics", "whispers"])
+@pytest.mark.parametrize("is_one_way", [False, True])
+@simulated
+async def test_traffic_returns_from_a_cable_that_begins_to_lose_full_packets(world, kind, is_one_way):
+    mesh, wifi = Mesh(world, "link"), world.link(latency=0.003)
+    for name in ("one", "other"):
+        await mesh.add(world.host(name, wifi, wifi=True))
+    cable = lay_cable(world, mesh.members)
+    send, received = await one_way_traffic(mesh, kind)
+    await asyncio.sleep(20)
+    assert peer_of(*mesh.members).endpoint.removeprefix("tcp://").partition(":")[0] in cable.interfaces
+    with drop_full_packets(world, cable, mesh.members[0] if is_one_way else None):
+        for number in range(100):
+            await send(b"%*d" % (SIZE, number))
+            await asyncio.sleep(1)
+            assert number < 20 or received == list(range(number + 1))
+    assert not mesh.exits
+
+
+@pytest.mark.parametrize("kind", ["topics", "whispers"])
+@pytest.mark.parametrize(("marker", "words"), [(b"", "set the same MTU"), (b"    7", "keep stalling")])
+@simulated
+async def test_a_live_peer_whose_connections_stall_causes_one_warning(world, caplog, kind, marker, words):
+    mesh, link = Mesh(world, "link"), world.link()
+    for name in ("one", "other"):
+        await mesh.add(world.host(name, link))
+    send, _ = await one_way_traffic(mesh, kind)
+    sender = mesh.members[0]
+
+    def is_lost(packet, _):
+        is_full = packet.protocol is TCP and len(packet.data) > SIZE - 100
+        return is_full and packet.process is sender and marker in bytes(packet.data)
+
+    with world.drop(is_lost):
+        await send(b"%*d" % (SIZE, 7))
+        await asyncio.sleep(60)
+    assert caplog.text.count(words) == 1
+
+
+async def one_way_traffic(mesh, kind):
+    """Return a function with which the first member sends a number to the second, and the numbers that arrive."""
+    await mesh.heals()
+    sender, receiver = mesh.members
+    received = []
+
+    async def read_topic():
+        async with receiver.node.subscribe("numbers") as messages:
+            async for message in messages:
+                received.append(int(message.data))  # noqa: PERF401 - it never ends
+
+    async def read_whispers():
+        async for event in receiver.node.events():
+            if isinstance(event, covey.Whisper):
+                received.append(int(event.frames[0]))  # noqa: PERF401 - it never ends
+
+    async def send(data):
+        if kind == "topics":
+            await sender.run(sender.node.publish("numbers", data))
+        else:
+            await sender.run(sender.node.whisper(receiver.node.uuid, data))
+
+    receiver.run(read_topic() if kind == "topics" else read_whispers())
+    await sender.run(sender.node.publish("other", b""))
+    await asyncio.sleep(2)
+    return send, received

@@ -1,0 +1,92 @@
+"""Finds out why the connections to a live peer stall, and warns of it.
+
+On a path whose MTU is smaller than its ends believe, pings and handshakes pass, and every full packet is lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import logging
+from collections import deque
+from math import inf
+from typing import TYPE_CHECKING
+from uuid import UUID
+
+from covey import timeouts
+from covey.bounded import BoundedTable
+from covey.discovery.relay.port_owner import loses_full_packets
+from covey.endpoint import parse_tcp
+
+if TYPE_CHECKING:
+    from ..peers.record import PeerRecord
+    from .driver import PeerDriver
+
+_log = logging.getLogger(__name__)
+_DELAY = 1.0
+"""Seconds before a path is examined. Most connections break because their peer has died, which is known by then."""
+_PAUSE = 4.0
+"""Seconds after that in which the same path is not examined again."""
+_STALLS = 3
+_STALL_PERIOD = 120.0
+"""This many stalls within this many seconds are no accident."""
+_WARNING_INTERVAL = 3600.0
+_MAX_ENTRIES = 1024
+
+
+class StallMonitor:
+    """Tests paths with full packets, and tells the membership of those in use that lose them."""
+
+    def __init__(self, driver: PeerDriver) -> None:
+        self._driver = driver
+        self._stalls: BoundedTable[UUID, deque[float]] = BoundedTable(_MAX_ENTRIES)
+        self._warned_at: BoundedTable[tuple[str, str], float] = BoundedTable(_MAX_ENTRIES)
+
+    def count_stall(self, uuid: UUID) -> None:
+        """Record that a peer's machine has not acknowledged data, although its datagrams arrive."""
+        if uuid not in self._stalls:
+            self._stalls[uuid] = deque(maxlen=_STALLS)
+        self._stalls[uuid].append(self._driver.clock())
+
+    async def examine(self, record: PeerRecord) -> None:
+        """Test the paths in use to a peer, one of whose connections has failed."""
+        await asyncio.sleep(_DELAY)
+        if record.is_suspect or not record.is_ready or not record.path.is_direct:
+            return
+        for endpoint in record.endpoints_in_use:
+            if await self.full_packet_failure(record.uuid, endpoint) is not None:
+                self._driver.membership.path_loses_full_packets(record.uuid, endpoint)
+                break
+        else:
+            self._warn_if_frequent(record)
+        await asyncio.sleep(_PAUSE)
+
+    async def full_packet_failure(self, uuid: UUID, endpoint: str) -> OSError | None:
+        """Return an error, and warn, if only small packets reach a node's mailbox."""
+        timeout = timeouts.OWNER_QUERY.at(self._driver.table.round_trip(uuid))
+        if not await loses_full_packets(endpoint, uuid, timeout):
+            return None
+        self._warn(
+            "full packets to %s are lost while small ones pass, so connections stall there; "
+            "set the same MTU on both machines and the switches between them (`covey doctor %s` measures it)",
+            endpoint,
+        )
+        return OSError(errno.EMSGSIZE, "full packets are lost; check the MTU")
+
+    def _warn_if_frequent(self, record: PeerRecord) -> None:
+        stalls = self._stalls.get(record.uuid, ())
+        is_frequent = len(stalls) == _STALLS and self._driver.clock() < min(stalls) + _STALL_PERIOD
+        # A blocked port has a warning of its own.
+        if is_frequent and record.path.failure is None:
+            self._warn(
+                "the connections to %s keep stalling, although its node is alive; "
+                "check the link's load, packet loss and MTU with `covey doctor %s`",
+                record.endpoint,
+            )
+
+    def _warn(self, message: str, endpoint: str) -> None:
+        host = parse_tcp(endpoint, for_bind=False).host
+        now = self._driver.clock()
+        if now >= self._warned_at.get((message, host), -inf) + _WARNING_INTERVAL:
+            self._warned_at[message, host] = now
+            _log.warning(message, host, host)
