@@ -40,7 +40,7 @@ _MAX_DIGESTS = 16
 _MAX_TEXT_BYTES = 255
 """Bytes of a prefix or suffix that count. A digest states that length in one byte."""
 _ENTRY = re.compile(r"([0-9a-f]{6})(?:\*([0-9a-f]{6}))?")
-"""The digests of a prefix and an optional suffix. Older nodes reject the star, and then rule out nothing."""
+"""The digests of a prefix and an optional suffix."""
 _FINGERPRINT = Struct("!H")
 _REFERENCE_SIZE = 20
 """Bytes of a UUID and a number, as `encode_reference` writes them."""

@@ -36,7 +36,7 @@ _MAX_TAGS = 64
 """Tags that a query holds. Leaving out further ones can only report a member too many."""
 _ANSWER_TIMEOUT = timeouts.Timeout(0.25, 2)
 _ATTEMPTS = 3
-"""Datagrams may be lost, and members of earlier releases never answer."""
+"""Datagrams may be lost, and a member may be stopped."""
 
 
 class Standing(enum.IntEnum):

@@ -322,7 +322,7 @@ class _PeerTransport(TcpTransport):
         connecting = self._connect(endpoint, timed, delay, direct_failed)
         routes = [connecting, self._dial_back(head_start, direct_failed)]
         if interface:
-            # This suffices if the peer's own routes lead back, and needs nothing that an older peer lacks.
+            # This suffices if the peer's own routes lead back, and needs no dial-back.
             bound = replace(timed, bindtodevice=interface)
             routes.append(self._connect(endpoint, bound, delay, asyncio.Event()))
         timing = asyncio.create_task(self._time_path(), name="timing of a slow dial")
