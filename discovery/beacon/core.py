@@ -235,7 +235,7 @@ class BeaconCore:
         return self._announcer is not None and announces(uuid)
 
     def healed(self, now: float) -> None:
-        """Announce again soon, because a partition seems to have healed."""
+        """Announce again soon, because a partition seems to have healed, or announcements were lost."""
         self._count_nodes()
         self._pace.healed(now)
 
@@ -296,7 +296,7 @@ class BeaconCore:
             self._outgoing.append((route, self._codec.encode(self._announcement, departing=departing)))
 
     def _take_due_beacon(self, now: float) -> bool:
-        """Whether to send a plain beacon with an announcement: once per interval, or less often in large meshes.
+        """Whether to send a plain beacon with an announcement: with the first, and then with every fourth.
 
         New nodes that send only beacons are always answered by a beacon.
         """
@@ -304,7 +304,7 @@ class BeaconCore:
             return True
         if now < self._beacon_at + _DUE_FRACTION * self._settings.interval:
             return False
-        if self.is_stretched and self._round % BEACON_PERIOD:
+        if self._round % BEACON_PERIOD:
             return False
         self._beacon_at = now
         return True
