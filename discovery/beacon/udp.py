@@ -17,7 +17,7 @@ from .routes import BeaconRoute, Mode
 _REASONS = dict.fromkeys(
     (errno.EACCES, errno.EPERM), ("not permitted to this user", "choose a port above 1023")
 )
-_RECEIVE_BUFFER = 1 << 20
+RECEIVE_BUFFER = 1 << 20
 """Size of the receive buffer in bytes. It is large because hundreds of nodes that start together send beacons within
 milliseconds.
 """
@@ -55,7 +55,7 @@ def bind_shared(
         if shares:
             share_port(udp)
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
-        udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
+        udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER)
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
         if family == socket.AF_INET6:
             udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)

@@ -17,9 +17,11 @@ from covey.tools.output import write_json, write_line
 from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
-    from covey.tools.doctor.facts import Finding
+    from covey.tools.doctor.facts import Finding, HostFacts
     from covey.tools.doctor.network import OwnMesh
 
+_MANY_HEARD = 4
+"""Nodes heard from which the mesh may be large. Those of a mesh of 250 send about four announcements a second."""
 _LABELS = ("ok", "note", "warning", "FAULT")
 
 
@@ -118,8 +120,10 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     own, localhost = await asyncio.gather(look_up(host.host_name), look_up("localhost"))
     host = replace(host, host_addresses=own, localhost_addresses=localhost)
     findings = diagnose_host(host)
+    heard = 0
     if not host.port_error and not host.selection_error and host.used:
-        findings += await examine_network(ours, peer, wait, host, findings)
+        on_network, heard = await examine_network(ours, peer, wait, host, findings)
+        findings += on_network
     if places := (*options.seeds, *options.gossip_connect):
         from covey.tools.doctor.servers import check_hubs
 
@@ -127,9 +131,11 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     needs_node = ours.has_keys or places
     if worst(ours.membership) is Verdict.FAULT or not needs_node:
         findings += ours.membership
+        if heard >= _MANY_HEARD and worst(findings) is not Verdict.FAULT:
+            findings += await _check_size(options, host)
     else:
         addresses = frozenset(candidate.interface.address for candidate in host.candidates)
-        findings += await _check_as_member(options, ours, wait, addresses if places else None)
+        findings += await _check_as_member(options, ours, host, wait, addresses if places else None)
     if options.etcd is not None:
         from covey.tools.doctor.servers import check_etcd
 
@@ -137,8 +143,18 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     return [portable(finding) for finding in findings]
 
 
+async def _check_size(options: MeshOptions, host: HostFacts) -> list[Finding]:
+    """Join the mesh to count its nodes. Listening does not show them, because each announces itself rarely."""
+    from covey.tools.doctor.mesh_size import diagnose_size, granted_receive_buffer
+    from covey.tools.nodes import open_node
+
+    async with open_node(options, explains_itself=True) as node:
+        await node.wait_settled()
+        return list(diagnose_size(node.peers(), host, granted_receive_buffer()))
+
+
 async def _check_as_member(
-    options: MeshOptions, ours: OwnMesh, wait: float, own: frozenset[str] | None
+    options: MeshOptions, ours: OwnMesh, host: HostFacts, wait: float, own: frozenset[str] | None
 ) -> list[Finding]:
     """Join the mesh; report whether its members answer, which nodes are unreachable, and how seeds see this host.
 
@@ -148,6 +164,7 @@ async def _check_as_member(
     from covey.endpoint import parse_tcp
     from covey.mesh.trust.key_checks import explain_exclusion
     from covey.tools.doctor.facts import fault, note, ok, warning
+    from covey.tools.doctor.mesh_size import diagnose_size, granted_receive_buffer
     from covey.tools.nodes import open_node, unreached_lines, wait_for_announced
 
     async with open_node(options, explains_itself=True) as node:
@@ -155,10 +172,12 @@ async def _check_as_member(
         await wait_for_announced(node)
         seen = node.seen_at
         unreached = unreached_lines(node)
-        exclusion = explain_exclusion(node.public_key, node.statistics().members_heard, node.peers())
+        peers = node.peers()
+        exclusion = explain_exclusion(node.public_key, node.statistics().members_heard, peers)
     findings = list(ours.membership)
     if exclusion:
         findings = [fault("certificate", exclusion, "contact the mesh's administrator")]
+    findings += diagnose_size(peers, host, granted_receive_buffer())
     findings += [warning("seed", line, "") for line in unreached]
     if own is None:
         return findings
@@ -166,11 +185,13 @@ async def _check_as_member(
         text = "no seed relays connections to this host: the seeds are in another mesh, or do not support relaying"
         return [*findings, note("seed", text)]
     for place in seen:
-        host = parse_tcp(f"tcp://{place}", for_bind=False).host
-        if host in own:
-            findings.append(ok("seed", f"the seed sees this host as {host}"))
+        address = parse_tcp(f"tcp://{place}", for_bind=False).host
+        if address in own:
+            findings.append(ok("seed", f"the seed sees this host as {address}"))
         else:
-            text = f"the seed sees this host as {host}, which is not a local address: this host is behind NAT"
+            text = (
+                f"the seed sees this host as {address}, which is not a local address: this host is behind NAT"
+            )
             remedy = "nodes that cannot connect to this host reach it through the seed"
             findings.append(note("seed", text, remedy))
     return findings

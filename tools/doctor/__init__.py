@@ -15,5 +15,5 @@ finding belongs to one of these checks, whose names are stable:
 - `seed`, `etcd`: whether each server answers and accepts registrations.
 - `topic multicast`, `flooding`: whether topics' multicast traffic arrives, and whether the switch floods it.
 - `dns`: whether programs resolve the agent's names.
-- `open files`, `neighbour table`: the limits of file descriptors and of ARP entries.
+- `open files`, `neighbour table`, `receive buffer`: the limits that a large mesh reaches.
 """

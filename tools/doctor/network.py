@@ -65,8 +65,8 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
 
 async def examine_network(
     ours: OwnMesh, peer: str | None, wait: float, host: HostFacts, known: Sequence[Finding]
-) -> list[Finding]:
-    """Listen on the LAN, probe `peer` and some neighbours, and return the findings."""
+) -> tuple[list[Finding], int]:
+    """Listen on the LAN, and probe `peer` and some neighbours. Return the findings, and the number of nodes heard."""
     used = host.used
     async with BeaconListener(used, ours.codec) as listener:
         with unwanted_topics(used) as unwanted:
@@ -92,7 +92,7 @@ async def examine_network(
         if has_several_links():  # Probes follow the routes, so they would fail where nodes connect.
             others = tuple(other for other in others if not is_automatic(other.address))
         paths = await probe_neighbours(others, listener, used, host.mtus)
-        return findings + diagnose_neighbour_paths(paths, [*known, *findings])
+        return findings + diagnose_neighbour_paths(paths, [*known, *findings]), len(facts.nodes)
 
 
 async def _listen(listener: BeaconListener, wait: float, *, has_peer: bool) -> LanFacts:
