@@ -74,10 +74,12 @@ def test_the_fleet_benchmark_runs_every_program() -> None:
 
 
 @pytest.mark.integration
-def test_the_simulated_fleet_runs_on_both_layouts():
-    rows = table_of("simulated_fleet", "--nodes=3")[2:]
-    assert [row[0] for row in rows] == ["one link", "routed, with a seed"]
-    assert all(float(figure) > 0 for row in rows for figure in row[1:])
+@pytest.mark.parametrize("options", [["--routed"], ["--whole", "--authority"]], ids=["crowd", "whole"])
+def test_the_benchmark_of_one_node_measures_every_step(options):
+    heading, _, *rows = table_of("per_node", "--nodes=6", *options)
+    assert heading[1:] == ["6 nodes"]
+    assert {"`covey peers`", "`covey call --all`", "`map`: workers busy"} < {name for name, _ in rows}
+    assert all(figure[0].isdigit() for _, figure in rows)
 
 
 _SLOW_CALLS = """

@@ -10,7 +10,7 @@ from covey.system import interface as system
 
 from . import tcp, udp
 from .firewall import Firewall
-from .network import TCP, UDP, Packet, subnet_of
+from .network import TCP, UDP, WIDE_SUBNET, Packet, subnet_of
 from .processes import Process
 
 _EPHEMERAL_PORTS = 32768, 61000
@@ -81,7 +81,7 @@ class Interface:
         else:
             flags |= system.Flag.BROADCAST
             hardware = system.Hardware.ETHERNET
-            prefix_length = 24
+            prefix_length = 16 if self.link.subnet == WIDE_SUBNET else 24
         return system.Interface(
             self.name,
             self.index,

@@ -21,11 +21,15 @@ _MAX_HOPS = 8
 _LONG_HOP = 0.02
 """Seconds on its way from which a packet is routed only when it reaches the router; each such step costs an event."""
 _SHORT_QUEUE = 1e-4
+WIDE_SUBNET = "172.29"
+"""The only /16 subnet, for a link with more than 253 hosts."""
 
 
 @lru_cache(4096)
 def subnet_of(address):
-    """Return the first three bytes of an address, since every subnet is a /24."""
+    """Return the bytes of an address that name its subnet: the first three, except in `WIDE_SUBNET`."""
+    if address.startswith(f"{WIDE_SUBNET}."):
+        return WIDE_SUBNET
     return address.rpartition(".")[0]
 
 
@@ -110,6 +114,10 @@ class Link:
         return f"<Link {self.subnet}.0/24>"
 
     def new_address(self):
+        if self.subnet == WIDE_SUBNET:
+            self._last_number += 1
+            high, low = divmod(self._last_number, 250)
+            return f"{self.subnet}.{high}.{low + 1}"
         while True:
             self._last_number = max(2, (self._last_number + 1) % 255)
             if (address := f"{self.subnet}.{self._last_number}") not in self.interfaces:

@@ -34,11 +34,15 @@ class World:
         errors: what the event loop caught in callbacks and forgotten tasks.
     """
 
+    loop_class = Loop
+    network_class = Network
+    host_class = Host
+
     def __init__(self, seed=0):
         self.seed = seed
         self.random = random.Random(f"world {seed}")
-        self.loop = Loop(self.random)
-        self.network = Network(self.loop, self.random)
+        self.loop = self.loop_class(self.random)
+        self.network = self.network_class(self.loop, self.random)
         self.backbone = Link("203.0.113", latency=0.01)
         self.backbone.is_backbone = True
         self.hosts = {}
@@ -71,7 +75,7 @@ class World:
 
     def host(self, name, *links, wifi=False):
         """Return a new host with an interface on each link. Its name resolves to its first address."""
-        host = self.hosts[name] = Host(self, name)
+        host = self.hosts[name] = self.host_class(self, name)
         for link in links:
             host.add_interface(link, wifi=wifi)
         return host
