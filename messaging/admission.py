@@ -144,7 +144,7 @@ class Admission:
 
 
 MAX_HALF_OPEN = 512
-"""Maximum number of accepted connections per socket that may be in their handshake at the same time."""
+"""Default maximum of accepted connections per socket that may be in their handshake at the same time."""
 P = TypeVar("P")
 L = TypeVar("L")
 
@@ -209,11 +209,11 @@ class Handshakes:
 
     __slots__ = ("_admission", "_guarded", "_half_open", "_monitor")
 
-    def __init__(self, monitor: Monitor, *, guarded: bool) -> None:
+    def __init__(self, monitor: Monitor, *, guarded: bool, max_half_open: int) -> None:
         self._monitor = monitor
         self._guarded = guarded
         self._admission = Admission()
-        self._half_open: HalfOpen[Pipe, StreamLink] = HalfOpen()
+        self._half_open: HalfOpen[Pipe, StreamLink] = HalfOpen(max_half_open)
 
     @property
     def refused(self) -> int:

@@ -13,6 +13,7 @@ from covey.transports.transport import StreamTransport
 from covey.transports.zmtp.connection import ConnectionConfig
 from covey.transports.zmtp.frames import encode_messages
 
+from .admission import MAX_HALF_OPEN
 from .pipe import Pipe
 from .socket_options import SocketOptions
 
@@ -36,6 +37,8 @@ class SocketType(SocketOptions):
     """Whether a message that was queued for one peer may be sent to another."""
     connects_once: ClassVar[bool] = False
     """Whether a second `connect` to the same endpoint does nothing, as in libzmq; for inproc it always connects."""
+    _max_half_open: ClassVar[int] = MAX_HALF_OPEN
+    """The accepted connections that may be in their handshake at the same time."""
 
     shares_port: tuple[bytes, Callable[[system.socket], None]] | None = None
     """The first bytes of non-ZMTP connections on this port and the function that handles them, or None."""

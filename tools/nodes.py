@@ -8,7 +8,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from covey import timers
 from covey.errors import NoRoute
 
 if TYPE_CHECKING:
@@ -90,7 +89,7 @@ def require_publish_permission(node: Node, topic: str) -> None:
 
 
 async def wait_until_found(node: Node, wait: float, *, spares_evasive: bool = False) -> None:
-    """Wait up to `wait` seconds for the first peer, and then for the others.
+    """Wait up to `wait` seconds for the first peer, and then for the others; see `Completeness.timeout`.
 
     Args:
         spares_evasive: whether to leave it to `Node.get` to wait for the members that have stopped answering.
@@ -101,7 +100,7 @@ async def wait_until_found(node: Node, wait: float, *, spares_evasive: bool = Fa
         return spares_evasive and discovery.missing_members.ask_and_check_dispensable(spares_evasive=True)
 
     with suppress(TimeoutError):
-        async with timers.timeout(wait):
+        async with discovery.timeout(wait):
             await discovery.wait(until=has_enough)
             if not node.peers():
                 await node.wait_for_peers(1)
@@ -112,7 +111,7 @@ async def wait_until_found(node: Node, wait: float, *, spares_evasive: bool = Fa
 async def wait_until_complete(node: Node, wait: float) -> None:
     """Like `wait_until_found`, but wait until it is also certain that there are no other peers."""
     with suppress(TimeoutError):
-        async with timers.timeout(wait):
+        async with node._running.discovery.timeout(wait):
             await node._running.discovery.wait_complete()
             if not node.peers():
                 await wait_until_found(node, wait)

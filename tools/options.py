@@ -9,8 +9,10 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import click
+from click.core import ParameterSource
 from msgspec.structs import replace
 
+from covey import timeouts
 from covey.errors import OptionError
 from covey.mesh.config import DEFAULT_MESH
 from covey.mesh.environment import ETCD_VARIABLES, VARIABLES, MeshOptions, read_options
@@ -266,11 +268,17 @@ def json_option(command: Command) -> Command:
 
 
 def wait_option(help_text: str) -> Callable[[Command], Command]:
-    """Return a decorator that adds --wait SECONDS, 2 by default."""
+    """Return a decorator that adds --wait SECONDS. Without the option, the command gets a `timeouts.Default` of 2."""
+
+    def mark_default(ctx: click.Context, _parameter: click.Parameter, seconds: float) -> float:
+        is_default = ctx.get_parameter_source("wait") is ParameterSource.DEFAULT
+        return timeouts.Default(seconds) if is_default else seconds
+
     return click.option(
         "--wait",
         type=TimeRange(min=0),
         default=2.0,
+        callback=mark_default,
         show_default=True,
         metavar="SECONDS",
         help=help_text,

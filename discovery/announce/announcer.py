@@ -10,13 +10,15 @@ reports it to the `AnnouncementListener` once it is verified. `_handle_known` ha
 
 from __future__ import annotations
 
+import logging
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.errors import ProtocolError
 from covey.rate_limits import TokenBucket
 from covey.rtt import RttEstimator
@@ -31,9 +33,10 @@ from .retry_schedule import RetrySchedule
 from .round_trips import RoundTripTimer
 from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, PathFlag, Suspicion
 
-_MAX_CHALLENGES = 1024
-"""The nodes that are being queried at once. Anybody can announce nodes, and this covers a thousand that start
-together."""
+_log = logging.getLogger(__name__)
+
+_MAX_CHALLENGES = MAX_NODES
+"""The nodes that are being queried at once. Anybody can announce nodes, so this needs a limit."""
 _MAX_KNOWN = 20_000
 """The nodes that a table remembers, including departed ones. That is far more than a mesh has, and only bounds the
 memory."""
@@ -58,8 +61,8 @@ _LARGE_MESH_TIME = 1.5
 _REJOIN_LIMIT = (0.1, 1.0)
 """Rate per second and burst of `AnnouncementListener.rejoined`. Each call pings all peers, and once is enough for one
 outage."""
-_PATH_PROBE_LIMIT = (2000.0, 2000.0)
-"""Rate per second and burst of path probes and their answers. A new cable can thus be tried with 500 peers at once."""
+_PATH_PROBE_LIMIT = (2000.0, 4.0 * MAX_NODES)
+"""Rate per second and burst of path probes and their answers. A new cable can thus be tried with all peers at once."""
 
 Forward = Callable[[UUID, bytes, UUID], None]
 """Sends a datagram to a node through a hub. Its arguments are the node, the datagram and the hub."""
@@ -115,6 +118,11 @@ class Announcer:
         self._known: dict[UUID, ProvenNode] = {}
         self._raw_known: dict[bytes, ProvenNode] = {}
         self._challenges: BoundedTable[UUID, Challenge] = BoundedTable(_MAX_CHALLENGES)
+        self._known_at: Counter[tuple[str, int]] = Counter()
+        """The number of known nodes at each UDP address."""
+        self._queried_at: BoundedTable[tuple[str, int], UUID] = BoundedTable(_MAX_CHALLENGES)
+        """The off-link node that was last queried at each UDP address."""
+        self._has_warned_of_limit = False
         self._off_link: BoundedTable[UUID, None] = BoundedTable(_MAX_KNOWN)
         """The nodes that were introduced by others, and whose broadcasts have not arrived since."""
         self._round_trips = RoundTripTimer(_MAX_CHALLENGES, self._off_link)
@@ -404,6 +412,7 @@ class Announcer:
         if known is None:
             self._departed.add(uuid, -1, until)
             return
+        self._count_at(known.place, -1)
         if not known.is_off_link:
             self._off_link.pop(uuid, None)
         self._departed.add(uuid, known.highest, until)
@@ -564,7 +573,7 @@ class Announcer:
             has_crossed_challenge = notice.wants_reply and challenge.was_just_sent(notice, now)
             if not has_crossed_challenge:
                 return False  # It answers its own challenge.
-        return bool(_nodes_at(place, self._known.values()))
+        return (place.host, place.port) in self._known_at
 
     def _challenge_successor(self, notice: Notice, place: Place, now: float) -> None:
         """Answer first, or the node takes our query for one that has crossed its own, and does not reply."""
@@ -692,11 +701,9 @@ class Announcer:
 
         challenge = self._challenges.pop(uuid, None)
         known = ProvenNode(uuid, place, notice.sequence, notice.content, now)
-        if challenge is None:
+        if challenge is None and self._is_querying_off_link(place):
             # It may have answered the query for its port's previous owner, and not a broadcast.
-            predecessors = _nodes_at(place, self._challenges.values())
-            if any(predecessor.is_off_link for predecessor in predecessors):
-                self._off_link[uuid] = None
+            self._off_link[uuid] = None
         known.is_off_link = uuid in self._off_link or place.relay is not None
         known.acked_version = self._tokens.version_of(notice.echo)
         if notice.flags & wire.HAS_TOPICS:
@@ -706,6 +713,9 @@ class Announcer:
             self.retries.challenge.cancel(uuid)
         self._known[uuid] = known
         self._raw_known[uuid.bytes] = known
+        self._count_at(place, 1)
+        if len(self._known) >= MAX_NODES:
+            self._warn_of_limit(f"this mesh has more than {MAX_NODES} nodes")
         if not advertisement.answers_interests:
             self.listener.met_outdated(uuid, advertisement.name)
         self.census.handle_census(notice, self.link_of(uuid), now, is_relayed=place.relay is not None)
@@ -722,6 +732,25 @@ class Announcer:
         was_answered = challenge is not None and challenge.was_heard  # Our challenge has echoed its token.
         if notice.wants_reply and not was_answered:
             self._send_advertisement(uuid, place, 0, notice.token, now)
+
+    def _is_querying_off_link(self, place: Place) -> bool:
+        """Whether an off-link node is being queried at a UDP address."""
+        uuid = self._queried_at.get((place.host, place.port))
+        challenge = None if uuid is None else self._challenges.get(uuid)
+        if challenge is None or not challenge.is_off_link:
+            return False
+        return challenge.place.host == place.host and challenge.place.port == place.port
+
+    def _count_at(self, place: Place, change: int) -> None:
+        address = place.host, place.port
+        self._known_at[address] += change
+        if not self._known_at[address]:
+            del self._known_at[address]
+
+    def _warn_of_limit(self, cause: str) -> None:
+        if not self._has_warned_of_limit:
+            self._has_warned_of_limit = True
+            _log.warning("%s, which exceeds covey's limits, so some nodes may be found late", cause)
 
     def _follow(
         self, known: ProvenNode, notice: Notice, place: Place, now: float, *, is_proven: bool
@@ -781,6 +810,8 @@ class Announcer:
     def _reroute(self, known: ProvenNode, place: Place) -> None:
         former = known.place
         known.place = place
+        self._count_at(former, -1)
+        self._count_at(place, 1)
         if place.relay is None:
             known.direct = place
         if place.relay != former.relay:
@@ -826,13 +857,18 @@ class Announcer:
     def _send_challenge(
         self, uuid: UUID, place: Place, echo: bytes, now: float, *, is_off_link: bool = False
     ) -> None:
-        if not self._query_limit.take(now):
+        is_allowed = self._query_limit.take(now)
+        if not is_allowed or len(self._challenges) >= _MAX_CHALLENGES:
+            self._warn_of_limit("thousands of unknown nodes are announcing themselves")
+        if not is_allowed:
             return
         if is_off_link or not place.interface:
             self._off_link[uuid] = None
         retry_delay = self._retry_delay(place, now)
         challenge = Challenge(place, echo, now, retry_delay, is_off_link=uuid in self._off_link)
         self._challenges[uuid] = challenge
+        if challenge.is_off_link:
+            self._queried_at[place.host, place.port] = uuid
         self.retries.challenge.plan(uuid, challenge.due)
         self._send_advertisement(uuid, place, WANTS_REPLY, echo, now)
 
@@ -916,8 +952,3 @@ class Announcer:
             flags |= self.census.request_flags(now)
         tokens = (self._tokens.current(now), echo)
         return wire.encode_notice((kind, flags), self._raw, self._sequence, tokens, content)
-
-
-def _nodes_at(place: Place, nodes: Iterable[ProvenNode | Challenge]) -> list[ProvenNode | Challenge]:
-    """Return the nodes that were last heard or queried at a UDP address."""
-    return [node for node in nodes if node.place.host == place.host and node.place.port == place.port]

@@ -9,21 +9,21 @@ from __future__ import annotations
 
 from binascii import crc32
 from collections.abc import Collection, Sequence
+from itertools import islice
 from math import inf
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.values import Value
 
 from ..sighting import Place
 from .wire import USES_SEVERAL_LINKS, WANTS_CENSUS, WANTS_SUBSCRIBERS, Census, Notice
 
-_MAX_NODES = 1024
-"""Maximum number of nodes whose request or census is remembered. It covers a thousand that start together."""
 _LARGE_MESH = 16
 """From this many members on, their list is reused. A shorter one is cheap to build, and then always current."""
 _REUSE_TIME = 0.1
-"""Seconds for which a large mesh's list of members is reused. Otherwise its start would have cubic cost."""
+"""Seconds for which a large mesh's list of members, or the lack of one, is reused. Otherwise its start would have
+cubic cost."""
 
 
 class _Reply(Value):
@@ -48,7 +48,7 @@ class CensusListener:
         return None
 
     def census_arrived(self) -> None:
-        """Handle a member's list of the nodes that this one should find."""
+        """Handle a member's list of the nodes that this one should find, if it may end the wait for them."""
 
 
 class CensusExchange:
@@ -59,6 +59,7 @@ class CensusExchange:
         uses_several_links: whether this node looks for others on more than one interface.
         wants_only_subscribers: whether this node no longer needs the members that subscribe to no topic.
         has_arrived: whether any census has arrived, even if it has been released since.
+        answered_at: when a member last sent its first census. Only those that were running before this node send one.
         links: the interfaces on which a neighbour has sent a census.
     """
 
@@ -68,14 +69,18 @@ class CensusExchange:
         self.uses_several_links = False
         self.wants_only_subscribers = False
         self.has_arrived = False
+        self.answered_at = -inf
         self.links: set[str] = set()
-        self._requests: BoundedTable[int, int] = BoundedTable(_MAX_NODES)  # `UUID.int` hashes faster.
-        self._received: BoundedTable[UUID, _Reply] = BoundedTable(_MAX_NODES)
+        self._requests: BoundedTable[int, int] = BoundedTable(MAX_NODES)  # `UUID.int` hashes faster.
+        self._received: BoundedTable[UUID, _Reply] = BoundedTable(MAX_NODES)
         self._listed: set[int] = set()
+        self._unnamed_size = 0
+        """The size of the mesh by the largest first census that could not name all members."""
         self._departed: set[int] = set()
         self._members: dict[int, int] = {}
         self._audience: object = None
         self._reuse_until = -inf
+        self._declines_until = -inf
 
     def request_flags(self, now: float) -> int:
         """Return the flags to add to this node's advertisements."""
@@ -109,18 +114,21 @@ class CensusExchange:
         host = place.host if several else ""
         audience = place.interface, place.relay, host, only_subscribers
         if audience != self._audience or now >= self._reuse_until:
+            if now < self._declines_until:
+                return None
             members = self._listener.census_for(CensusRequest(uuid, place, several, only_subscribers))
             if members is None:
+                if len(self._requests) >= _LARGE_MESH:
+                    self._declines_until = now + _REUSE_TIME
                 return None
             self._audience = audience
             cached = self._members.get
             self._members = {member.int: cached(member.int) or fingerprint(member) for member in members}
             is_large = len(members) >= _LARGE_MESH
             self._reuse_until = now + _REUSE_TIME if is_large else now
-        others = self._members.copy()
-        others.pop(uuid.int, None)
-        omitted = max(0, len(others) - limit)
-        return Census(len(others), tuple(others.values())[omitted:])
+        newest = (mark for member, mark in reversed(self._members.items()) if member != uuid.int)
+        count = len(self._members) - (uuid.int in self._members)
+        return Census(count, tuple(islice(newest, limit))[::-1])
 
     def handle_census(self, notice: Notice, link: str, now: float, *, is_relayed: bool = False) -> None:
         """Store the census in a verified member's notice, if any. `link` is empty if it is not a neighbour."""
@@ -135,10 +143,26 @@ class CensusExchange:
             self._departed |= set(previous.census.fingerprints).difference(census.fingerprints)
         self._received[sender] = _Reply(census, is_relayed)
         self._listed.update(census.fingerprints, (fingerprint(sender),))
+        is_on_new_link = bool(link) and link not in self.links
+        # The first census of a further member only adds nodes to wait for.
+        may_end_wait = previous is not None or is_on_new_link or not self.has_arrived
         self.has_arrived = True
-        if link:
+        if previous is None:
+            self.answered_at = now
+            if not names_all:
+                self._unnamed_size = max(self._unnamed_size, 1 + census.count)
+        if is_on_new_link:
             self.links.add(link)
-        self._listener.census_arrived()
+        if may_end_wait:
+            self._listener.census_arrived()
+
+    def expects(self, uuid: UUID, peers: int) -> bool:
+        """Return whether a node that has brought the peers to this number may be one of the reported members."""
+        return fingerprint(uuid) in self._listed or peers <= self._unnamed_size
+
+    def entered(self, uuid: UUID) -> None:
+        """Stop counting a new peer as departed, or it would make up for two members of a census."""
+        self._departed.discard(fingerprint(uuid))
 
     def forget(self, uuid: UUID) -> None:
         """Stop expecting a node that has left."""
@@ -152,6 +176,7 @@ class CensusExchange:
         self.wanted_until = -inf
         self._received.clear()
         self._listed.clear()
+        self._unnamed_size = 0
         self._departed.clear()
 
     @property

@@ -33,8 +33,8 @@ class RetrySchedule:
     def __init__(self) -> None:
         self.challenge = Retries(inf, is_urgent=True)
         """Repeat the announcer's query to a node that has yet to prove its presence. `Challenge` has the delays."""
-        self.referral = Retries(0.0, budget=(200.0, 100.0), is_urgent=True)
-        """Query a reported node. Thousands may be reported at once, and the announcer has other work."""
+        self.referral = Retries(0.0, budget=(1000.0, 100.0), is_urgent=True)
+        """Query a reported node. Thousands may be reported at once, and a burst's answers must fit a socket."""
         self.referral_port = Retries(0.1, is_urgent=True)
         """Check the TCP port of a reported node that has not answered yet, to detect NAT early."""
         self.referral_reply = Retries(1.6)

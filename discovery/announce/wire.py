@@ -11,6 +11,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, TypeAlias
 from uuid import UUID
 
+from covey.bounded import MAX_NODES
 from covey.errors import ProtocolError
 from covey.fields import Fields, uuid_of
 from covey.values import Value
@@ -81,9 +82,9 @@ ECHO_AT = slice(34, 42)
 CONTENT_AT = 42
 """Offsets in the body."""
 
-QUERY_LIMIT = (500.0, 600.0)
+QUERY_LIMIT = (500.0, float(MAX_NODES))
 """Rate per second and burst, for queries to unknown nodes and for replies to known ones. It limits the traffic that
-forged announcements can cause, and still lets this node meet 500 others in a second."""
+forged announcements can cause, and still lets this node meet a whole mesh that starts at once."""
 MAX_FINGERPRINTS = 100
 """Maximum number of nodes that a census names; it only counts the others."""
 MAX_GROUPS = 1024

@@ -134,13 +134,14 @@ class BeaconService:
         self._sockets = BeaconSockets(
             port,
             self._receive,
-            self.transmit,
+            self._handle_batch,
             own_port=announcement.port if self._announcer is not None else None,
             anywhere=not interfaces,
             hears_broadcasts=not is_unicast,
             read_delay=self._read_delay,
         )
         self._calm_after = settings.calm_after
+        self._overrun = 0
         self._node_count = 0
         self._changed_at = -inf
         self._sent_at = -inf
@@ -344,6 +345,14 @@ class BeaconService:
         key = sighting.public_key
         if announcer is None or sighting.is_departure or not announcer.beacon_heard(uuid, place, now, key):
             self._sink(sighting)
+
+    def _handle_batch(self) -> None:
+        overrun = self._sockets.overrun
+        if overrun > self._overrun:
+            # The lost datagrams may have announced nodes that have missed this one too, as in a start of all.
+            self._core.healed(self._clock())
+        self._overrun = overrun
+        self.transmit()
 
     def _read_delay(self) -> float:
         """Return how many seconds reads may be delayed: less during churn, and 0 in small meshes."""

@@ -69,7 +69,8 @@ class CensusResponder:
         age = now - self._deadlines.started_at
         round_trip = self._deadlines.link_round_trip
         # The members beyond the link take longest, because this node first has to connect to a hub.
-        may_find_more = self._census.senders and age < timeouts.SEED_CENSUS.at(round_trip)
+        is_searching = age < timeouts.SEED_CENSUS.at(round_trip) or now < self._deadlines.answers()
+        may_find_more = self._census.senders and is_searching
         if may_find_more and self._census.missing([asker, *self._connections.table.peers]):
             return False
         if age >= timeouts.FIRST_PEER.seconds:

@@ -3,6 +3,9 @@
 Silence proves nothing while the event loop is blocked, because the answers lie unread in the sockets. So a stall
 postpones the node's start, from which the deadlines are counted. A timer of its own reveals the stall, because that of
 the failure detector runs only once there are peers.
+
+Meeting a large mesh takes longer than any fixed time, so no deadline passes while members keep answering. Only those
+count that were running before this node. Nodes that keep starting therefore prolong nothing.
 """
 
 from __future__ import annotations
@@ -55,6 +58,8 @@ class DiscoveryDeadlines:
         """The slowest round trip to a node while it was about to enter."""
         self._reported_round_trip = 0.0
         self._recount_end = -inf
+        self._member_entered_at = -inf
+        self._census = connections.announcer.census
         self._stall_timer = StallTimer(_STALL_CHECK_INTERVAL, self._postpone, until=self._new_until)
 
     def start(self, now: float) -> None:
@@ -78,12 +83,20 @@ class DiscoveryDeadlines:
     def _postpone(self, stall: float) -> None:
         self.started_at += stall
         self.listed_at += stall
-        self._connections.announcer.census.wanted_until += stall
+        self._member_entered_at += stall
+        self._census.wanted_until += stall
 
     def _new_until(self) -> float:
-        return self.started_at + timeouts.CENSUS.seconds
+        return max(self.started_at + timeouts.CENSUS.seconds, self.answers())
 
     # -- what extends them
+
+    def allow_for_further_members(self, now: float) -> None:
+        """Record that a member of the census has entered, so that others may be about to answer."""
+        self._member_entered_at = now
+        until = self.answers()
+        self._census.wanted_until = max(self._census.wanted_until, until)
+        self._connections.arrivals.expected_until = until
 
     def allow_for_neighbour(self, peer: Peer, round_trip: float) -> None:
         """Allow for a peer that has entered on the link."""
@@ -112,6 +125,11 @@ class DiscoveryDeadlines:
             return _UNHEARD_ON_WIFI
         return min(self._settle, timeouts.CENSUS.seconds)
 
+    def answers(self) -> float:
+        """Return until when further members are expected to answer, because others just have."""
+        answered_at = max(self._member_entered_at, self._census.answered_at)
+        return min(answered_at + timeouts.ANSWER_GAP, self.started_at + timeouts.MAX_ANSWER_TIME)
+
     def neighbours(self) -> float:
         """Return until when the neighbours, and the members that they list, are waited for."""
         seconds = timeouts.CENSUS.at(max(self.link_round_trip, self._reported_round_trip))
@@ -119,7 +137,7 @@ class DiscoveryDeadlines:
             # Without a server of its own, the node meets the members beyond the link through that neighbour.
             round_trip = self._connections.table.round_trip(self._gateway)
             seconds = max(seconds, timeouts.SEED_CENSUS.at(round_trip))
-        return self.started_at + seconds
+        return max(self.started_at + seconds, self.answers())
 
     def required_members(self) -> float:
         """Return the same for a node that has to reach all members, and may have asked for a recount."""
@@ -131,4 +149,4 @@ class DiscoveryDeadlines:
         round_trips = map(connections.table.round_trip, connections.arrivals.expected())
         self._arrival_round_trip = max([self._arrival_round_trip, *round_trips])
         slowest = max(self._sources.round_trip(), self._arrival_round_trip, self._reported_round_trip)
-        return self.listed_at + _MAX_ARRIVAL_STEPS * timeouts.ARRIVAL.at(slowest)
+        return max(self.listed_at + _MAX_ARRIVAL_STEPS * timeouts.ARRIVAL.at(slowest), self.answers())

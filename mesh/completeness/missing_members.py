@@ -131,6 +131,7 @@ class MissingMembers:
     def entered(self, uuid: UUID) -> None:
         """Handle a new peer."""
         self._unmet.discard(fingerprint(uuid))
+        self._census.entered(uuid)
 
     async def find_recipients(self, service: str, tags: Sequence[str]) -> tuple[dict[UUID, str], int]:
         """Ask which missing members a call to all providers would go to.

@@ -9,7 +9,7 @@
     what servers list      each seed, hub, etcd store and TIPC cluster has sent its list
     the nodes in a list    they have entered, or have turned out to be unreachable
 
-Each of these is a `_Gap` until it holds. Callers wait for a gap only for a few seconds (`deadlines.py`), so `wait`
+Each of these is a `_Gap` until it holds. Callers wait for a gap only until a deadline (`deadlines.py`), so `wait`
 always ends. An empty result needs more than that: it can be trusted only once `is_complete` is true. Whatever is meant
 for all nodes asks `unheard` afterwards whether it has missed some. A peer that is held (`connections/hold.py`) does not
 count as found yet.
@@ -20,7 +20,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -109,6 +109,8 @@ class Completeness:
         """Whether this node has heard of a newer revocation list than its own while it looked for subscribers."""
         self._silent_servers = 0
         """The number of servers that had not answered at the last check."""
+        self._absent = 0
+        """The members that the last check has missed, less the peers that have entered since."""
         self._changed = asyncio.Event()
         self._census = connections.announcer.census
         self.responder = CensusResponder(connections, self._deadlines, lambda: self._has_met_census)
@@ -139,6 +141,18 @@ class Completeness:
         now = self._deadlines.now()
         self._track_handshakes(now)
         return self._expects_answer(now)
+
+    @property
+    def answers_until(self) -> float:
+        """The loop time until which further members are expected to answer, because others just have."""
+        return self._deadlines.answers()
+
+    def timeout(self, seconds: float) -> AbstractAsyncContextManager[object, None]:
+        """Return a timeout for a wait for discovery. A `timeouts.Default` does not expire while answers keep coming."""
+        if not isinstance(seconds, timeouts.Default):
+            return timers.timeout(seconds)
+        began = self._deadlines.now()
+        return timers.growing_timeout(lambda: max(seconds, self.answers_until - began))
 
     def is_searching(self) -> bool:
         """Return whether further peers are expected soon, so that `wait_for_anybody` would not end yet."""
@@ -360,6 +374,8 @@ class Completeness:
             uuid = event.peer.uuid
             now = self._deadlines.now()
             self.missing_members.entered(uuid)
+            if self._census.expects(uuid, len(self._connections.table.peers)):
+                self._deadlines.allow_for_further_members(now)
             if uuid not in self._census.senders:
                 self._entered_at = now
             round_trip = self._connections.table.round_trip(uuid)
@@ -367,7 +383,11 @@ class Completeness:
                 self._deadlines.allow_for_neighbour(event.peer, round_trip)
             if self._connections.is_connected(uuid):
                 self._services_due = max(self._services_due, now + timeouts.SERVICES.at(round_trip))
-        if isinstance(event, Entered | Exited):
+            # A check visits all peers, so it is put off until enough have entered to complete the census.
+            self._absent -= 1
+            if self._absent <= 0:
+                self._wake()
+        elif isinstance(event, Exited):
             self._wake()
 
     def census_arrived(self) -> None:
@@ -407,7 +427,7 @@ class Completeness:
         gaps = [*self._neighbour_gaps(now), *self._arrival_gaps(now)]
         if not gaps and not expects_list:
             self._has_found_all = True
-            is_in_time = now < self._deadlines.started_at + _MAX_WAIT
+            is_in_time = now < max(self._deadlines.started_at + _MAX_WAIT, self.answers_until)
             if self._census.senders and is_in_time:
                 self._has_met_census = True
                 self._entered_at = -inf
@@ -421,6 +441,7 @@ class Completeness:
         is_recent = now < max(limit, self._census.wanted_until) + _MAX_WAIT
         are_expected = is_recent or self.missing_members.are_required or self.is_answer_pending
         absent = self._census.count_missing(peers) if are_expected else 0
+        self._absent = absent
         if absent:
             yield _Gap(f"{_count(absent, 'member')} not answered", limit, limit, is_certain=True)
             self.missing_members.refresh(now)

@@ -31,9 +31,13 @@ class Arrivals:
     Args:
         round_trip: returns the seconds of a round trip to a node, or to the seeds if the node is unknown.
         timeout: the time without progress after which a node or seed is no longer waited for.
+
+    Attributes:
+        expected_until: the loop time before which no node is given up, because others keep entering.
     """
 
     def __init__(self, round_trip: Callable[[UUID], float], timeout: Timeout) -> None:
+        self.expected_until = -inf
         self._round_trip = round_trip
         self._timeout = timeout
         self._loop = asyncio.get_running_loop()
@@ -55,13 +59,18 @@ class Arrivals:
         return any(map(self._is_expected, self._seeds))
 
     def _deadline(self, key: UUID) -> float:
-        return self._progress_at.get(key, -inf) + self._seconds_for(key)
+        if key not in self._progress_at:
+            return -inf
+        return max(self._progress_at[key] + self._seconds_for(key), self.expected_until)
 
     def _seconds_for(self, key: UUID) -> float:
         return self._timeout.at(max(self._round_trip(key), self._reported_round_trips.get(key, 0.0)))
 
     def _is_expected(self, key: UUID) -> bool:
         return self._loop.time() < self._deadline(key)
+
+    def __contains__(self, uuid: UUID) -> bool:
+        return self._is_expected(uuid)
 
     def expected(self) -> list[UUID]:
         """Return the expected nodes; a seed that has not answered yet has a random uuid."""

@@ -155,7 +155,7 @@ class PeerDriver(MembershipHost, ABC):
             elif table.events and not self._is_reporting:  # A nested call would reorder events.
                 self._is_reporting = True
                 try:
-                    self._report(table.events.popleft(), self.owner.handle_event)
+                    self._report(table.events.popleft())
                 finally:
                     self._is_reporting = False
             else:
@@ -172,7 +172,7 @@ class PeerDriver(MembershipHost, ABC):
         events = table.events
         is_one_whisper = len(events) == 1 and type(events[0]) is Whisper
         if is_one_whisper and not (table.actions or table.changes):
-            self._report(events.popleft(), self.owner.handle_event)
+            self._report(events.popleft())
             has_more = events or table.actions or table.changes
             if not has_more and table.detector.wake_at >= wake_at:
                 return
@@ -180,19 +180,25 @@ class PeerDriver(MembershipHost, ABC):
 
     def report_held(self, event: AnyEvent, handle: Callable[[AnyEvent], None]) -> None:
         """Report an event that the hold has released, and perform the actions that this causes."""
-        self._report(event, handle)
-        self.process_actions()
-
-    def _report(self, event: AnyEvent, handle: Callable[[AnyEvent], None]) -> None:
         try:
             handle(event)
         except Exception as error:
-            note("a peer event", error)
-            if isinstance(event, Whisper) and is_application_message(event.frames):
-                return
-            # This node's state for the peer may now be incomplete, so the two start again.
-            if isinstance(event, Entered | Whisper):
-                self.table.departures.abandon(event.peer.uuid)
+            self._recover(event, error)
+        self.process_actions()
+
+    def _report(self, event: AnyEvent) -> None:
+        try:
+            self.owner.handle_event(event)
+        except Exception as error:
+            self._recover(event, error)
+
+    def _recover(self, event: AnyEvent, error: Exception) -> None:
+        note("a peer event", error)
+        if isinstance(event, Whisper) and is_application_message(event.frames):
+            return
+        # This node's state for the peer may now be incomplete, so the two start again.
+        if isinstance(event, Entered | Whisper):
+            self.table.departures.abandon(event.peer.uuid)
 
     def is_late(self) -> bool:
         """Whether this process was recently busy or suspended, and so may still be reading stale datagrams."""

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, Protocol
 from uuid import UUID
 
+from covey.bounded import MAX_NODES
 from covey.discovery.relay.framing import MAGIC
 from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
@@ -49,6 +50,8 @@ class MailboxReader(Protocol):
 
 class Mailbox(Router):
     """The ROUTER of a node, which shares its port with the relay protocol."""
+
+    _max_half_open = MAX_NODES  # All peers may connect at once.
 
     def __init__(self, reader: MailboxReader, **options: Any) -> None:
         super().__init__(**options)

@@ -172,6 +172,8 @@ class Shutdown:
         peers.update(publication.solicited())
         # A subscriber that computes for a second is evasive. With a connection, its kernel would take the messages.
         counted = set(publication.solicited(with_messages=True))
+        fewest = inf
+        answers_until = -inf
         while True:
             now = self._loop.time()
             subscribers = table.subscribers(now, includes_evasive=is_reliable)
@@ -180,10 +182,13 @@ class Shutdown:
             for uuid in self._awaited.keys() - unconnected:
                 if not _is_lost(connections, uuid):
                     del self._awaited[uuid]
+            if len(unconnected) < fewest < inf:  # Many subscribers take longer to connect than one.
+                answers_until = now + timeouts.ANSWER_GAP
+            fewest = min(fewest, len(unconnected))
             is_waiting = False
             for uuid in unconnected:
                 _, since = self._awaited.setdefault(uuid, (table.peers[uuid].name, now))
-                if now < since + timeouts.SUBSCRIBE.at(table.round_trip(uuid)):
+                if now < answers_until or now < since + timeouts.SUBSCRIBE.at(table.round_trip(uuid)):
                     is_waiting = True
             if not is_waiting:
                 return

@@ -78,6 +78,13 @@ class NodeTopicHost(TopicHost):
     async def wait_for_arrivals(self) -> None:
         await self._connections.arrivals.wait()
 
+    def is_subscribing(self, uuid: UUID) -> bool:
+        table = self._connections.table
+        record = table.peers.get(uuid)
+        if record is not None and table.subscribes(record, asyncio.get_running_loop().time()):
+            return True
+        return uuid in self._connections.arrivals
+
     def subscribing_peers(self) -> Collection[UUID]:
         peers = self._connections.table.subscribers(asyncio.get_running_loop().time())
         # Nodes that are not reached yet may subscribe, too.

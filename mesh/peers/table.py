@@ -12,7 +12,7 @@ from math import inf
 from types import MappingProxyType
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place, Sighting
@@ -56,9 +56,9 @@ from .record import ConnectionState, PeerRecord, PeerState
 _log = logging.getLogger(__name__)
 _MAX_PATHS = 20_000
 """The paths that are remembered, as many as `RetrySchedule` has room for. They outlive their peers."""
-_MAX_FORMER = 1024
+_MAX_FORMER = MAX_NODES
 """Maximum sessions of departed peers that are remembered. A peer that was wrongly declared dead can resume one, and
-this covers a partition of a thousand nodes."""
+this covers a partition of the largest mesh."""
 _MAX_OUTDATED = 1024
 """Maximum outdated nodes that are remembered, so that each is named in only one warning."""
 _MAX_EARLY = 10_000
@@ -160,17 +160,18 @@ class PeerTable:
 
     def subscribers(self, now: float = -inf, *, includes_evasive: bool = False) -> list[UUID]:
         """Return the peers that subscribe to topics, and those that do not say whether they do but are new `now`."""
-        subscribers = []
-        for record in self.peers.values():
-            if record.has_no_subscriptions or HEADER_TOPICS not in record.headers:
-                continue
-            if record.uuid in self.outdated:
-                continue
-            if record.is_evasive and not includes_evasive:
-                continue
-            if now < record.subscriptions_unknown_since + _UNKNOWN_SUBSCRIBER_GRACE:
-                subscribers.append(record.uuid)
-        return subscribers
+        records = self.peers.values()
+        return [one.uuid for one in records if self.subscribes(one, now, includes_evasive=includes_evasive)]
+
+    def subscribes(self, record: PeerRecord, now: float, *, includes_evasive: bool = False) -> bool:
+        """Return whether a peer is among the `subscribers`."""
+        if record.has_no_subscriptions or HEADER_TOPICS not in record.headers:
+            return False
+        if record.uuid in self.outdated:
+            return False
+        if record.is_evasive and not includes_evasive:
+            return False
+        return now < record.subscriptions_unknown_since + _UNKNOWN_SUBSCRIBER_GRACE
 
     def round_trip(self, uuid: UUID) -> float:
         """Return the seconds of a round trip to a node, from which `covey.timeouts` derives every wait for it.

@@ -85,6 +85,10 @@ class TopicHost:
     async def wait_for_arrivals(self) -> None:
         """Wait for the answers of seeds, and for the nodes that are announced but not reached yet."""
 
+    def is_subscribing(self, uuid: UUID) -> bool:
+        """Return whether a node is among the `subscribing_peers`."""
+        return False
+
     def subscribing_peers(self) -> Collection[UUID]:
         """Return the peers that announce at least one subscription."""
         return ()

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import TypeVar
 
+MAX_NODES = 2048
+"""The largest mesh that a node's tables and bursts are sized for. A larger one works, but starts more slowly."""
+
 _store = OrderedDict.__setitem__  # This is faster than a call through `super()`.
 K = TypeVar("K")
 V = TypeVar("V")

@@ -97,6 +97,11 @@ RELAYED_WITHIN = Timeout(2.5, 8)
 """The same through hubs."""
 CENSUS = Timeout(3.0, 3)
 """The answers of the members on the link, from the start of a node."""
+ANSWER_GAP = 1.5
+"""Seconds after an answer for which a wait for many nodes goes on beyond its timeout. Answers that have overflowed the
+receive buffer are repeated at least that often."""
+MAX_ANSWER_TIME = 60.0
+"""Seconds after which such a wait ends although answers keep coming."""
 SEED_CENSUS = Timeout(3.0, 16)
 """The same with a seed, or a neighbour's seed, to which the node first has to connect and become a peer."""
 SERVICES = Timeout(0.3, 1)

@@ -123,7 +123,10 @@ class FakeNode:
 
     @property
     def _running(self) -> SimpleNamespace:
-        return SimpleNamespace(discovery=SimpleNamespace(wait=lambda **_: self.wait_settled()))
+        discovery = SimpleNamespace(wait=lambda **_: self.wait_settled(), timeout=asyncio.timeout)
+        return SimpleNamespace(
+            discovery=discovery, members=SimpleNamespace(wait_for_held=lambda: asyncio.sleep(0))
+        )
 
     async def wait_settled(self) -> None:
         await asyncio.sleep(0)

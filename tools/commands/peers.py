@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import click
-from click.core import ParameterSource
 
+from covey import timeouts
 from covey.tools.nodes import (
     incomplete_text,
     no_peers_text,
@@ -47,12 +47,11 @@ def command(options: MeshOptions, wait: float, *, as_json: bool) -> int:
     unreached: list[str] = []
     alone = ""
     exclusion = ""
-    is_default = click.get_current_context().get_parameter_source("wait") is ParameterSource.DEFAULT
 
     async def look() -> int:
         nonlocal alone, exclusion
         async with node:
-            if is_default:
+            if isinstance(wait, timeouts.Default):
                 await wait_until_complete(node, wait)
                 await wait_for_slow_link(node)
             else:

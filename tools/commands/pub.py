@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from covey import timers
 from covey.tools.advice import count_text, printable
 from covey.tools.input import messages_from
 from covey.tools.nodes import (
@@ -194,7 +193,7 @@ def report(receipt: Receipt, why: str, *, as_json: bool) -> None:
 async def wait_for_subscribers(node: Node, wait: float) -> None:
     """Wait up to `wait` seconds for the other nodes, and for all subscribers among them to connect."""
     with suppress(TimeoutError):
-        async with timers.timeout(wait):
+        async with node._running.discovery.timeout(wait):
             await node.wait_for_listeners()  # This announces the publisher, so subscribers connect meanwhile.
             await wait_until_found(node, wait)
             await node.wait_for_listeners()

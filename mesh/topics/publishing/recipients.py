@@ -45,17 +45,23 @@ class Recipients:
         self.flush = log.flush
         self._log = log
         self._host = host
+        self._counted: set[Recipient] = set()
+        """The subscribers that `publish` reports."""
+        self._expected: list[UUID] = []
+        """The nodes that `expects_listeners` has last found."""
 
     def __iter__(self) -> Iterator[Recipient]:
         return iter(dict.fromkeys([*self.subscribers.values(), *self.sessions.values()]))
 
     def recount(self, topic: CountedTopic) -> None:
         """Update the number of subscribers that `publish` reports for a topic."""
-        owners = set(map(_owner_of, topic.cursors))  # One node may have thousands of them.
-        topic.receivers = sum(isinstance(owner, Recipient) and owner.is_counted for owner in owners)
+        topic.receivers = len(self._counted.intersection(map(_owner_of, topic.cursors)))
 
     def recount_for(self, recipient: Recipient) -> None:
-        """Update that number for the topics of a subscriber that has connected or gone."""
+        """Update that number for the topics of a subscriber whose `is_counted` may have changed."""
+        if recipient.is_counted == (recipient in self._counted):
+            return
+        self._counted ^= {recipient}
         patterns = (pattern for cursor in recipient.cursors.values() for pattern in cursor.patterns)
         for topic in {topic for pattern in patterns for topic in self._log.index.matching(pattern)}:
             self.recount(topic)
@@ -108,9 +114,20 @@ class Recipients:
 
     def expects_listeners(self) -> bool:
         """Return whether a peer, or a node that is about to enter, has yet to connect."""
+        # This is asked after each request, so all peers are examined only when those of the last time are done.
+        while self._expected and not self._is_expected(self._expected[-1]):
+            self._expected.pop()
+        if not self._expected:
+            self._expected = [*filter(self._is_expected, self.peers())]
+        return bool(self._expected)
+
+    def _is_expected(self, uuid: UUID) -> bool:
+        if not self._is_unconnected(uuid, includes_away=True):
+            return False
+        session = self.sessions.get(uuid)
         # A node that vanishes before it enters has no exit, and stays solicited for half a minute.
-        peers = [*self._host.subscribing_peers(), *filter(self._host.is_peer, self.solicited())]
-        return bool(self.unconnected(peers, includes_away=True))
+        is_solicited_peer = session is not None and session.solicited_at > 0 and self._host.is_peer(uuid)
+        return is_solicited_peer or self._host.is_subscribing(uuid)
 
     def unheard(self, topics: Collection[str]) -> list[UUID]:
         """Return the likely subscribers of these topics that became evasive before they could send their patterns."""
@@ -123,16 +140,14 @@ class Recipients:
         Args:
             includes_away: whether to include peers whose connection has broken.
         """
-        subscribed = [one for one in self.subscribers.values() if one.patterns and not _is_opening(one)]
-        known = {one.uuid for one in subscribed}
-        if not includes_away:
-            known.update(uuid for uuid, session in self.sessions.items() if session.patterns)
-        solicited = self.solicited()
-        known.difference_update(solicited)
-        return [
-            uuid for uuid in peers if uuid not in known and (uuid in solicited or uuid not in self.waiting)
-        ]
+        return [uuid for uuid in peers if self._is_unconnected(uuid, includes_away=includes_away)]
 
-
-def _is_opening(recipient: Recipient) -> bool:
-    return isinstance(recipient, Session) and bool(recipient.unopened)
+    def _is_unconnected(self, uuid: UUID, *, includes_away: bool) -> bool:
+        session = self.sessions.get(uuid)
+        if session is not None and session.solicited_at:
+            return True
+        if session is not None and session.patterns:
+            is_subscribed = session.pipe is not None and not session.unopened
+            if is_subscribed or not includes_away:
+                return False
+        return uuid not in self.waiting

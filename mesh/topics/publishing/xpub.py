@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from uuid import UUID
 
 from covey import timeouts, timers
+from covey.bounded import MAX_NODES
 from covey.errors import OptionError, ProtocolError, SocketClosed
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
@@ -106,6 +107,7 @@ class PublisherSocket(Socket):
         accepts_requests: whether there is time to answer further requests.
     """
 
+    _max_half_open = MAX_NODES  # All peers may connect at once.
     socket_type = "XPUB"
     peer_types = frozenset(("SUB", "XSUB"))
     takes_subscriptions = True
@@ -210,8 +212,7 @@ class PublisherSocket(Socket):
         if session.pipe is None and not session.cursors and not session.solicited_at:
             self.recipients.sessions.pop(session.uuid, None)
             self._absent.pop(session.uuid, None)
-        else:
-            self.recipients.recount_for(session)
+        self.recipients.recount_for(session)
 
     def _handle_interest(self, session: Session, content: bytes) -> None:
         self.prospects.dismiss_if_needless(session, read_interest(content))
@@ -282,7 +283,9 @@ class PublisherSocket(Socket):
         if metadata.get(PROPERTY) != PROTOCOL:
             from .adapters import ZmqSubscriber
 
-            self._add(pipe, ZmqSubscriber(pipe, self.content, self.tell_missed))
+            subscriber = ZmqSubscriber(pipe, self.content, self.tell_missed)
+            self._add(pipe, subscriber)
+            self.recipients.recount_for(subscriber)
         elif _is_outdated(pipe):
             self._host.mark_outdated(_node_of(pipe))
             return
@@ -396,6 +399,7 @@ class PublisherSocket(Socket):
             recipient.pipe = None
             self.content.unwatch_all(recipient)
             self.log.remove_cursor(recipient.cursors[0])
+            self.recipients.recount_for(recipient)
         self.content.stored.flushed(pipe)
         self.changed.wake_all()
 

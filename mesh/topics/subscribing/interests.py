@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.timers import EarliestTimer
 
 from ..host import TopicHost
@@ -24,9 +24,6 @@ _MAX_RETRIES = 2
 _FRAME_OVERHEAD = 14
 _PATTERN_OVERHEAD = 5
 """The most bytes that an INTEREST frame needs besides its patterns, and for each besides its text."""
-_MAX_OFFERS = 1024
-"""Maximum number of nodes for which an offered version is remembered. A node needs its entry only until it enters, and
-this covers a thousand that start together."""
 _REMOVAL_DELAY = 0.02
 """Seconds before publishers learn that a pattern is gone. Most programs leave right after they unsubscribe."""
 
@@ -57,7 +54,7 @@ class Interests:
         self._unanswered: dict[UUID, int] = {}
         """For each publisher, the version that its answer must have at least."""
         self._unsent: dict[UUID, None] = {}
-        self._offered: BoundedTable[UUID, int] = BoundedTable(_MAX_OFFERS)
+        self._offered: BoundedTable[UUID, int] = BoundedTable(MAX_NODES)
         """The version that each node was sent while it was being met."""
         self._sender = EarliestTimer(self._send_unsent)
         self._retries = RetryTimers(host, _FIRST_RETRY, self._retry)
@@ -144,7 +141,7 @@ class Interests:
         """Return the frame for a node that is being met, which replaces the first question; empty for none."""
         if not self._patterns or not self._is_expressible():
             return b""
-        if self._size > room or uuid in self._offered:
+        if self._size > room:
             return b""
         self._offered[uuid] = self.version
         return self.frame()

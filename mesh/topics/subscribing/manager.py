@@ -18,7 +18,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, cast
 from uuid import UUID
 
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.messaging.waiting import WaitQueue
 from covey.timers import EarliestTimer
 
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger(__name__)
 _ESTABLISHED = StreamState.LIVE, StreamState.INTERRUPTED
-_MAX_DEPARTED = 1000
-"""Maximum number of departed peers whose progress is kept. It covers a partition of a mesh of a thousand nodes."""
+_MAX_DEPARTED = MAX_NODES
+"""Maximum number of departed peers whose progress is kept. It covers a partition of the largest mesh."""
 _MAX_COUNTS = 100_000
 """Maximum total of the numbers that their readers hold. One departed publisher can have this many topics."""
 _REVIEW_DELAY = 4.0

@@ -302,7 +302,7 @@ def test_parts_that_do_not_fit_are_omitted_and_flagged() -> None:
     assert (b.peers[a.uuid].name, dict(b.peers[a.uuid].headers), b.peers[a.uuid].groups) == ("n1", {}, ())
 
 
-def test_a_flood_of_invented_nodes_is_answered_within_bounds() -> None:
+def test_a_flood_of_invented_nodes_is_answered_within_bounds(caplog) -> None:
     air = Air()
     a, b = Speaker(air, 1), Speaker(air, 2)
     air.announce(a)
@@ -312,9 +312,21 @@ def test_a_flood_of_invented_nodes_is_answered_within_bounds() -> None:
         invented.update(Advertisement("ghost", 1, 0, "lab"))
         a.hear(invented.announcement(air.now), ELSEWHERE)
     answers = a.announcer.datagrams_to_send()
-    assert 0 < len(answers) <= 600
-    assert len(a.announcer._challenges) <= 1024
+    assert 0 < len(answers) <= 2048
+    assert len(a.announcer._challenges) <= 2048
     assert list(a.peers) == [b.uuid]
+    assert ["exceeds covey's limits" in text for text in caplog.messages] == [True]
+
+
+def test_two_thousand_nodes_that_start_together_are_all_queried_at_once(caplog) -> None:
+    air = Air()
+    a, b = Speaker(air, 1), Speaker(air, 2)
+    for _ in range(2000):
+        other = Announcer(new_uuid(air.rng.randbytes), OpenSealing(), b, 1, air.rng.randbytes)
+        other.update(Advertisement("robot", 1, 0, "lab"))
+        a.hear(other.announcement(air.now), ELSEWHERE)
+    assert len(a.announcer.datagrams_to_send()) == len(a.announcer.being_verified()) == 2000
+    assert not caplog.messages
 
 
 def test_uuids_of_announcing_nodes_are_recognizable() -> None:

@@ -165,7 +165,7 @@ def test_a_node_that_no_datagram_can_reach_is_connected_to(endpoint: str) -> Non
 def test_thousands_of_referrals_are_rate_limited() -> None:
     air = Air()
     a = Told(air, 1)
-    told = [new_uuid(air.rng.randbytes) for _ in range(1000)]
+    told = [new_uuid(air.rng.randbytes) for _ in range(2000)]
     for number, uuid in enumerate(told):
         assert a.take(Sighting(uuid, "etcd", f"tcp://10.1.{number >> 8}.{number & 255}:1"))
     asked = [len(a.speaker.announcer.datagrams_to_send())]
@@ -173,7 +173,7 @@ def test_thousands_of_referrals_are_rate_limited() -> None:
         a.pass_time(1.0)
         asked.append(len(a.connects))
     assert asked[0] == 100
-    assert max(after - before for before, after in pairwise(asked[1:])) <= 250
+    assert max(after - before for before, after in pairwise(asked[1:])) <= 1100
     assert {uuid for _, uuid in a.connects} == set(told)
 
 

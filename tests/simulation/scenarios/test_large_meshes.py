@@ -1,0 +1,115 @@
+"""What a mesh of a thousand does to a node, reproduced with a few members that answer as late as the last would."""
+
+import asyncio
+
+import pytest
+
+from covey.discovery.beacon.pace import BeaconSettings, Pace
+from covey.tools.commands import call, get, peers, pub
+from tests.simulation import TCP, UDP, simulated
+from tests.simulation.commands import run_command
+from tests.simulation.meshes import names
+
+MEMBERS = 6
+GAP = 1.2
+"""Seconds between the members' answers. All together take longer than any fixed timeout of discovery."""
+
+
+async def members_on(world, lan, **options):
+    members = [await world.host(f"m{number}", lan).start_node(**options) for number in range(MEMBERS)]
+    for member in members:
+        member.commands = await member.enter(member.call(member.node.subscribe, "command"))
+        await member.enter(member.call(member.node.serve, "work", lambda _: 1))
+        await member.run(member.node.publish(f"state/{member.name}", 1, keep=True))
+    await asyncio.sleep(5)
+    return members
+
+
+def answer_in_turn(world, members, host, protocol=UDP):
+    """Drop what each member sends to a host until its turn has come, as a full receive buffer would."""
+    turns = {member.host: world.now + GAP * number for number, member in enumerate(members)}
+
+    def is_early(packet, receiver):
+        return receiver is host and packet.protocol is protocol and world.now < turns.get(packet.sender, 0)
+
+    world.drop(is_early)
+
+
+@pytest.mark.parametrize(("layout", "names_per_census"), [("link", 100), ("link", 1), ("seed", 100)])
+@simulated
+async def test_discovery_goes_on_while_members_keep_answering(world, monkeypatch, layout, names_per_census):
+    monkeypatch.setattr("covey.discovery.announce.wire.MAX_FINGERPRINTS", names_per_census)
+    options = {}
+    if layout == "seed":
+        await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670")
+        options["seeds"] = "seed"
+    members = await members_on(world, lan := world.link(routed=True), **options)
+    host = world.host("new", lan if layout == "link" else world.link(routed=True))
+    for protocol in (UDP, TCP):
+        answer_in_turn(world, members, host, protocol)
+    new = await host.start_node(**options)
+    await new.run(new.node.wait_settled())
+    assert set(names(new)) >= {member.name for member in members}
+
+
+@pytest.mark.parametrize(
+    ("module", "arguments", "expected"),
+    [
+        (pub, ["command", "go"], f"received by {MEMBERS} nodes\n"),
+        (get, ["state/"], f"state/m{MEMBERS - 1}"),
+        (call, ["work", "--all"], f"m{MEMBERS - 1}"),
+    ],
+    ids=["pub", "get", "call"],
+)
+@simulated
+async def test_a_command_reaches_the_member_that_answers_last(world, capsys, module, arguments, expected):
+    members = await members_on(world, lan := world.link())
+    answer_in_turn(world, members, host := world.host("new", lan))
+    assert await run_command(host, module, *arguments, discover="beacon") == 0
+    printed = capsys.readouterr()
+    assert expected in printed.out
+    assert not printed.err
+
+
+@pytest.mark.parametrize(("arguments", "seconds"), [([], GAP * (MEMBERS - 1)), (["--wait", "2"], 2)])
+@simulated
+async def test_only_the_default_wait_is_extended(world, arguments, seconds):
+    members = await members_on(world, lan := world.link())
+    answer_in_turn(world, members, host := world.host("new", lan))
+    began = world.now
+    await run_command(host, peers, *arguments, discover="beacon")
+    assert seconds <= world.now - began < seconds + 1.5
+
+
+@simulated
+async def test_nodes_that_keep_starting_do_not_prolong_the_wait_for_a_silent_member(world):
+    members = await members_on(world, lan := world.link())
+    members[0].stop()
+    new = await world.host("new", lan).start_node()
+    began = world.now
+    settled = new.run(new.node.wait_settled())
+    while not settled.done():
+        await world.host(f"late{len(world.hosts)}", lan).start_node()
+        await asyncio.wait([settled], timeout=0.5)
+    assert world.now - began < 3.2
+
+
+@simulated
+async def test_a_node_whose_buffer_overflowed_does_not_wait_for_the_next_announcement(world, monkeypatch):
+    """Three nodes announce themselves as rarely as hundreds."""
+    create = Pace.__init__
+    rare = BeaconSettings(segment_rate=0.1, ring_rate=0.01)
+    monkeypatch.setattr(Pace, "__init__", lambda pace, _, phase: create(pace, rare, phase))
+    lan = world.link()
+    first, second = [await world.host(name, lan).start_node() for name in ("first", "second")]
+    await asyncio.sleep(100)
+    with world.cut(first.host, host := world.host("late", lan)):
+        await host.start_node()
+        await asyncio.sleep(100)
+    assert names(first) == ["second"]
+    for sock in first.sockets:
+        if hasattr(sock, "overflows"):
+            sock.overflows += 1
+    await second.run(second.node.join("group"))
+    await asyncio.sleep(2)
+    assert sorted(names(first)) == ["late", "second"]
