@@ -81,6 +81,7 @@ class Cursor:
 
     Attributes:
         acknowledged: the position that the subscription has confirmed.
+        is_viewer: whether it has `latest` or `max_age`, and so prefers fresh messages to complete ones.
         outlet: takes the unsent batches; None while there is no connection.
         wants_behind: whether the subscription is notified when others overtake it; see `Data.overtaken`.
         may_undercount: the result of `Log.may_undercount` at its start, until the subscription has heard of it.
@@ -100,6 +101,7 @@ class Cursor:
         "acknowledged",
         "evicted_bytes",
         "id",
+        "is_viewer",
         "latest",
         "max_age",
         "may_undercount",
@@ -129,6 +131,7 @@ class Cursor:
         self.id = subscription_id
         self.latest = latest
         self.max_age = max_age
+        self.is_viewer = latest or max_age > 0
         self.wants_behind = False
         self.patterns: tuple[TopicPattern, ...] = ()
         self.outlet: Outlet | None = None

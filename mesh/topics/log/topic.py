@@ -4,9 +4,16 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from operator import attrgetter
+from typing import Final
 
 from .batch import Row
 from .cursor import Cursor
+
+_MAX_BATCHED_SIZE: Final = 48 << 10
+"""A larger message gets a batch of its own, which avoids a copy. Up to this size, a batch costs more than the copy."""
+_is_viewer = attrgetter("is_viewer")
+_owner_of = attrgetter("owner")
 
 
 class Topic:
@@ -54,6 +61,16 @@ class Topic:
         while len(kept) > limit:
             kept.popleft()
         self.kept = kept
+
+    def needs_own_batch(self, size: int) -> bool:
+        """Return whether a message of at least `LARGE` bytes must not join a batch with others."""
+        if size > _MAX_BATCHED_SIZE:
+            return True
+        # A batch arrives only as a whole, so a viewer could not skip a part of it to stay fresh.
+        has_viewer = any(map(_is_viewer, self.cursors))
+        # Overlapping subscriptions share a batch only if both want all its topics.
+        has_overlap = len(set(map(_owner_of, self.cursors))) < len(self.cursors)
+        return has_viewer or has_overlap
 
     def has_kept_after(self, time: int) -> bool:
         """Return whether its newest kept value is later than a timestamp."""

@@ -201,7 +201,8 @@ class Batcher:
         if topic is None or topic.may_be_own:
             return None
         size = len(data)
-        if size >= LARGE or not self.log.fits_pending(size):
+        is_separate = size >= LARGE and topic.needs_own_batch(size)
+        if is_separate or not self.log.fits_pending(size):
             return None
         if keep < 0:
             return None  # `publish` raises the error.

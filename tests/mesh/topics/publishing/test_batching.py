@@ -14,6 +14,7 @@ from covey.mesh.headers import MAX_FRAME_SIZE
 from covey.mesh.topics.log import log
 from covey.mesh.topics.log.batch import MAX_BATCH_BYTES
 from covey.mesh.topics.log.cursor import CursorOwner
+from covey.mesh.topics.log.topic import Topic
 from covey.mesh.topics.pattern import TopicPattern
 from covey.mesh.topics.publishing import batching
 from covey.mesh.topics.wire import LARGE, PREVIEW_BYTES
@@ -180,3 +181,30 @@ async def test_a_burst_continues_although_its_batch_was_written_before_the_perio
         entries = len(publisher.log.recent._flushes)
         publisher.batcher.publish("t", b"")
         assert len(publisher.log.recent._flushes) == entries
+
+
+@pytest.mark.parametrize(
+    ("size", "options", "is_batched"),
+    [
+        (LARGE, [{}], True),
+        (48 << 10, [{}], True),
+        (49 << 10, [{}], False),
+        (LARGE, [{"latest": True}], False),
+        (LARGE, [{"max_age": 10**9}], False),
+        (LARGE, [{}, {}], False),
+        (LARGE - 1, [{}, {"latest": True}], True),
+    ],
+)
+@pytest.mark.parametrize("at_once", [False, True])
+def test_medium_messages_share_a_batch_unless_a_subscription_needs_them_apart(size, options, is_batched, at_once):
+    published, owner = log.Log(count(1).__next__, Topic), CursorOwner()
+    for number, one in enumerate(options):
+        published.follow(published.add_cursor(owner, number, **one), TopicPattern(""))
+    topic, burst = published.topic("t"), [bytes(size)] * 3
+    if at_once:
+        published.publish_many(topic, 0, burst)
+    else:
+        for data in burst:
+            published.publish(topic, 0, data)
+    published.flush()
+    assert [batch.count for batch in owner.cursors[0].unsent] == ([3] if is_batched else [1, 1, 1])
