@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import groupby
+from itertools import accumulate, groupby, islice
 from typing import Final, Protocol
 
 from ..pattern import TopicPattern
@@ -25,9 +26,11 @@ from .batch import (
 
 MAX_QUEUED_BYTES = 256 << 20
 """The limit for the *loose* batches (`Retention.LOOSE`, those that may be dropped) of all cursors of one subscribing
-node. It equals that of a subscription's queue."""
+node. A shared batch counts once. The limit equals that of a subscription's queue."""
 MAX_QUEUED_BATCHES = 10_000
 """The limit for those of one cursor. It bounds the delay and the cost of a compaction when the batches are tiny."""
+_DROPPED_SHARE: Final = 10
+"""A full queue drops one part in this many. Dropping less would make compactions frequent."""
 _MAX_LATEST_BYTES: Final = 1 << 20
 """A cursor with `latest` is compacted at this size, which makes the cost per message small."""
 _MIN_WAITED_SIZE: Final = 4096
@@ -59,6 +62,8 @@ class CursorOwner:
     Attributes:
         permits: returns whether it may receive a topic; None if it may receive all.
         on_drop: called with the messages by topic that one of its cursors has dropped.
+        loose_bytes: the size of the loose batches that its cursors have not sent.
+        holders: by the `id` of each such batch, the number of those cursors.
     """
 
     def __init__(self) -> None:
@@ -66,6 +71,7 @@ class CursorOwner:
         self.permits: Callable[[bytes], bool] | None = None
         self.on_drop: Callable[[Counter[str]], None] = lambda _dropped: None
         self.loose_bytes = 0
+        self.holders: dict[int, int] = {}
 
     def may_receive(self, topic: bytes) -> bool:
         """Return whether it has the permission for a topic."""
@@ -171,7 +177,7 @@ class Cursor:
     # -- the queue
 
     def append(self, batch: Batch) -> None:
-        """Add a batch. If that overfills the queue, its older half is dropped, except for kept values."""
+        """Add a batch. If that overfills the queue, its oldest tenth is dropped, except for kept values."""
         is_alone = not self.unsent
         self.unsent.append(batch)
         self._account(batch, 1)
@@ -187,8 +193,14 @@ class Cursor:
             if self._loose_bytes + self.waited_bytes > _MAX_LATEST_BYTES:
                 self.compact(Reason.SKIPPED, batch.until)
         elif self._is_overfull():
-            # The newer half is worth more to a slow reader, and dropping half at once keeps compactions rare.
-            self.compact(Reason.MISSED, self._middle())
+            self.compact(Reason.MISSED, self._end_of_oldest())
+
+    def note_lacking(self, batches: Iterable[Batch]) -> None:
+        """Record that the subscription also lacks earlier batches, which are held elsewhere."""
+        for batch in batches:
+            self.messages_until = batch.until
+            if batch.retention is Retention.WAITED:
+                self.waited_until = batch.until
 
     def _is_overfull(self) -> bool:
         if self._loose_batches > MAX_QUEUED_BATCHES:
@@ -197,17 +209,30 @@ class Cursor:
         exceeds_share = self._loose_bytes * len(self.owner.cursors) > MAX_QUEUED_BYTES
         return exceeds_share and self.owner.loose_bytes > MAX_QUEUED_BYTES
 
-    def _middle(self) -> int:
-        """Return the position that ends the older half of the loose batches."""
-        loose = [batch for batch in self.unsent if batch.retention is Retention.LOOSE]
-        return loose[(len(loose) - 1) // 2].until
+    def _end_of_oldest(self) -> int:
+        """Return the position that ends the oldest tenth of the loose batches, by the measure that is at its limit."""
+        unbegun = islice(self.unsent, 1 if self.offset else 0, None)
+        loose = [batch for batch in unbegun if batch.retention is Retention.LOOSE]
+        if not loose:
+            return 0
+        if self._loose_batches > MAX_QUEUED_BATCHES:
+            return loose[len(loose) // _DROPPED_SHARE].until
+        older = loose[:-1] or loose
+        index = bisect_left([*accumulate(batch.size for batch in older)], self._loose_bytes // _DROPPED_SHARE)
+        return older[min(index, len(older) - 1)].until
 
     def _account(self, batch: Batch, sign: int) -> None:
         if batch.retention is Retention.LOOSE:
             size = sign * batch.size
             self._loose_batches += sign
             self._loose_bytes += size
-            self.owner.loose_bytes += size
+            owner = self.owner
+            holders_before = owner.holders.pop(id(batch), 0)
+            holders = holders_before + sign
+            if holders:
+                owner.holders[id(batch)] = holders
+            if not (holders and holders_before):
+                owner.loose_bytes += size
         elif batch.retention is Retention.WAITED:
             self.waited_bytes += sign * max(batch.size, _MIN_WAITED_SIZE)
         elif batch.reason is Reason.EVICTED:

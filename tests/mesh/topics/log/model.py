@@ -155,6 +155,7 @@ class Run:
         monkeypatch.setattr(cursor_module, "MAX_QUEUED_BATCHES", pick([4, 30, 1000]))
         monkeypatch.setattr(batch_module, "MAX_BATCH_BYTES", pick([100, 100_000]))
         monkeypatch.setattr(recent, "MAX_RECENT_BYTES", pick([1000, 30_000, 10**7]))
+        monkeypatch.setattr(recent, "_MAX_DECODED_ROWS", seed % 2 * 1000)
         self.evicts = self.random.random() < 0.2
         monkeypatch.setattr(log_module, "_MAX_TOPICS", 3 if self.evicts else 100)
         self.kernel_frames = pick([0, 3, 1000])
@@ -242,7 +243,8 @@ class Run:
         for node in self.nodes:
             cursors = node.owner.cursors.values()
             loose = [one for cursor in cursors for one in cursor.unsent if one.retention is Retention.LOOSE]
-            assert node.owner.loose_bytes == sum(batch.size for batch in loose), "the size of the queue"
+            sizes = {id(batch): batch.size for batch in loose}
+            assert node.owner.loose_bytes == sum(sizes.values()), "the size of the queue"
             for cursor in cursors:
                 positions = [batch.until for batch in (*cursor.sent, *cursor.unsent)]
                 assert positions == sorted(set(positions)), "positions increase"
