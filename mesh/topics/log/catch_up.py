@@ -27,6 +27,11 @@ class Start(Value):
     has_numbers: bool = False
     is_keeper: bool = False
 
+    @property
+    def since(self) -> int:
+        """The position after which it needs messages."""
+        return self.position if self.has_numbers else self.began - self.lookback
+
 
 class Past(Value):
     """What a publisher still has of some topics.
@@ -90,7 +95,7 @@ def _rows_around(position: int, past: Past) -> list[Row]:
 
 
 def _values_at(time: int, past: Past, topics: Sequence[Topic]) -> list[Row]:
-    """Return the values that were kept at a time, including those that later ones have replaced."""
+    """Return the values that were kept at a time, including replaced ones that `past` still has."""
     changed = {topic.name: topic for topic in topics if topic.has_kept_after(time)}
     earlier: dict[str, dict[int, Row]] = {name: {} for name in changed}
     with_kept = [batch for batch in past.batches if batch.flags & KEEP] if changed else []

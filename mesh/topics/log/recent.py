@@ -64,14 +64,23 @@ class Recent:
         return self._indexed(since).batches.keys()
 
     def find(self, names: Iterable[str], since: int) -> list[Batch]:
-        """Return the messages of some topics in the batches after a position, as one batch for each flush."""
-        parts = self._indexed(since).parts(names, max(since, self.floor))
-        parts.sort(key=_until_of)
+        """Return the batches after a position that have any of these topics, in order."""
+        return self._indexed(since).find(names, max(since, self.floor))
+
+    def divide(self, batches: Iterable[Batch], names: Iterable[str]) -> list[Batch]:
+        """Return the messages of some topics in batches that `find` has returned, as one batch for each flush."""
+        index = self._indexed(self._newest)
+        wanted = set(names)
+        parts = (index.part(batch, wanted) for batch in batches)
         return [merge_parts([*group]) for _, group in groupby(parts, _until_of)]
+
+    @property
+    def _newest(self) -> int:
+        return self._flushes[-1][0].until if self._flushes else self.floor
 
     def _indexed(self, since: int) -> _Index:
         """Return an index that covers all batches after a position."""
-        newest = self._flushes[-1][0].until if self._flushes else self.floor
+        newest = self._newest
         if self._index is None:
             self._index = _Index(newest)
         index = self._index
@@ -101,8 +110,8 @@ class _Index:
         self.until = position
         self.expires_at = position
         self.batches: defaultdict[str, list[Batch]] = defaultdict(list)
-        self._decoded: dict[int, dict[str, list[Row]]] = {}
-        """By the `id` of each batch that had to be divided, its messages by topic."""
+        self._decoded: dict[int, tuple[Batch, dict[str, list[Row]]]] = {}
+        """By the `id` of each batch that had to be divided, the batch and its messages by topic."""
         self._decoded_rows = 0
 
     def add(self, batches: Iterable[Batch]) -> None:
@@ -110,29 +119,29 @@ class _Index:
             for name in batch.last:
                 self.batches[name].append(batch)
 
-    def parts(self, names: Iterable[str], since: int) -> list[Batch]:
-        """Return the part that belongs to some topics, of each batch after a position."""
-        found: dict[int, tuple[Batch, list[str]]] = {}
-        for name in names:
-            for batch in self.batches.get(name, ()):
-                if batch.until > since:
-                    _, wanted = found.setdefault(id(batch), (batch, []))
-                    wanted.append(name)
-        return [self._part(batch, wanted) for batch, wanted in found.values()]
+    def find(self, names: Iterable[str], since: int) -> list[Batch]:
+        """Return the batches after a position that have any of these topics, in order."""
+        found = {
+            id(batch): batch for name in names for batch in self.batches.get(name, ()) if batch.until > since
+        }
+        return sorted(found.values(), key=_until_of)
 
-    def _part(self, batch: Batch, names: list[str]) -> Batch:
+    def part(self, batch: Batch, wanted: set[str]) -> Batch:
+        """Return the part of a batch that belongs to some topics."""
+        names = sorted(batch.last.keys() & wanted)
         if len(names) == len(batch.last):
             return batch
-        by_topic = self._decoded.get(id(batch)) or self._decode(batch)
+        if id(batch) not in self._decoded:
+            if self._decoded_rows >= _MAX_DECODED_ROWS:
+                return part_of(batch, names, batch.rows_of(wanted))
+            self._decode(batch)
+        _, by_topic = self._decoded[id(batch)]
         rows = sorted((row for name in names for row in by_topic.get(name, ())), key=time_of)
         return part_of(batch, names, rows)
 
-    def _decode(self, batch: Batch) -> dict[str, list[Row]]:
-        rows = batch.rows()
+    def _decode(self, batch: Batch) -> None:
         by_topic: dict[str, list[Row]] = {}
-        for row in rows:
+        for row in batch.rows():
             by_topic.setdefault(row.name, []).append(row)
-        if self._decoded_rows < _MAX_DECODED_ROWS:
-            self._decoded[id(batch)] = by_topic
-            self._decoded_rows += len(rows)
-        return by_topic
+        self._decoded[id(batch)] = batch, by_topic
+        self._decoded_rows += batch.count

@@ -112,7 +112,7 @@ class Session(Recipient):
         self._on_interest = on_interest
         self._on_subscribed = on_subscribed
         self._held: dict[tuple[str, bool], tuple[Cursor, Past]] = {}
-        """While it is solicited, a cursor for each of its patterns, and where that has begun."""
+        """While it is solicited, a cursor for each of its patterns, and the undivided past that precedes the cursor."""
         self._last_held_id = 0
         self._memory: MemoryWriter | None = None
         self._stored_until: dict[int, int] = {}
@@ -301,8 +301,9 @@ class Session(Recipient):
         start = Start(began, request.lookback, request.position, request.has_numbers, request.is_keeper)
         past = None
         if follows and (held := self._held.get((pattern.text, pattern.is_exact))) is not None:
-            held_cursor, origin = held
-            past = replace(origin, batches=[*held_cursor.unsent])
+            held_cursor, undivided = held
+            earlier = log.narrow(self, undivided, start.since)
+            past = replace(earlier, batches=[*earlier.batches, *held_cursor.unsent])
         cursor = log.add_cursor(
             self, request.id, position=request.position, latest=request.latest, max_age=request.max_age
         )
@@ -367,10 +368,10 @@ class Session(Recipient):
                 continue
             self._last_held_id -= 1  # No subscription has a negative ID.
             cursor = log.add_cursor(self, self._last_held_id)
-            past = Past((), 0, {}) if has_permission_changed else log.past(self, pattern)
-            self._held[key] = cursor, replace(past, batches=())
-            for batch in past.batches:
-                cursor.append(batch)
+            # Only its request will say how much of the past it needs.
+            past = Past((), 0, {}) if has_permission_changed else log.undivided_past(self, pattern)
+            self._held[key] = cursor, past
+            cursor.note_lacking(past.batches)
             topics = log.follow(cursor, pattern)
             if has_permission_changed:
                 log.start_counting(cursor, topics)

@@ -7,12 +7,14 @@ subscribes to `to/NAME/`, so no node needs a connection at first.
 import asyncio
 import os
 import time
+from itertools import pairwise
 
 import pytest
 
 import covey
 from covey.mesh.connections.publishers import topics_endpoint
 from covey.mesh.members.topic_host import NodeTopicHost
+from covey.mesh.topics.log.batch import Batch
 from covey.security.trust.authority import Authority
 from covey.security.trust.patterns import Patterns
 from covey.security.trust.permissions import Permissions
@@ -916,3 +918,31 @@ async def test_a_large_message_arrives_although_its_subscriber_computes_right_af
     await asyncio.sleep(1)
     await publish(camera, "image", bytes(3_000_000), wait=True)
     assert len((await asyncio.wait_for(first, 10)).data) == 3_000_000
+
+
+@pytest.mark.parametrize("small_mesh", [0, 16], ids=["solicited", "connected"])
+@simulated
+async def test_new_subscriptions_decode_none_of_the_earlier_traffic(world, monkeypatch, small_mesh):
+    lan = world.link()
+    gateway = await start(world.host("gateway", lan), small_mesh=small_mesh)
+    dashboard = await start(world.host("dashboard", lan), small_mesh=small_mesh)
+
+    async def publish_tags():
+        while True:
+            for tag in range(20):
+                await gateway.node.publish(f"plant/{tag}", time.time(), keep=True)
+            await asyncio.sleep(0.05)
+
+    gateway.run(publish_tags())
+    await asyncio.sleep(10)
+    world.delay(0.1, lambda *_: True)  # The kept values change while the requests travel.
+    decoded, columns = [], Batch.columns
+    monkeypatch.setattr(Batch, "columns", lambda batch: decoded.append(batch.until) or columns(batch))
+    began = time.time_ns()
+    listeners = [await listen(dashboard, f"plant/{tag}", exact=True) for tag in range(1, 6)]
+    await asyncio.sleep(3)
+    assert min(decoded) > began - 10**9
+    for subscription, values in listeners:
+        assert subscription.missed == 0
+        assert values[0] < began / 1e9 + 0.1
+        assert all(0.04 < later - earlier < 0.06 for earlier, later in pairwise(values))

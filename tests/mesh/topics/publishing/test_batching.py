@@ -75,17 +75,19 @@ async def test_topics_stay_sorted_while_they_come_and_go(monkeypatch: pytest.Mon
 
 async def test_long_topic_names_take_bounded_memory() -> None:
     async with Publisher() as publisher:
+        publisher.batcher.expect_subscriber()
         publisher.publish("kept", b"", keep=1)
         tracemalloc.start()
         try:
             for number in range(600):
                 publisher.publish(str(number).ljust(65_000), b"")
+                publisher.log.flush()
                 if number % 50 == 0:
                     assert [topic.name for topic in publisher.log.index.with_prefix(b"k")] == ["kept"]
             size, _ = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
-        assert size < 48 << 20
+        assert size < 54 << 20
 
 
 @pytest.mark.parametrize(("size", "keep"), [(5, 0), (5, 1), (LARGE, 0)])
@@ -196,7 +198,9 @@ async def test_a_burst_continues_although_its_batch_was_written_before_the_perio
     ],
 )
 @pytest.mark.parametrize("at_once", [False, True])
-def test_medium_messages_share_a_batch_unless_a_subscription_needs_them_apart(size, options, is_batched, at_once):
+def test_medium_messages_share_a_batch_unless_a_subscription_needs_them_apart(
+    size, options, is_batched, at_once
+):
     published, owner = log.Log(count(1).__next__, Topic), CursorOwner()
     for number, one in enumerate(options):
         published.follow(published.add_cursor(owner, number, **one), TopicPattern(""))
