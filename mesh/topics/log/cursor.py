@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import accumulate, groupby, islice
+from itertools import accumulate, dropwhile, groupby, islice
 from typing import Final, Protocol
 
 from ..pattern import TopicPattern
@@ -33,6 +33,8 @@ _DROPPED_SHARE: Final = 10
 """A full queue drops one part in this many. Dropping less would make compactions frequent."""
 _MAX_LATEST_BYTES: Final = 1 << 20
 """A cursor with `latest` is compacted at this size, which makes the cost per message small."""
+_MAX_SEARCHED_BATCHES: Final = 32
+"""A longer queue is assumed to repeat a topic, because searching it before each batch would take quadratic time."""
 _MIN_WAITED_SIZE: Final = 4096
 """A batch with `wait=True` counts as at least this large, so that a queue of tiny ones stays short in time too."""
 _MAY_SURVIVE: Final = KEEP | EARLIER | WILL | FORGET
@@ -91,6 +93,7 @@ class Cursor:
         outlet: takes the unsent batches; None while there is no connection.
         wants_behind: whether the subscription is notified when others overtake it; see `Data.overtaken`.
         may_undercount: the result of `Log.may_undercount` at its start, until the subscription has heard of it.
+        appended_bytes: the encoded size of all batches that it was ever given.
         evicted_bytes: the size of the unsent batches that report evictions, which no compaction can merge.
         patterns: select the new batches that it gets. `Log.follow` sets them.
         offset: the bytes of the first unsent batch that have left in pieces.
@@ -105,6 +108,7 @@ class Cursor:
         "_loose_bytes",
         "_round_until",
         "acknowledged",
+        "appended_bytes",
         "evicted_bytes",
         "id",
         "is_viewer",
@@ -147,6 +151,7 @@ class Cursor:
         self.offset = 0
         self.waited_bytes = 0
         self.waited_until = 0
+        self.appended_bytes = 0
         self.evicted_bytes = 0
         self.may_undercount = False
         self.messages_until = 0
@@ -174,6 +179,13 @@ class Cursor:
         """Return whether other frames, such as a keeper's, are waiting among the messages."""
         return any(batch.reason is Reason.FRAMES for batch in self.unsent)
 
+    def has_one_message_per_topic(self) -> bool:
+        """Return whether it is certain that `latest` would skip none of the unsent messages."""
+        if len(self.unsent) > _MAX_SEARCHED_BATCHES:
+            return False
+        topics = {name for batch in self.unsent for name in batch.last}
+        return sum(batch.count for batch in self.unsent) <= len(topics)
+
     # -- the queue
 
     def append(self, batch: Batch) -> None:
@@ -181,6 +193,7 @@ class Cursor:
         is_alone = not self.unsent
         self.unsent.append(batch)
         self._account(batch, 1)
+        self.appended_bytes += len(batch.content)
         if batch.last:
             self.messages_until = batch.until
         if batch.retention is Retention.WAITED:
@@ -240,14 +253,39 @@ class Cursor:
 
     # -- leaving messages out
 
-    def refresh(self, arrival: int) -> None:
+    def refresh(self, arrival: int, *, defers_latest: bool = False) -> None:
         """Leave out what `max_age` and `latest` do not want, if the next batch arrives at this time."""
         if self.max_age and self.unsent[0].until < arrival - self.max_age:
-            self.compact(Reason.EXPIRED, arrival - self.max_age)
+            self.compact(Reason.EXPIRED, self._end_of_expired(arrival - self.max_age))
         has_new_messages = self._loose_batches > 0 or self.waited_bytes > 0
-        may_skip = self.latest and has_new_messages and len(self.unsent) > 1
+        may_skip = self.latest and not defers_latest and has_new_messages and len(self.unsent) > 1
         if may_skip and not self._is_in_round(self.unsent[0]):
             self.compact(Reason.SKIPPED, self.end)
+
+    def _end_of_expired(self, limit: int) -> int:
+        """Return the position up to which `max_age` leaves messages out, if those up to `limit` are too old.
+
+        Topics that are published together expire together, so a full link would only carry the first of each burst.
+        The next burst therefore begins at the topic whose turn it was, if newer messages replace those before it.
+        """
+        due = self.unsent[0].last.keys()
+        fresh = dropwhile(lambda batch: batch.until <= limit, self.unsent)
+        passed: set[str] = set()
+        end = limit
+        for batch in fresh:
+            is_next_burst = not passed.isdisjoint(batch.last)
+            if is_next_burst:
+                return limit
+            if not due.isdisjoint(batch.last):
+                break
+            passed.update(batch.last)
+            end = batch.until
+        for batch in fresh:
+            if not passed:
+                break
+            if batch.count:
+                passed.difference_update(batch.last)
+        return limit if passed else end
 
     def _is_in_round(self, batch: Batch) -> bool:
         """Return whether a batch belongs to the newest messages of all topics, of which some have been sent.

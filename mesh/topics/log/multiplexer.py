@@ -14,6 +14,7 @@ from ..wire import LARGE
 from .batch import Batch
 from .cursor import Cursor
 from .frames import Ack, Data, Poll, encode
+from .overlap import Overlaps
 
 _PIECES_PER_WINDOW: Final = 8
 """A window of about 20 ms is sent in this many pieces, so a cursor waits a few milliseconds for each other one."""
@@ -98,6 +99,8 @@ class Multiplexer:
         """The cursors that have unsent batches, in the order of their turns."""
         self._turn_bytes = 0
         """What the first of them has sent since it became the first."""
+        self._overlaps: Overlaps | None = None
+        """It exists once a viewer has competed with another cursor for a path to another machine."""
         self._unpolled: dict[Cursor, None] = {}
         self._unpolled_bytes = 0
         self._not_overtaken: dict[Cursor, None] = {}
@@ -129,6 +132,8 @@ class Multiplexer:
         """Implement `Outlet.release`."""
         self._ready.pop(cursor, None)
         self._unpolled.pop(cursor, None)
+        if self._overlaps is not None:
+            self._overlaps.remove(cursor)
         self._not_overtaken.pop(cursor, None)
         if not cursor.sent and not cursor.unsent:
             self._overtaken.discard(cursor)
@@ -204,10 +209,10 @@ class Multiplexer:
     def _write_piece(self) -> int:
         """Write the next piece of the first ready cursor, also for others that are at the same one. Return its size."""
         ready = self._ready
-        cursor = next(iter(ready))
+        cursor = next(iter(ready)) if len(ready) == 1 else self._next_turn()
         offset = cursor.offset
-        if (cursor.max_age or cursor.latest) and not offset:
-            cursor.refresh(self._arrival_of(cursor))
+        if cursor.is_viewer and not offset:
+            self._refresh(cursor)
         batch = cursor.unsent[0]
         total = len(batch.content)
         sharing = [cursor] if len(ready) == 1 else self._at_same_piece(cursor)
@@ -233,6 +238,8 @@ class Multiplexer:
         size = len(piece) + _FRAME_OVERHEAD
         self._unpolled_bytes += size
         self._turn_bytes += size
+        if self._overlaps is not None:
+            self._overlaps.note_piece(sharing, len(piece), self._now())
         if cursor not in ready:
             self._turn_bytes = 0
         elif self._turn_bytes >= min(piece_size, _MAX_PIECE_BYTES):
@@ -240,6 +247,24 @@ class Multiplexer:
             for one in filter(ready.__contains__, sharing):
                 ready.move_to_end(one)
         return size
+
+    def _next_turn(self) -> Cursor:
+        """Return the cursor that sends next, among several that are ready, and make it the first."""
+        ready = self._ready
+        first = next(iter(ready))
+        if self._overlaps is None:
+            if first.is_viewer and self.window.has_seen_queue and not self._carrier.is_local:
+                self._overlaps = Overlaps(ready)
+            return first
+        substitute = self._overlaps.substitute(first)
+        if substitute is not first:
+            ready.move_to_end(first)
+            ready.move_to_end(substitute, last=False)
+        return substitute
+
+    def _refresh(self, viewer: Cursor) -> None:
+        stays_in_step = self._overlaps is not None and self._overlaps.stays_in_step(viewer)
+        viewer.refresh(self._arrival_of(viewer), defers_latest=stays_in_step)
 
     def _may_be_separate(self, batch: Batch) -> bool:
         """Return whether a batch's pieces may be frames of their own, which on one machine use shared memory."""
@@ -266,9 +291,9 @@ class Multiplexer:
         mismatches = 0
         for cursor in islice(self._ready, 1, None):
             would_begin = cursor.unsent[0] is batch and not (offset or cursor.offset)
-            if would_begin and (cursor.max_age or cursor.latest):
+            if would_begin and cursor.is_viewer:
                 # It may never come first, and would then be dragged through the backlog of a plain subscription.
-                cursor.refresh(self._arrival_of(cursor))
+                self._refresh(cursor)
             if cursor.unsent[0] is batch and cursor.offset == offset:
                 found.append(cursor)
                 continue

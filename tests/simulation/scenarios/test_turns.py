@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections import Counter
 from itertools import count, pairwise
 from random import Random
 
@@ -589,6 +590,66 @@ async def test_an_overloaded_stream_with_max_age_stays_fresh(world, size):
     await asyncio.sleep(1)
     assert frames.size > 0.85 * RATE * 5
     assert (frames.accounted, frames.subscription.missed) == (published, 0)
+
+
+async def film_together(node, cameras, size, interval):
+    while True:
+        for camera in range(cameras):
+            await node.publish(f"cam/{camera}", bytes(size))
+        await asyncio.sleep(interval)
+
+
+@pytest.mark.parametrize(
+    ("cameras", "size", "interval"),
+    [(3, 60_000, 0.1), (10, 20_000, 0.1), (4, 20_000, 0.03), (5, 50_000, 0.15)],
+)
+@simulated
+async def test_topics_that_are_published_together_share_a_full_link_with_max_age(
+    world, cameras, size, interval
+):
+    robot, station = await start_nodes(world)
+    robot.host.interface.bandwidth = rate = 700_000
+    frames = await Listener.start(station, "cam/", max_age=0.5)
+    await asyncio.sleep(0.5)
+    robot.run(film_together(robot.node, cameras, size, interval))
+    await asyncio.sleep(4)
+    frames.messages.clear()
+    await asyncio.sleep(4)
+    counts = Counter(message.topic for message in frames.messages)
+    assert len(counts) == cameras
+    assert min(counts.values()) > 0.6 * max(counts.values())
+    assert frames.size > 0.8 * rate * 4
+
+
+@pytest.mark.parametrize(
+    ("cameras", "size", "viewers"),
+    [
+        (1, 24_000, [{"latest": True}]),
+        (1, 3000, [{"max_age": 0.5}]),
+        (3, 20_000, [{"latest": True}]),
+        (1, 24_000, [{"latest": True}, {"max_age": 0.5}]),
+    ],
+)
+@simulated
+async def test_a_recorder_catches_up_next_to_viewers_if_one_copy_fits(world, cameras, size, viewers):
+    lan, rate = world.link(), 400_000
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = rate
+    robot.run(film_together(robot.node, cameras, size, cameras * size / (0.6 * rate)))
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    listeners = [await Listener.start(station, "cam/", **options) for options in ({}, *viewers)]
+    await asyncio.sleep(6)
+    recorder = listeners[0]
+    assert recorder.delays[-1] > 0.5
+    assert all(viewer.size > 0.05 * recorder.size for viewer in listeners)
+    await asyncio.sleep(12)
+    for listener in listeners:
+        listener.messages.clear()
+    await asyncio.sleep(3)
+    assert recorder.delays[-1] < 0.3
+    assert recorder.subscription.missed == 0
+    assert all(viewer.size == recorder.size for viewer in listeners)
 
 
 @simulated
