@@ -34,6 +34,7 @@ from ..completeness.tracker import Completeness
 from ..connections.manager import Connections
 from ..peers.path import Datagrams
 from ..peers.record import ConnectionState
+from ..topics.publishing.pauses import Pauses
 
 _log = logging.getLogger("covey.mesh.shutdown")  # Programs configure it by this name.
 _QUIET_PERIOD = 0.1
@@ -103,7 +104,6 @@ class Shutdown:
         has_published = topics.counters().published > 0
         has_forgotten = topics.has_just_forgotten()  # A keeper that misses it goes on serving the value.
         is_reliable = topics.publication.batcher.has_reliable or has_forgotten
-        lost_before = topics.publication.lost_receivers
 
         if not self._is_cancelled:
             started_at = self._loop.time()
@@ -134,8 +134,6 @@ class Shutdown:
             if not self._is_cancelled:
                 started_at = self._loop.time()
                 await topics.drain()
-                if lost := topics.publication.lost_receivers - lost_before:
-                    _log.warning("subscribers that have not confirmed the messages with wait=True: %d", lost)
                 self._deadline += self._loop.time() - started_at
         finally:
             connections.core.say_goodbye()
@@ -174,6 +172,7 @@ class Shutdown:
         counted = set(publication.solicited(with_messages=True))
         fewest = inf
         answers_until = -inf
+        pauses = Pauses(publication.socket.changed, _POLL_INTERVAL)
         while True:
             now = self._loop.time()
             subscribers = table.subscribers(now, includes_evasive=is_reliable)
@@ -192,7 +191,7 @@ class Shutdown:
                     is_waiting = True
             if not is_waiting:
                 return
-            await asyncio.sleep(_POLL_INTERVAL)
+            await pauses.next()
 
     def _warn_of_unconnected(self, connections: Connections) -> None:
         table = connections.table

@@ -116,6 +116,10 @@ class NodeTopicHost(TopicHost):
     def is_peer(self, uuid: UUID) -> bool:
         return uuid in self._connections.table.peers
 
+    def name_of(self, uuid: UUID) -> str:
+        record = self._connections.table.records.get(uuid)
+        return uuid.hex if record is None or not record.name else record.name
+
     def knows(self, uuid: UUID) -> bool:
         return uuid in self._connections.table.records
 

@@ -113,6 +113,10 @@ class TopicHost:
         """Return whether a node has entered."""
         return False
 
+    def name_of(self, uuid: UUID) -> str:
+        """Return what to call a node in a warning."""
+        return uuid.hex
+
     def knows(self, uuid: UUID) -> bool:
         """Return whether a node is a peer, or is about to become one."""
         return False

@@ -111,7 +111,6 @@ class Topics:
             host.uuid, signatures, on_foreign=self.start_publishing, name=lambda: host.as_peer().name
         )
         self.publication = Publication(
-            tasks,
             host,
             access,
             tombstones,
@@ -540,7 +539,6 @@ class Topics:
 
     async def close(self) -> None:
         """End all subscriptions, and disconnect from their publishers."""
-        self.publication.close()
         self.confirmations.close()
         self._will_order.close()
         await self._subscribing.close()

@@ -122,7 +122,7 @@ RECOUNT = Timeout(0.6, 2)
 SUBSCRIBE = Timeout(3.0, 16)
 """A subscriber's connection and its subscriptions, through a hub if necessary."""
 FIRST_SUBSCRIBERS = Timeout(5.0, 16)
-"""The same, when messages with `wait=True` are first about to push others out of the recent batches."""
+"""The same, when messages with `wait=True` are about to leave the recent batches."""
 CONFIRMATION = Timeout(0.1, 2)
 """A subscriber's answer to last words that its machine has acknowledged."""
 LAST_WHISPERS = Timeout(3.0, 12)

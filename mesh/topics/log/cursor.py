@@ -5,11 +5,11 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import accumulate, dropwhile, groupby, islice
+from itertools import accumulate, compress, dropwhile, groupby, islice
 from typing import Final, Protocol
 
 from ..pattern import TopicPattern
-from ..properties import KEEP
+from ..properties import KEEP, WAITED
 from .batch import (
     EARLIER,
     FORGET,
@@ -178,6 +178,16 @@ class Cursor:
     def has_unsent_frames(self) -> bool:
         """Return whether other frames, such as a keeper's, are waiting among the messages."""
         return any(batch.reason is Reason.FRAMES for batch in self.unsent)
+
+    def count_waited(self) -> Counter[str]:
+        """Return by topic the messages with `wait=True` that the subscription has not acknowledged."""
+        counts = Counter[str]()
+        for batch in (*self.sent, *self.unsent):
+            if batch.flags & WAITED and batch.until > self.acknowledged:
+                columns = batch.columns()
+                is_waited = (flags & (WAITED | EARLIER) == WAITED for flags in columns.all_flags())
+                counts.update(compress(columns.names(), is_waited))
+        return counts
 
     def has_one_message_per_topic(self) -> bool:
         """Return whether it is certain that `latest` would skip none of the unsent messages."""

@@ -27,11 +27,13 @@ class Recent:
     Attributes:
         floor: it has every message after this position.
         size, max_size: the bytes that it holds, and their limit.
+        added_bytes: the size of all batches that it has ever had.
     """
 
     def __init__(self) -> None:
         self.floor = 0
         self.size = 0
+        self.added_bytes = 0
         self.max_size = MAX_RECENT_BYTES
         self._flushes: deque[Sequence[Batch]] = deque()
         """For each flush, its batches for different sets of cursors. They have the same position."""
@@ -42,6 +44,7 @@ class Recent:
         self._flushes.append(parts)
         for part in parts:
             self.size += part.size
+            self.added_bytes += part.size
         # The newest stays however large it is, because a request for it may be on its way.
         while self.size > self.max_size and len(self._flushes) > 1:
             self._release_oldest()

@@ -279,10 +279,6 @@ class Batcher:
         self.log.recent.max_size = MAX_EXPANDED_BYTES
         self._schedule_sweep()
 
-    def is_filling(self, size: int) -> bool:
-        """Return whether this many more bytes would take the recent batches beyond half of their limit."""
-        return 2 * (self.log.recent.size + size) > self.log.recent.max_size
-
     def _schedule_sweep(self) -> None:
         if self._sweep is not None:
             self._sweep.cancel()

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Iterable
-from math import inf
 
 from covey.messaging.pipe import Pipe
+from covey.messaging.waiting import WaitQueue
 from covey.transports.stream import StreamLink
 
 from ..log.batch import Reason
 from ..log.cursor import Cursor
+from .pauses import Pauses
 from .progress import delivered_by, has_unsent
 from .recipient import Recipient
 from .recipients import Recipients
@@ -22,10 +23,9 @@ _log = logging.getLogger(__name__)
 _STABLE_AFTER = 1.0
 """Seconds for which a new connection must last before its traffic counts as progress. A subscriber that keeps
 reconnecting would otherwise hold up the exit for ever."""
-_POLL_INTERVAL = 0.005
-"""Seconds between checks of a wait that no single event ends. Each wait may be prolonged by this much."""
-_ACK_POLL_INTERVAL = 0.001
-"""The same for acknowledgements. On a LAN they take less, and a short program should not wait longer for them."""
+_FIRST_PAUSE = 0.001
+"""Seconds until the kernel is first asked again for acknowledgements, for which it has no event. On a LAN they take
+less, and a short program should not wait longer for them."""
 _FINAL_STALL_TIMEOUT = 0.2
 _FINAL_TIMEOUT = 5.0
 """The stall timeout and total timeout, in seconds, for passing the final numbers to the kernel. A subscriber that does
@@ -72,9 +72,10 @@ class Barrier:
     def warn_of_abandoned(self) -> None:
         """Name the subscribers that were cut off before they had confirmed everything."""
         for recipient, cursors in self._lacking.items():
-            if recipient.was_cut_off and any(one.acknowledged < self._targets[one] for one in cursors):
+            is_abandoned = recipient.was_cut_off and not recipient.is_loss_reported
+            if is_abandoned and any(one.acknowledged < self._targets[one] for one in cursors):
                 _log.warning(
-                    "subscriber %s stopped answering, and may lack the last messages", recipient.uuid.hex
+                    "subscriber %r stopped answering, and may lack the last messages", recipient.name
                 )
 
     def _is_behind(self, recipient: Recipient, cursor: Cursor) -> bool:
@@ -84,13 +85,15 @@ class Barrier:
         return not (recipient.has_confirmed(cursor, target) and recipient.has_answered(self._answer_after))
 
 
-async def wait_while_progressing(pending: Callable[[], Collection[Recipient]], stall_timeout: float) -> None:
+async def wait_while_progressing(
+    pending: Callable[[], Collection[Recipient]], stall_timeout: float, changed: WaitQueue
+) -> None:
     """Wait until no subscriber is pending, or none of them has made progress for some seconds."""
     clock = asyncio.get_running_loop().time
     started_at = clock()
     last_progress = started_at
     marks: dict[Recipient, tuple[int, int]] = {}
-    pause = _ACK_POLL_INTERVAL  # On a LAN, this is enough for the acknowledgements.
+    pauses = Pauses(changed, _FIRST_PAUSE)
     while recipients := pending():
         now = clock()
         earlier = marks
@@ -99,8 +102,7 @@ async def wait_while_progressing(pending: Callable[[], Collection[Recipient]], s
             last_progress = now
         if now >= last_progress + stall_timeout:
             return
-        await asyncio.sleep(pause)
-        pause = min(2 * pause, _POLL_INTERVAL)
+        await pauses.next(last_progress + stall_timeout)
 
 
 def _progress_of(recipient: Recipient, started_at: float, now: float) -> tuple[int, int]:
@@ -127,7 +129,11 @@ def _is_behind(recipient: Recipient) -> bool:
 
 
 async def close_in_order(
-    recipients: Recipients, sending_until: float, deadline: float, refuse_requests: Callable[[], None]
+    recipients: Recipients,
+    changed: WaitQueue,
+    sending_until: float,
+    deadline: float,
+    refuse_requests: Callable[[], None],
 ) -> None:
     """Send what is queued until a loop time, replace the rest with its numbers, and send those until the deadline."""
     clock = asyncio.get_running_loop().time
@@ -136,15 +142,15 @@ async def close_in_order(
         is_last_pass = clock() >= deadline
         if is_last_pass:
             refuse_requests()
-        await _finish(connected, sending_until)
-        await _wait_acknowledged(recipients.subscribers, deadline)
+        await _finish(connected, changed, sending_until)
+        await _wait_acknowledged(recipients.subscribers, changed, deadline)
         # A subscription that has arrived meanwhile needs another pass.
         if is_last_pass or all(one.has_ended for one in connected if isinstance(one, Session)):
             refuse_requests()
             return
 
 
-async def _finish(connected: Collection[Recipient], deadline: float) -> None:
+async def _finish(connected: Collection[Recipient], changed: WaitQueue, deadline: float) -> None:
     clock = asyncio.get_running_loop().time
 
     def behind() -> list[Recipient]:
@@ -153,14 +159,15 @@ async def _finish(connected: Collection[Recipient], deadline: float) -> None:
     if clock() < deadline:
         for recipient in [*connected]:
             recipient.begin_closing()
-    while behind() and clock() < deadline:  # noqa: ASYNC110 - several events can empty a queue
-        await asyncio.sleep(_POLL_INTERVAL)
+    pauses = Pauses(changed, _FIRST_PAUSE)
+    while behind() and clock() < deadline:
+        await pauses.next(deadline)
     slow = behind()
     for recipient in slow:
         _drop_unsent(recipient)
     for recipient in [*connected]:
         recipient.finish()
-    await _wait_for_final_numbers(slow, clock() + _FINAL_TIMEOUT)
+    await _wait_for_final_numbers(slow, changed, clock() + _FINAL_TIMEOUT)
 
 
 def _drop_unsent(recipient: Recipient) -> None:
@@ -177,7 +184,7 @@ def _drop_unsent(recipient: Recipient) -> None:
         pipe.link.release_send_buffer()  # The reserved part makes room for the final numbers.
 
 
-async def _wait_for_final_numbers(slow: Collection[Recipient], deadline: float = inf) -> None:
+async def _wait_for_final_numbers(slow: Collection[Recipient], changed: WaitQueue, deadline: float) -> None:
     """Wait until the kernel has the final numbers, except for subscribers that do not read or are cut off."""
     clock = asyncio.get_running_loop().time
 
@@ -185,7 +192,7 @@ async def _wait_for_final_numbers(slow: Collection[Recipient], deadline: float =
         return [one for one in slow if one.pipe is not None and one.pipe.unsent and clock() < deadline]
 
     while True:
-        await wait_while_progressing(pending, _FINAL_STALL_TIMEOUT)
+        await wait_while_progressing(pending, _FINAL_STALL_TIMEOUT, changed)
         if not any(map(_waits_for_network, pending())):
             return
 
@@ -198,12 +205,13 @@ def _waits_for_network(recipient: Recipient) -> bool:
     return not (link.is_retransmitting and link.is_unacknowledged)
 
 
-async def _wait_acknowledged(pipes: Iterable[Pipe], deadline: float) -> None:
+async def _wait_acknowledged(pipes: Iterable[Pipe], changed: WaitQueue, deadline: float) -> None:
     """Wait until the subscribers' machines have acknowledged everything, or until the deadline (loop time)."""
     clock = asyncio.get_running_loop().time
 
     def is_in_transit(pipe: Pipe) -> bool:
         return isinstance(pipe.link, StreamLink) and pipe.link.reports_silence and has_unsent(pipe)
 
-    while any(map(is_in_transit, pipes)) and clock() < deadline:  # noqa: ASYNC110 - the kernel has no such event
-        await asyncio.sleep(_ACK_POLL_INTERVAL)
+    pauses = Pauses(changed, _FIRST_PAUSE)
+    while any(map(is_in_transit, pipes)) and clock() < deadline:
+        await pauses.next(deadline)

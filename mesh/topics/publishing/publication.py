@@ -8,20 +8,22 @@
 | `adapters.py` | plain SUB sockets |
 | `recipient.py`, `recipients.py`, `content.py` | what those share, and who has yet to connect |
 | `prospects.py` | answers subscribers without a connection, and solicits them |
+| `newcomers.py` | makes `wait=True` wait for subscribers that have no cursor yet |
 | `wills.py`, `will_confirmation.py` | last words |
-| `closing.py` | waits for delivery, and sends the final numbers |
+| `closing.py`, `pauses.py` | waits for delivery, and sends the final numbers |
 | `history.py`, `reporter.py` | a keeper's messages, and traffic reports |
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
-from covey import timeouts, timers
+from covey import timeouts
 from covey.errors import ProtocolError
 
 from ..host import AccessPolicy, NodeCounters, TopicHost
@@ -30,11 +32,14 @@ from ..log.cursor import Cursor
 from ..log.frames import Will
 from ..tombstones import REPLICAS, TombstoneLog
 from .closing import Barrier, wait_while_progressing
+from .newcomers import Newcomers
 from .recipient import FROZEN_AFTER, Recipient
 from .recipients import recipients_of
 from .session import Session
 from .will_confirmation import WillConfirmation
 from .xpub import PublisherSocket
+
+_log = logging.getLogger(__name__)
 
 STALL_TIMEOUT = 10.0
 """Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages.
@@ -58,7 +63,6 @@ class Publication:
 
     def __init__(
         self,
-        tasks: asyncio.TaskGroup,
         host: TopicHost,
         access: AccessPolicy,
         tombstones: TombstoneLog,
@@ -70,7 +74,6 @@ class Publication:
         self.stored = self.socket.content.stored
         self.will_waiter = WillConfirmation(self.socket, host)
         self.lost_receivers = 0
-        self._tasks = tasks
         self._host = host
         self._log = self.socket.log
         self._recipients = self.socket.recipients
@@ -81,8 +84,7 @@ class Publication:
         self._is_holding = False
         self._has_drained = False
         """Whether `drain` has ended. Each subscriber then has its messages, or has been counted as lost."""
-        self._first_subscribers: asyncio.Task[None] | None = None
-        """Shared by all callers, so that cancelling one of them does not restart the timeout."""
+        self._newcomers = Newcomers(self.socket, host)
         self.batcher.is_awaited = lambda: self._is_holding or self.lacks_subscribers()
 
     # -- messages
@@ -103,14 +105,9 @@ class Publication:
 
     async def wait_for_room(self, name: str, size: int, count: int = 1) -> None:
         """Wait until every subscriber of a topic has room, before `count` messages with `size` bytes in total."""
-        first = self._first_subscribers
-        has_waited = first is not None and first.done()
-        if not has_waited and self.batcher.is_filling(size + count * _BYTES_PER_MESSAGE):
-            # The log is about to release messages for which connecting subscribers have no cursor yet.
-            if first is None:
-                first = self._tasks.create_task(self._wait_for_first_subscribers(), name="first subscribers")
-                self._first_subscribers = first
-            await asyncio.wait([first])
+        size += count * _BYTES_PER_MESSAGE
+        if self._newcomers.note_messages(name, size):
+            await self._newcomers.wait(size)
         while self._is_congested(name):
             # No event reports that a subscriber has stopped reading.
             timer = self._loop.call_later(FROZEN_AFTER / 2, self.socket.changed.wake_all)
@@ -124,13 +121,6 @@ class Publication:
             if isinstance(cursor.owner, Recipient) and cursor.owner.is_congested(cursor):
                 return True
         return False
-
-    async def _wait_for_first_subscribers(self) -> None:
-        await self._host.wait_for_discovery()
-        round_trip = max(map(self._host.round_trip, self._recipients.peers()), default=0.0)
-        with suppress(TimeoutError):
-            async with timers.timeout(timeouts.FIRST_SUBSCRIBERS.at(round_trip)):
-                await self.socket.wait_while(self.lacks_subscribers)
 
     async def flush(self) -> None:
         """Wait until all subscribers have what was published so far, including those that are connecting."""
@@ -235,16 +225,31 @@ class Publication:
 
     def handle_entered(self, uuid: UUID) -> None:
         """Settle whether a new peer needs a connection."""
+        if (session := self._recipients.sessions.get(uuid)) is not None:
+            session.name = self._host.name_of(uuid)  # Its connection has preceded it.
         with suppress(ProtocolError):  # With an invalid pattern, it keeps its connection.
             self.socket.prospects.handle_entered(uuid)
 
     def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
         """Stop serving a peer that has left, died or was expelled."""
         self._log.flush()
-        theirs = (one for one in self._recipients if one.uuid == uuid)
-        if has_died and not self._has_drained and any(map(_lacks_waited, theirs)):
-            self.lost_receivers += 1
+        session = self._recipients.sessions.get(uuid)
+        if has_died and session is not None and not self._has_drained and _lacks_waited(session):
+            self._report_death(session)
         self.socket.handle_exited(uuid, has_died=has_died)
+
+    def _report_death(self, session: Session) -> None:
+        """Count and report a dead subscriber that has had `wait=True` messages, and has not confirmed everything."""
+        self.lost_receivers += 1
+        if lost := self.socket.count_unconfirmed(session):
+            session.is_loss_reported = True
+            _log.warning(
+                "subscriber %r has died or is cut off, and has not confirmed %d messages with wait=True",
+                session.name,
+                lost,
+            )
+        elif self._is_holding:  # Leaving has promised to wait for its other messages too.
+            _warn_of_unconfirmed(session)
 
     def apply_permissions(self) -> None:
         """Apply changed permissions to all subscribers."""
@@ -298,14 +303,17 @@ class Publication:
             return
         barrier = Barrier(self._recipients, is_awaited, needs_answer=True)
         slowest = max((self._host.round_trip(recipient.uuid) for recipient in barrier.poll()), default=0.0)
-        await wait_while_progressing(barrier.poll, STALL_TIMEOUT + timeouts.STALL.at(slowest))
-        self.lost_receivers += len(barrier.poll())
+        await wait_while_progressing(
+            barrier.poll, STALL_TIMEOUT + timeouts.STALL.at(slowest), self.socket.changed
+        )
+        for recipient in barrier.poll():
+            self.lost_receivers += 1
+            _warn_of_unconfirmed(recipient)
         self._has_drained = True
 
-    def close(self) -> None:
-        """Stop waiting for subscribers."""
-        if self._first_subscribers is not None:
-            self._first_subscribers.cancel()
+
+def _warn_of_unconfirmed(recipient: Recipient) -> None:
+    _log.warning("leaving: subscriber %r has not confirmed the messages with wait=True", recipient.name)
 
 
 def _lacks_messages(session: Session) -> bool:

@@ -46,10 +46,13 @@ class Recipient(CursorOwner, ABC):
     """A subscriber with its cursors.
 
     Attributes:
+        name: that of its node for warnings, or the UUID while the name is unknown.
         pipe: its connection; None while it has none.
         patterns: those of its subscriptions, by ID.
         paused: the subscriptions whose queues are so long that messages with `wait=True` must wait.
         dropped: by topic, the messages that its cursors have dropped.
+        presumed_lost: by topic, those that were counted as dropped at its death, although its cursors still have them.
+        is_loss_reported: whether a warning has said that it may lack messages with `wait=True`.
         delays: by subscription, the nanoseconds that its messages take, and the monotonic time of that report.
         was_cut_off: whether this node has closed its connection, or given it up, because it has stopped answering.
         is_plain: whether it is a plain SUB socket, and not a node.
@@ -60,11 +63,14 @@ class Recipient(CursorOwner, ABC):
     def __init__(self, uuid: UUID) -> None:
         super().__init__()
         self.uuid = uuid
+        self.name = uuid.hex
         self.pipe: Pipe | None = None
         self.permitted: Patterns | None = None
         self.patterns: dict[int, TopicPattern] = {}
         self.paused: set[int] = set()
         self.dropped = Counter[str]()
+        self.presumed_lost = Counter[str]()
+        self.is_loss_reported = False
         self.delays: dict[int, tuple[int, float]] = {}
         self.was_cut_off = False
         self._delivered = 0

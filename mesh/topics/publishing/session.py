@@ -144,6 +144,7 @@ class Session(Recipient):
         self.attempt = hello.attempt
         self.unopened = set(hello.subscriptions)
         self.was_cut_off = False
+        self.is_loss_reported = False
         self.is_dismissed = False
         self.has_ended = False
         self.may_resume = True

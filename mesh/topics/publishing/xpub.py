@@ -11,12 +11,11 @@ import logging
 import struct
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import UUID
 
-from covey import timeouts, timers
+from covey import timeouts
 from covey.bounded import MAX_NODES
 from covey.errors import OptionError, ProtocolError, SocketClosed
 from covey.messaging.pipe import Pipe
@@ -37,6 +36,7 @@ from .batching import Batcher, CountedTopic
 from .closing import close_in_order
 from .content import Content
 from .history import HistoryServer
+from .pauses import Pauses
 from .prospects import Prospects
 from .recipient import ANONYMOUS, Recipient
 from .recipients import Recipients
@@ -51,9 +51,8 @@ _CHECK_INTERVAL = 2.0
 _MAX_SILENT_CHECKS = 3
 """A connection is closed if its data stays unacknowledged for this many checks, this many seconds apart. TCP itself
 would retry for a quarter of an hour. A node that no longer subscribes loses its cursors after as many."""
-_POLL_INTERVAL = 0.01
-"""The polling interval in seconds for conditions that no event signals. It bounds the added delay, and costs wake-ups
-only while a program waits."""
+_FIRST_PAUSE = 0.01
+"""Seconds between the first checks of conditions that no event signals. It bounds the added delay of a short wait."""
 _SENDING_SHARE = 0.9
 """The fraction of the time for closing that is spent sending messages. The rest is for the final numbers."""
 _MIN_LINGER = 20
@@ -158,12 +157,11 @@ class PublisherSocket(Socket):
         return reporter
 
     async def wait_while(self, condition: Callable[[], bool]) -> None:
-        """Check a condition after each request from a subscriber, and periodically because the peers may change too."""
+        """Check a condition after each request from a subscriber, and now and then because the peers may change too."""
+        pauses = Pauses(self.changed, _FIRST_PAUSE)
         while condition():
             self._check_open()
-            with suppress(TimeoutError):
-                async with timers.timeout(_POLL_INTERVAL):
-                    await self.changed.wait()
+            await pauses.next()
 
     def _handle_new_topic(self, topic: CountedTopic) -> None:
         self.prospects.handle_new_topic(topic)
@@ -203,6 +201,7 @@ class PublisherSocket(Socket):
                 on_interest=self._handle_interest,
                 on_subscribed=self.prospects.handle_subscribed,
             )
+            session.name = self._host.name_of(uuid)
             session.on_drop = partial(self._count_dropped, session)
             self.recipients.sessions[uuid] = session
             self._schedule_check()
@@ -218,6 +217,9 @@ class PublisherSocket(Socket):
         self.prospects.dismiss_if_needless(session, read_interest(content))
 
     def _count_dropped(self, recipient: Recipient, dropped: Counter[str]) -> None:
+        counted_before = dropped & recipient.presumed_lost
+        recipient.presumed_lost -= counted_before
+        dropped -= counted_before
         for name, count in dropped.items():
             if (topic := self.log.topics.get(name)) is not None:
                 topic.dropped += count
@@ -230,6 +232,18 @@ class PublisherSocket(Socket):
             self._connections.dropped += dropped.total()
         elif dropped:
             self.count_dropped(recipient.pipe, dropped.total(), "the subscriber is too slow")
+
+    def count_unconfirmed(self, session: Session) -> int:
+        """Count the `wait=True` messages that a dead subscriber has not confirmed as dropped, and return how many."""
+        unconfirmed = Counter[str]()
+        for cursor in session.cursors.values():
+            unconfirmed.update(cursor.count_waited())
+        self._count_dropped(session, unconfirmed.copy())
+        if (
+            self.is_leaving
+        ):  # Its cursors then remain until they are compacted, which must not count these again.
+            session.presumed_lost = unconfirmed
+        return unconfirmed.total()
 
     def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
         """Release the cursors of a peer that is gone, so that nobody waits for it."""
@@ -467,7 +481,9 @@ class PublisherSocket(Socket):
             sending_until = clock() + _SENDING_SHARE * linger / 1000
             if self.multicast is not None:
                 await self.multicast.leave(sending_until)
-            await close_in_order(self.recipients, sending_until, deadline, self._refuse_requests)
+            await close_in_order(
+                self.recipients, self.changed, sending_until, deadline, self._refuse_requests
+            )
         except BaseException:
             await super().close(0)
             raise
@@ -497,9 +513,10 @@ class PublisherSocket(Socket):
                     cursor.acknowledge(session.last_sent.get(cursor.id, 0))
                 cursor.attach(None)
                 cursor.compact(Reason.MISSED, cursor.end, is_final=True)
-            if (lost := self._connections.dropped - dropped_before) and not session.solicited_at:
+            lost = self._connections.dropped - dropped_before
+            if lost and not (session.solicited_at or session.is_loss_reported):
                 _log.warning(
-                    "leaving: subscriber %s is cut off, and has not received %d messages", uuid.hex, lost
+                    "leaving: subscriber %r is cut off, and has not received %d messages", session.name, lost
                 )
 
     def socket_closed(self, error: SocketClosed) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from uuid import uuid4
 
 from covey.mesh.topics.host import AccessPolicy, TopicHost
@@ -28,7 +27,6 @@ class Publisher(Publication):
     def __init__(self, tombstones=None):
         host = _Host()
         super().__init__(
-            asyncio.get_running_loop(),
             host,
             AccessPolicy(),
             tombstones or TombstoneLog(),
@@ -44,7 +42,6 @@ class Publisher(Publication):
         return self
 
     async def __aexit__(self, *_):
-        self.close()
         await self.socket.close()
 
     @property

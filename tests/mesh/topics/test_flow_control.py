@@ -194,14 +194,19 @@ async def test_flush_does_not_wait_for_a_stalled_subscriber_of_other_topics(subs
     (await is_blocked(publisher.flush())).cancel()
 
 
-async def test_a_subscriber_that_is_lost_before_it_confirms_is_logged(subscribe, reader, publisher, caplog):
+@pytest.mark.parametrize(
+    ("flags", "warning"), [(WAITED, "has not confirmed 1 messages"), (0, "may lack the last messages")]
+)
+async def test_a_subscriber_that_is_lost_before_it_confirms_is_logged(
+    subscribe, reader, publisher, caplog, flags, warning
+):
     await subscribe("t")
     link_of(reader).pause_reading()
-    publisher.publish("t", b"", WAITED)
+    publisher.publish("t", b"", flags)
     waiting = await is_blocked(publisher.flush())
     publisher.lose(reader)
     await waiting
-    assert "may lack the last messages" in caplog.text
+    assert warning in caplog.text
 
 
 async def test_large_messages_with_wait_queue_up_only_a_few_megabytes(subscribe, reader, publisher):

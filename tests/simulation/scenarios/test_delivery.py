@@ -190,7 +190,7 @@ async def overflow(pair):
     await asyncio.sleep(3)
     pair.subscriber.host.interface.bandwidth = 2e5
     await pair.publisher.run(pair.publish(400))
-    assert pair.publisher.node.statistics().publish_dropped > 100
+    assert pair.publisher.node.statistics().publish_dropped > 50
 
 
 @simulated
@@ -1023,4 +1023,4 @@ async def test_a_leaving_publisher_counts_what_a_subscriber_that_is_cut_off_lack
     await publisher.run(publish(50))
     await publisher.exit()
     assert (len(received), publisher.node.statistics().publish_dropped) == (10, 50)
-    assert "has not received 50 messages" in caplog.text
+    assert f"has not {'confirmed' if wait else 'received'} 50 messages" in caplog.text

@@ -452,7 +452,7 @@ async def test_a_leaving_publisher_warns_if_the_solicited_subscriber_of_a_reliab
     b.host.crash()
     await publish(a, "to/n1/x", wait=True)
     await a.exit()
-    assert "have not confirmed the messages with wait=True: 1" in caplog.text
+    assert "subscriber 'n1' has died or is cut off, and has not confirmed 1 messages" in caplog.text
 
 
 @pytest.mark.parametrize("way", ["flush", "last words"])

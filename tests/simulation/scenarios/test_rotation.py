@@ -78,7 +78,7 @@ async def test_a_short_program_that_missed_a_revocation_delivers(
     await sensor.run(sensor.node.publish("reading", 21.5, wait=True))
     await sensor.exit()
     assert (await base.run(asyncio.wait_for(anext(readings), 5))).value == 21.5
-    assert "have not confirmed" not in caplog.text
+    assert "not confirmed" not in caplog.text
 
 
 @pytest.mark.parametrize(("seconds", "evasive"), [(5, None), (11, None), (19, None), (45, None), (12, 60)])

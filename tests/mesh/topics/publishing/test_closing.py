@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from covey.mesh.topics.publishing import closing
+from covey.messaging.waiting import WaitQueue
 
 
 @pytest.fixture(autouse=True)
@@ -25,11 +26,11 @@ async def test_a_subscriber_that_keeps_reconnecting_is_not_waited_for_indefinite
         return [subscriber]
 
     async with asyncio.timeout(60):
-        await closing.wait_while_progressing(reconnect, 0.05)
+        await closing.wait_while_progressing(reconnect, 0.05, WaitQueue())
     assert next(connections) > 0
 
 
 async def test_a_subscriber_that_makes_progress_is_waited_for_beyond_the_stall_timeout():
-    polls = iter([[Mock(cursors={}, pipe=Mock(created_at=0))]] * 200 + [[]])
-    await closing.wait_while_progressing(lambda: next(polls), 0.5)
+    polls = iter([[Mock(cursors={}, pipe=Mock(created_at=0))]] * 30 + [[]])
+    await closing.wait_while_progressing(lambda: next(polls), 0.05, WaitQueue())
     assert list(polls) == []

@@ -1,0 +1,86 @@
+"""Keeps `wait=True` messages in the recent batches for announced subscribers that have no cursor yet."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+from uuid import UUID
+
+from covey import timeouts
+
+from ..host import TopicHost
+from .xpub import PublisherSocket
+
+_CHECKS_PER_TURNOVER: Final = 4
+"""The peers are examined this often while the recent batches are replaced once. Doing that for each message would be
+slow in a large mesh. A wait begins at half of their limit, so one further interval still fits."""
+
+
+class Newcomers:
+    """Makes a publisher wait before the recent batches release `wait=True` messages that a newcomer may want."""
+
+    def __init__(self, socket: PublisherSocket, host: TopicHost) -> None:
+        self._socket = socket
+        self._host = host
+        self._recipients = socket.recipients
+        self._recent = socket.log.recent
+        self._clock = asyncio.get_running_loop().time
+        self._has_discovered = False
+        self._checked_bytes = 0
+        """The value of `Recent.added_bytes` at the end of the last check."""
+        self._topics: dict[str, int] = {}
+        """For each topic with such messages, that value at its last one."""
+        self._needs_from: dict[UUID, int] = {}
+        """For each newcomer, that value at the last check that had not found it yet."""
+        self._deadlines: dict[UUID, float] = {}
+        """For each newcomer that has been waited for, the loop time at which it is given up."""
+
+    def note_messages(self, name: str, size: int) -> bool:
+        """Record that this many bytes are about to be published on a topic, and return whether to `wait` first."""
+        recent = self._recent
+        self._topics[name] = recent.added_bytes
+        is_check_due = (
+            _CHECKS_PER_TURNOVER * (recent.added_bytes + size - self._checked_bytes) > recent.max_size
+        )
+        return is_check_due and 2 * (recent.size + size) > recent.max_size
+
+    async def wait(self, size: int) -> None:
+        """Wait for the newcomers whose messages this many more bytes would endanger. Each gets its time only once."""
+        if not self._has_discovered:
+            await self._host.wait_for_discovery()
+            self._has_discovered = True
+        released = self._recent.added_bytes - self._recent.max_size
+        self._topics = {name: added for name, added in self._topics.items() if added >= released}
+        began = self._clock()
+        await self._socket.wait_while(lambda: self._must_wait(size, began))
+        self._checked_bytes = self._recent.added_bytes
+
+    def _must_wait(self, size: int, began: float) -> bool:
+        recent = self._recent
+        newcomers = self._find()
+        if newcomers.difference(self._needs_from):
+            self._socket.batcher.expect_subscriber()
+        self._needs_from = {uuid: self._needs_from.get(uuid, self._checked_bytes) for uuid in newcomers}
+        self._deadlines = {
+            uuid: deadline
+            for uuid, deadline in self._deadlines.items()
+            if uuid in newcomers or self._is_still_unreachable(uuid, deadline)
+        }
+        must_wait = False
+        for uuid, needs_from in self._needs_from.items():
+            if 2 * (recent.added_bytes + size - needs_from) > recent.max_size:
+                # Counting from the start of the wait keeps a series of newcomers from prolonging it.
+                timeout = timeouts.FIRST_SUBSCRIBERS.at(self._host.round_trip(uuid))
+                must_wait |= self._clock() < self._deadlines.setdefault(uuid, began + timeout)
+        return must_wait
+
+    def _find(self) -> set[UUID]:
+        """Return the unconnected peers that may subscribe to a topic with recent `wait=True` messages."""
+        missing = self._recipients.missing()
+        wanting = (uuid for uuid in missing if any(self._host.may_want(uuid, name) for name in self._topics))
+        return {*wanting, *self._recipients.unheard(self._topics)}
+
+    def _is_still_unreachable(self, uuid: UUID, deadline: float) -> bool:
+        """Return whether a peer that was given up has neither connected nor ended its subscriptions since."""
+        is_given_up = deadline <= self._clock()
+        return is_given_up and self._host.may_subscribe(uuid) and bool(self._recipients.unconnected([uuid]))
