@@ -2,8 +2,8 @@
 
 The current value is the newest, by `sent`, of the topic's kept values, published last words and deletions. Last words
 do not count if their author has a successor, and a deletion spares what other running programs keep. A date in the
-future shows that a clock was set back, and ranks lowest. Nodes that were found dead at the same time are ordered by
-when they set their last words.
+future shows that a clock was set back, and ranks lowest. So does a value whose holder cannot know its age. Nodes that
+were found dead at the same time are ordered by when they set their last words.
 
 The marks are reserved properties, so that they pass unchanged through replays and keepers.
 """
@@ -20,13 +20,15 @@ from msgspec.structs import replace
 from covey.errors import OptionError
 
 from ..peer import Peer
-from .message import TopicMessage, all_properties
+from .message import UNDATED_BEFORE, TopicMessage, all_properties
 from .properties import DELETED as DELETED
 from .properties import RETAINED, encode_properties, join, read_properties, split
 
 RESTORED: Final = "$covey/restored"
 """Marks a value that was kept without being published. It is `_UNDATED`, or else the nanoseconds by which the value's
 date is ahead of its timestamp, which cannot lie in the future."""
+AGE_UNKNOWN: Final = "$covey/age-unknown"
+"""Marks a restored value whose holder has a clock that was set back. It holds the date that the value had before."""
 LAST_WORDS: Final = "$covey/last-words"
 """Marks last words. It holds the times of `_Timing`, each as the nanoseconds before `sent`."""
 PRESUMED_DEAD: Final = "$covey/presumed-dead"
@@ -75,14 +77,14 @@ def current_of(values: Sequence[_Message], running: Container[UUID] = ()) -> _Me
         return values[0]
     candidates = _candidates(values, running)
     newest = next(candidates, None)
-    if newest is None or not _is_presumed(newest):
+    if newest is None or not is_presumed(newest):
         return newest
     # Each node notices deaths in its own order, so dates that are this close would not give all readers one result.
     tied = [newest]
     for value in candidates:
         if sent_of(newest) - sent_of(value) >= SAME_TIME_NS:
             break
-        if _is_presumed(value):
+        if is_presumed(value):
             tied.append(value)
     # A broker's copy wins, so that the broker need not change its retained message.
     return max(tied, key=lambda will: (will.keep, will.published, will.publisher.uuid))
@@ -127,6 +129,19 @@ def rank(sent: int, arrival: int = 0) -> int:
     if sent > future_begins():
         return arrival - _BELOW_ALL
     return sent
+
+
+def undated(published: int) -> int:
+    """Return the date that stands for an unknown one, for a value with a timestamp.
+
+    It is below all real dates, and depends on no reader's or holder's clock, so that all choose the same value.
+    """
+    return min(published // 2, _BELOW_ALL // 2 - 1) - _BELOW_ALL
+
+
+def is_undated(sent: int) -> bool:
+    """Return whether a date in nanoseconds stands for an unknown one."""
+    return sent < UNDATED_BEFORE
 
 
 def follows(message: _Message, earlier: _Message) -> bool:
@@ -187,10 +202,8 @@ def is_hidden(value: _Message, current: _Message) -> bool:
     """
     if value is current:
         return False
-    if value.stored:
-        return True
     is_held_by_broker = is_restored(value) and MQTT_RETAIN in all_properties(value)
-    return is_held_by_broker and is_last_words(current)
+    return value.stored or (is_held_by_broker and not is_same(value, current))
 
 
 def is_deleted(value: _Message, deletion: _Message) -> bool:
@@ -270,7 +283,7 @@ def author_of(will: _Message) -> str:
     return all_properties(will).get(PRESUMED_DEAD) or will.publisher.uuid.hex
 
 
-def _is_presumed(message: _Message) -> bool:
+def is_presumed(message: _Message) -> bool:
     """Return whether a message is last words that a receiver has dated, because their author fell silent."""
     timing = _timing_of(message)
     return timing is not None and timing.silent_since < sent_of(message)
@@ -370,7 +383,20 @@ def restored_mark(sent: int | None, now: int) -> dict[str, str]:
     return {RESTORED: str(lead)}
 
 
+def age_unknown_mark(sent: float) -> dict[str, str]:
+    """Return the mark of a value that had the Unix time `sent` before its holder's clock was set back."""
+    return {AGE_UNKNOWN: str(max(0, int(sent * 1e6)))}
+
+
+def as_undated(message: _Message) -> _Message:
+    """Give a value the date that says that its age is unknown."""
+    recorded = 1000 * _number(all_properties(message).get(AGE_UNKNOWN, ""))
+    return replace(message, shift=undated(recorded or message.published) - message.published)
+
+
 def as_kept(message: _Message) -> _Message:
     """Mark a value from its publisher as kept from before. One that was restored gets its own date."""
+    if AGE_UNKNOWN in all_properties(message):
+        return as_undated(replace(message, kept=True))
     lead = _number(all_properties(message).get(RESTORED, ""))
     return replace(message, kept=True, shift=message.shift + lead)

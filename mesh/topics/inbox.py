@@ -20,13 +20,14 @@ from covey.errors import StateError
 from covey.escaping import printable
 from covey.marks import asynchronous
 from covey.messaging.waiting import ResumingQueue
+from covey.system.clock import ClockSteps
 from covey.system.loops import check_loop, check_loop_to_close, running_loop
 from covey.unexpected import note
 
 from ..values.codec import MSGPACK, check_type, decode_value, decoder
 from ..values.deferred import DeferredType
 from .callback import CallbackRunner, check_callback
-from .current import is_deletion
+from .current import is_state, is_undated, sent_of
 from .ledger import Ledger
 from .losses import Losses
 from .message import Messages, T, TopicMessage
@@ -81,8 +82,9 @@ class Inbox(MessageQueue, Generic[T]):
     wants_current: bool = True
     """Whether the last kept value of a topic must be its current one. A keeper or `get` clears this, because
     it compares the values of publishers itself."""
-    wants_stored: bool = True
-    """Whether it takes more than deletions from keepers."""
+    keeper_clock: ClockSteps | None = None
+    """For the subscription of a keeper, the steps of the clock, which are taken out of the dates of its messages. It
+    also gets all values of other keepers, because only its file shows which of them are news."""
     is_snapshot: bool = False
     """Whether it only collects the values for a `get`, and takes no live messages."""
     is_eager: bool = False
@@ -188,6 +190,8 @@ class Inbox(MessageQueue, Generic[T]):
         is_expected = self._is_expected
         self._is_expected = False
         try:
+            if self.keeper_clock is not None and (step := self.keeper_clock.total()):
+                messages = [_dated_earlier(message, step) for message in messages]
             if self._lost_before_new:
                 messages = self._lost_before_new.report(messages)
             count = len(messages)
@@ -231,10 +235,9 @@ class Inbox(MessageQueue, Generic[T]):
 
     def put_stored(self, message: TopicMessage[Any], position: float = -1) -> None:
         """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
-        # A keeper takes only deletions from other keepers; `storage/ingest.py` says why.
-        if not (self.wants_stored or is_deletion(message)):
-            return
-        if self.since:
+        if self.keeper_clock is not None:
+            is_admitted = position != inf and is_state(message)
+        elif self.since:
             is_admitted = self.ledger.admit_history(message)
         else:
             is_admitted = self.ledger.admit_stored(message, position)
@@ -316,7 +319,11 @@ class Inbox(MessageQueue, Generic[T]):
 
     def has_expired(self, message: TopicMessage[Any]) -> bool:
         """Return whether a message is older than `max_age`."""
-        return self.max_age is not None and message.sent < time.time() - self.max_age
+        # Unlike `sent`, this is also below the time of a machine that has just booted in 1970 if the age is unknown.
+        return (
+            self.max_age is not None
+            and (message.published + message.shift) / 1e9 < time.time() - self.max_age
+        )
 
     def without_expired(self, messages: list[TopicMessage[T]]) -> list[TopicMessage[T]]:
         """Return the messages that are not older than `max_age`, and count the others."""
@@ -503,3 +510,9 @@ class Inbox(MessageQueue, Generic[T]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self.aclose()
+
+
+def _dated_earlier(message: TopicMessage[Any], step: int) -> TopicMessage[Any]:
+    if is_undated(sent_of(message)):
+        return message
+    return msgspec.structs.replace(message, shift=message.shift - step)

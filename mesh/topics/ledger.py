@@ -39,6 +39,7 @@ from .current import (
     is_restored,
     is_same,
     is_state,
+    is_undated,
     may_have_died_later,
     postponed,
     rank,
@@ -121,6 +122,7 @@ class Ledger:
         holds_values: whether it repeats current values. Otherwise it holds only their dates, and its reader compares
             values itself: that one gets every deletion, and no stored message that is not state.
         on_dispute: called with a topic whose last words other nodes may have in another order; see `put_last`.
+        on_forget: called with a topic and the publisher that has forgotten it.
     """
 
     def __init__(
@@ -128,6 +130,7 @@ class Ledger:
     ) -> None:
         self.holds_values = True
         self.on_dispute: Callable[[str], None] = lambda _topic: None
+        self.on_forget: Callable[[str, UUID], None] = lambda _topic, _publisher: None
         self._skips_outdated = skips_outdated
         self._states: dict[int, _State] = {}
         """By the hash of each topic that has a kept or stored value, in the order of their updates."""
@@ -208,6 +211,7 @@ class Ledger:
         else:
             # Up to `position`, the publisher sends its messages itself. Another keeper may have sent this one.
             is_due = message.published > position and message.published != self._out_of_order.get(key)
+            is_due = is_due or (position != inf and self._has_earlier_date(message))
         if not is_due:
             return False
         state = self._touch(message.topic)
@@ -221,6 +225,14 @@ class Ledger:
             self._out_of_order[key] = message.published
         self._apply_limits()
         return is_admitted
+
+    def _has_earlier_date(self, copy: _Message) -> bool:
+        """Return whether a value is recorded with an earlier date, which a keeper has corrected since."""
+        state = self._states.get(hash(copy.topic))
+        known = None if state is None else state.value_of(copy.publisher.uuid)
+        if known is None or known.published != copy.published or not known.stored:
+            return False
+        return sent_of(known) + SAME_TIME_NS // 2 < sent_of(copy)
 
     def is_outdated(self, message: _Message) -> bool:
         """Return whether a recorded value, or one from the same batch, is not the current one of its topic."""
@@ -343,6 +355,7 @@ class Ledger:
 
     def forget(self, topic: str, publisher: UUID, until: float = inf) -> None:
         """Record that a publisher has forgotten its values on a topic up to a timestamp."""
+        self.on_forget(topic, publisher)
         state = self._states.get(hash(topic))
         if state is None:
             return
@@ -559,7 +572,7 @@ def _merged(values: list[_Message], message: _Message) -> list[_Message]:
     publisher = message.publisher.uuid
     own = [value for value in values if value.publisher.uuid == publisher]
     others = [value for value in values if value.publisher.uuid != publisher]
-    if message.stored and is_last_words(message):
+    if message.stored and is_last_words(message) and not is_undated(sent_of(message)):
         # A keeper's date replaces the one that this node has given them.
         own = [value for value in own if value.stored or not is_last_words(value)]
     if not all(follows(message, value) for value in own):

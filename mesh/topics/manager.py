@@ -422,6 +422,7 @@ class Topics:
         commit_interval: float,
     ) -> Keeper:
         """Implement `Node.keeper`."""
+        from .storage.authors import Authors
         from .storage.keeper import Keeper
         from .storage.store import MessageStore
         from .subscription import inbox_of
@@ -434,6 +435,7 @@ class Topics:
             self._subscribing.is_present,
             self.publication.stored,
             open_store,
+            Authors(self._subscribing, self.publisher.content.wills, self.publication.stored),
             commit_interval=commit_interval,
             name_of=self._subscribing.name_of,
             may_serve=None if self._access.topics_to_publish() is None else self._may_publish,

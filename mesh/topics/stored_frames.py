@@ -11,9 +11,10 @@ from uuid import UUID
 import msgspec
 
 from ..peer import Peer
+from .current import as_undated, is_undated
 from .message import TopicMessage, message_of
 from .properties import KEEP
-from .wire import HEAD, STAMP, Kind
+from .wire import HEAD, MAX_TIME, STAMP, Kind
 
 if TYPE_CHECKING:
     from .message import StoredMessage
@@ -26,13 +27,19 @@ _MAX_NAME_BYTES = 255
 """Its length must fit into one byte."""
 _SENT = Struct("!Q")
 """The time of publication by the keeper's clock."""
+AGE_IS_UNKNOWN = 0
+"""The time of publication of a message whose age the keeper cannot know."""
 
 
-def stored_frame(subscription_id: int, message: StoredMessage) -> bytes:
-    """Encode a STORED frame."""
+def _on_wire(sent: int, shift: int) -> int:
+    return AGE_IS_UNKNOWN if is_undated(sent) else min(max(1, sent + shift), MAX_TIME)
+
+
+def stored_frame(subscription_id: int, message: StoredMessage, shift: int) -> bytes:
+    """Encode a STORED frame. `shift` converts this machine's time to that of the node's timestamps."""
     topic = message.topic.encode()
     name = message.name.encode()[:_MAX_NAME_BYTES]
-    origin = _STORED.pack(message.uuid.bytes, len(name)) + name + _SENT.pack(message.sent)
+    origin = _STORED.pack(message.uuid.bytes, len(name)) + name + _SENT.pack(_on_wire(message.sent, shift))
     head = HEAD.pack(Kind.MESSAGE, len(topic)) + topic + STAMP.pack(message.published, message.encoding)
     return bytes((Kind.STORED,)) + _ID.pack(subscription_id) + origin + head + message.data
 
@@ -61,12 +68,12 @@ class _Row(msgspec.Struct, array_like=True, gc=False):
 _decode_history = msgspec.msgpack.Decoder(tuple[dict[int, tuple[str, bytes, str]], list[_Row]]).decode
 
 
-def history_frame(subscription_id: int, messages: list[StoredMessage]) -> bytes:
-    """Encode a HISTORY frame."""
+def history_frame(subscription_id: int, messages: list[StoredMessage], shift: int) -> bytes:
+    """Encode a HISTORY frame; see `stored_frame`."""
     series = {message.series: message for message in messages}
     publishers = {series_id: (last.topic, last.uuid.bytes, last.name) for series_id, last in series.items()}
     rows = [
-        (message.series, message.published, message.sent, message.encoding, message.data)
+        (message.series, message.published, _on_wire(message.sent, shift), message.encoding, message.data)
         for message in messages
     ]
     return bytes((Kind.HISTORY,)) + _ID.pack(subscription_id) + msgspec.msgpack.encode((publishers, rows))
@@ -107,7 +114,7 @@ def read_history(
             stored=True,
             _publisher=peer,
         )
-        messages.append(message)
+        messages.append(as_undated(message) if row.sent == AGE_IS_UNKNOWN else message)
     return messages
 
 
@@ -115,9 +122,10 @@ def as_message(message: StoredMessage) -> TopicMessage[Any]:
     """Convert a stored message for a subscription of this node."""
     peer = _peer(message.uuid.bytes, message.name)
     shift = message.sent - message.published
-    return message_of(
+    converted = message_of(
         message.topic, message.data, peer, message.published, shift, message.encoding, kept=True, stored=True
     )
+    return as_undated(converted) if is_undated(message.sent) else converted
 
 
 @lru_cache(1000)

@@ -93,8 +93,8 @@ def command(
 def _report_stored(messages: list[TopicMessage]) -> None:
     """Say which values come from a keeper, and how old they are."""
     for message in messages[:_MAX_NOTICES]:
-        age = age_text(time.time() - message.sent)
+        when = f"{age_text(time.time() - message.sent)} ago" if message.sent else "at an unknown time"
         publisher = message.publisher.name
-        write_notice(f"{message.topic} comes from a keeper: {publisher} published it {age} ago, and is gone")
+        write_notice(f"{message.topic} comes from a keeper: {publisher} published it {when}, and is gone")
     if (others := len(messages) - _MAX_NOTICES) > 0:
         write_notice(f"{others} more values come from a keeper; --json marks each with `stored`")

@@ -15,7 +15,7 @@ from covey.errors import ResourceError
 from covey.unexpected import contained
 
 from ...peer import Peer
-from ..current import as_kept
+from ..current import as_kept, as_undated
 from ..host import Count
 from ..message import TopicMessage
 from ..pattern import TopicPattern
@@ -41,7 +41,7 @@ class HeldValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
     Attributes:
         slot: tells the values of a topic apart: 0 if it is kept, else 1 with `keep` and 2 without.
         published: its timestamp; 0 if the node no longer has it.
-        sent: its time by the clock of the report.
+        sent: its time by the clock of the report; 0 if that is unknown.
         is_last: whether it is the topic's newest message, whose data the counters have.
     """
 
@@ -74,7 +74,9 @@ class HeldValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
             _publisher=None if self.uuid is None else Peer(self.uuid, self.name, ""),
             _properties=self.properties,
         )
-        return message if message.stored else as_kept(message)
+        if not message.stored:
+            return as_kept(message)
+        return message if self.sent else as_undated(message)
 
 
 class HeldValues:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from covey.bounded import BoundedTable
 from covey.errors import MessageTooLarge, OptionError
@@ -25,9 +25,14 @@ class _Words(Value):
 
 
 class Wills:
-    """The last words of one node, in the order in which their topics first got them."""
+    """The last words of one node, in the order in which their topics first got them.
+
+    Attributes:
+        on_change: called with the frame of each change.
+    """
 
     def __init__(self, log: Log[CountedTopic]) -> None:
+        self.on_change: Callable[[Will], None] = lambda _will: None
         self._log = log
         self._words: dict[str, _Words] = {}
         self._bytes = 0
@@ -62,6 +67,7 @@ class Wills:
         self._words[name] = _Words(will, always, size)
         self._bytes = total
         self._withdrawn.pop(name, None)
+        self.on_change(will)
         return will
 
     def withdraw(self, name: str) -> Will | None:
@@ -71,6 +77,7 @@ class Wills:
             return None
         self._bytes -= words.size
         self._withdrawn[name] = self._log.now()
+        self.on_change(Will(name))
         return Will(name)
 
     def due(self, *, has_failed: bool) -> list[Will]:

@@ -20,7 +20,7 @@ from ..properties import KEEP, read_properties, split
 _log = logging.getLogger(__name__)
 _APPLICATION = 0x636F7679
 """Marks the files as covey's (SQLite's application_id)."""
-_VERSION = 3
+_VERSION = 4
 """The format that this release writes (SQLite's user_version). Earlier ones are migrated."""
 _VERSION_2_TABLES = (
     "CREATE TABLE publishers (id INTEGER PRIMARY KEY, uuid BLOB NOT NULL, name TEXT NOT NULL, certificate BLOB)",
@@ -41,6 +41,17 @@ _VERSION_3_COLUMNS = (
     "ALTER TABLE series ADD COLUMN state INTEGER",
     "ALTER TABLE series ADD COLUMN silent_since INTEGER",
     "ALTER TABLE series ADD COLUMN is_backdated INTEGER NOT NULL DEFAULT 0",
+)
+_VERSION_4 = (
+    "ALTER TABLE series ADD COLUMN kept_until INTEGER NOT NULL DEFAULT -1",
+    "CREATE TABLE heads (topic TEXT PRIMARY KEY, value_series INTEGER, plain_series INTEGER)",
+    """CREATE TABLE wills (
+        topic TEXT NOT NULL, uuid BLOB NOT NULL, name TEXT NOT NULL, published INTEGER NOT NULL,
+        encoding INTEGER NOT NULL, data BLOB NOT NULL, PRIMARY KEY (topic, uuid))""",
+    # No series has the ID 0, so `Heads.repair` chooses among those of a topic with several.
+    """INSERT INTO heads SELECT topic,
+        CASE WHEN count(*) > 1 THEN 0 WHEN state NOTNULL THEN id END,
+        CASE WHEN count(*) > 1 THEN 0 WHEN plain NOTNULL THEN id END FROM series GROUP BY topic""",
 )
 VERSION_1_TABLE = "former"
 """The table that holds the messages of a version 1 file until all of them are migrated."""
@@ -156,10 +167,15 @@ def _prepare(database: sqlite3.Connection, path: str) -> None:
         for statement in migration + _VERSION_2_TABLES:
             execute(statement)
         execute(f"PRAGMA application_id = {_APPLICATION}")
-    if is_empty or version < _VERSION:
+    if is_empty or version < 3:
         for statement in _VERSION_3_COLUMNS:
             execute(statement)
         _find_state(database)
+    if is_empty or version < _VERSION:
+        for statement in _VERSION_4:
+            execute(statement)
+        kept = execute(f"SELECT max(published), series FROM messages WHERE encoding & {KEEP} GROUP BY series")
+        database.executemany("UPDATE series SET kept_until = ? WHERE id = ?", kept.fetchall())
         execute(f"PRAGMA user_version = {_VERSION}")
     execute("COMMIT")
 

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec.structs import replace
 
 from ...peer import Peer
+from ..current import as_undated
 from ..inbox import MAX_DELAY, Inbox
 from ..log.batch import Reason
 from ..log.reader import Gap
 from ..message import Messages, TopicMessage, message_of
-from ..stored_frames import read_history, read_stored
+from ..stored_frames import AGE_IS_UNKNOWN, read_history, read_stored
 from ..wire import HEAD, STAMP, WITH_NUMBER, Kind
 from .backpressure import Backpressure
 from .delays import DelayMonitor
@@ -219,6 +220,8 @@ class Delivery:
             stored = replace(
                 message, sender=keeper or publisher, shift=shift, kept=True, stored=True, _publisher=publisher
             )
+            if sent == AGE_IS_UNKNOWN:
+                stored = as_undated(stored)
             subscription.put_stored(
                 stored, self._manager.prepare_for_stored(subscription, publisher.uuid, message.published)
             )

@@ -89,10 +89,11 @@ class MqttServer:
             start(exchange.ingress.run, "kept values for MQTT clients")
             start(broker.watch, "MQTT clients")
             start(broker.status.run, "status for MQTT clients")
-            # The file may hold what was deleted while this broker was away, or lack the wills of its last clients.
+            # The file may hold what was replaced while this broker was away, or lack the wills of its last clients.
             await exchange.ingress.look_up_topics(
                 [message.batch.topic for message in exchange.retention.messages.all()]
             )
+            exchange.retention.keep_restored()
             self._holders.append(self)
             stack.callback(self._holders.remove, self)
             if broker.cluster.may_join:

@@ -15,6 +15,9 @@ TWO_TICKS_MS: Final = int(2 * MONOTONIC_STEP * 1000)
 """Whole milliseconds by which the clocks at both ends of a connection may lag together; 0 if they are precise."""
 _UNIX_EPOCH: Final = 116_444_736_000_000_000
 """The start of 1970 in Windows' units of 100 ns."""
+_EARLIEST_TIMESTAMP: Final = 10**18
+"""A time in 2001. Timestamps cannot be negative, so those of a machine that has booted in 1970 begin here. Otherwise it
+could not say that a value is older than its boot."""
 
 
 def precise_time_ns() -> int:
@@ -29,6 +32,6 @@ def precise_time_ns() -> int:
 
 
 def wall_clock_offset() -> int:
-    """Return the nanoseconds that turn a reading of `time.perf_counter_ns` into Unix time."""
+    """Return the nanoseconds that turn a reading of `time.perf_counter_ns` into Unix time, for timestamps."""
     # A preemption between the two readings makes the difference too small.
-    return max(precise_time_ns() - time.perf_counter_ns() for _ in range(3))
+    return max(max(precise_time_ns(), _EARLIEST_TIMESTAMP) - time.perf_counter_ns() for _ in range(3))

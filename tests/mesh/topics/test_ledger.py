@@ -151,7 +151,7 @@ async def test_a_publisher_does_not_replay_what_a_keeper_has_overtaken(reader, p
         reader.peer_exited(ROBOT.uuid, at_once=True, has_died=True)
         for data in (b"1", b"2", b"3"):
             publisher.publish("t", data, keep=1)
-        keeper.stored.broadcast([stored(publisher, ROBOT, "t")])
+        await keeper.stored.broadcast([stored(publisher, ROBOT, "t")])
         assert (await anext(heard)).data == b"3"
         reader.peer_entered(ROBOT, endpoint)
         await reader.wait_complete(heard)
@@ -182,7 +182,7 @@ async def test_the_messages_after_a_keepers_follow_it_in_order_and_report_at_lea
         reader.peer_exited(ROBOT.uuid, at_once=True, has_died=True)
         publisher.lose(reader)
         publish(range(1, 6))
-        keeper.stored.broadcast([stored(publisher, ROBOT, "t")])
+        await keeper.stored.broadcast([stored(publisher, ROBOT, "t")])
         got = [await anext(heard), await anext(heard)]
         for number in range(6, 10):
             if number == replayed_from:

@@ -126,6 +126,12 @@ class OtherBrokers(dict[UUID, OtherBroker]):
             other.groups_changed = True
             other.enqueue()
 
+    def clock_changed(self) -> None:
+        """Make each of them read this broker's state and clock again. The answers show this broker their clocks."""
+        for other in self.values():
+            other.has_gap = True
+            other.enqueue()
+
     def serves(self, key: tuple[str, str], batch: Batch, is_connected: bool) -> bool:  # noqa: FBT001
         """Whether this broker gives a message to its members of a shared subscription.
 

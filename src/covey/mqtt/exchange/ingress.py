@@ -26,7 +26,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.errors import PermissionDenied
 from covey.mesh.internal import current_values, ping_publishers
-from covey.mesh.topics.current import current_of, is_deletion, is_last_words
+from covey.mesh.topics.current import current_of, is_deletion, is_last_words, is_state
 from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.subscription import inbox_of
 from covey.mesh.values.json_values import to_payload
@@ -261,6 +261,7 @@ class Ingress:
             with suppress(PermissionDenied):  # The certificate has just expired.
                 subscription = inbox_of(self._node.subscribe(pattern))
                 subscription.wants_current = False  # `Retention` compares the values of publishers.
+                subscription.ledger.on_forget = self._retention.withdraw
                 subscription.behind_changed = partial(self._behind_changed, cover)
                 cover.subscription = aiter(subscription)
         if cover.subscription is not None:
@@ -474,6 +475,8 @@ class Ingress:
         head = run[0]
         if head.keep and is_deletion(head) and _is_for_clients(head.topic):
             self._retention.learn(head)
+        elif head.keep or is_last_words(run[-1]):
+            self._retention.yield_to(run[-1])
         if not (self._router.has_subscribers(head.topic) and _is_for_clients(head.topic)):
             return
         batch = batch_from_mesh(head, [to_payload(message.encoding, message.data) for message in run])
@@ -593,8 +596,14 @@ class Ingress:
             for value in found:
                 if value.topic == topic and value.publisher.uuid == publisher:
                     return is_deletion(value)
+            if found and await self._keeps_older_value(topic, publisher):
+                return False
             await asyncio.sleep(_SYNC_TIMEOUT)
         return False
+
+    async def _keeps_older_value(self, topic: str, publisher: UUID) -> bool:
+        values = await self._node.get(topic, exact=True, timeout=_LOOKUP_TIMEOUT)
+        return any(value.publisher.uuid == publisher for value in values)
 
     def _offer(self, messages: Iterable[_Message]) -> None:
         """Offer the current value of each topic to subscribers, unless the retained messages cover it."""
@@ -611,10 +620,13 @@ class Ingress:
             by_topic.setdefault(message.topic, []).append(message)
         for topic, values in by_topic.items():
             value = current_of(values, running={value.sender.uuid for value in values if not value.stored})
-            if value is None or is_deletion(value) or not self._router.has_subscribers(topic):
+            if value is None or is_deletion(value):
                 continue
             with contained("a kept value for MQTT clients"):
-                if self._retention.supersedes(value):
+                is_needed = self._router.has_subscribers(topic) and not self._retention.supersedes(value)
+                if is_state(value):
+                    self._retention.yield_to(value)
+                if not is_needed:
                     continue
                 batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
                 if not batch.has_expired():

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
+from uuid import UUID
 
 from covey.errors import CoveyError
 from covey.mesh.internal import release, set_will_nowait, wait_for_will
@@ -101,9 +102,13 @@ class MeshLink:
         )
         self.outbox.submit(work, messages=1)
 
-    def keep_deletion(self, topic: str, sent: float) -> None:
+    def keep_deletion(self, topic: str, sent: float, marks: Mapping[str, str]) -> None:
         """Keep an earlier deletion, for keepers and brokers that were away."""
-        self.keep(Batch(topic, [b""]), sent, {DELETED: "1"})
+        self.keep(Batch(topic, [b""]), sent, {**marks, DELETED: "1"})
+
+    def peers(self) -> set[UUID]:
+        """Return the other members of the mesh."""
+        return {peer.uuid for peer in self._node.peers()}
 
     def release(self, topic: str) -> None:
         """Stop keeping the value or deletion of a topic. What keepers have stored stays."""

@@ -27,6 +27,8 @@ _CONTENT_COPIES = 2
 """The same for the payload and the properties."""
 HALF_TICK = 5e-7
 """Half the minimum interval between two changes to a topic, in seconds."""
+UNKNOWN_DATE = 1.0
+"""Stands for a date that a broker does not know, or cannot tell because it is before 1970 by its clock."""
 TOMBSTONE_LIFETIME = 86400.0
 """Seconds for which a cleared topic is remembered, so that a returning broker does not resurrect its message."""
 
@@ -43,6 +45,15 @@ class Dating(NamedTuple):
     """For a presumed will, when its broker was last heard."""
     is_restored: bool = False
     """Whether its keeper has it from a file or from another broker."""
+
+    def moved(self, seconds: float) -> Dating:
+        """Return the same dates by a clock that is some seconds ahead. They may then be before 1970."""
+        return Dating(moved(self.sent, seconds), moved(self.silent_since, seconds), self.is_restored)
+
+
+def moved(date: float, seconds: float) -> float:
+    """Return a date by a clock that is some seconds ahead. The values that stand for none or an unknown one stay."""
+    return date if date in (0.0, UNKNOWN_DATE) else date + seconds
 
 
 class RetainedMessage(NamedTuple):
@@ -209,6 +220,18 @@ class RetainedMessages:
         self._earliest_expiry = min(self._earliest_expiry, ends)
         self._note_change(topic)
         return message
+
+    def redate(self, message: RetainedMessage, dating: Dating) -> None:
+        """Change the dates of a message."""
+        topic = message.batch.topic
+        self._by_topic[topic] = message._replace(dating=dating)
+        self._tree.add(topic, self._by_topic[topic])
+        self._note_change(topic)
+
+    def redate_deletion(self, topic: str, deleted_at: float) -> None:
+        """Change the date of a deletion."""
+        self.deleted[topic] = deleted_at
+        self._note_change(topic)
 
     def remove(self, topic: str) -> None:
         """Delete the message of a topic, if there is one."""

@@ -25,7 +25,8 @@ from covey.bounded import BoundedTable
 from covey.mesh.peer import Peer
 from covey.mesh.topics import current
 from covey.mesh.topics.message import TopicMessage, all_properties
-from covey.mesh.topics.properties import encode_properties
+from covey.mesh.topics.properties import RETAINED, encode_properties
+from covey.mesh.values.json_values import to_payload
 
 from ..protocol.messages import Batch
 from ..protocol.packets import QUOTA, PacketRefused
@@ -34,7 +35,8 @@ from ..sessions.accounting import MAX_SESSIONS, Accounts
 from ..sessions.router import Router
 from ..sessions.session import ClientRoute, Subscription, session_tag
 from .mesh import MeshLink
-from .retained import HALF_TICK, Dating, RestoredMessage, RetainedMessage, RetainedMessages
+from .retained import HALF_TICK, UNKNOWN_DATE, Dating, RestoredMessage, RetainedMessage, RetainedMessages
+from .retained_dates import RetainedDates
 from .statements import LastWill, Retained
 
 _log = logging.getLogger(__name__)
@@ -42,6 +44,8 @@ _MAX_SEEN = 200_000
 """Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
 _MAX_LAST_WORDS = 100_000
 """The topics whose last words are remembered, as many as can have a retained message."""
+_MAX_REPLACED = 1000
+"""The replaced messages that are held in case their topics are forgotten. They do not count for the memory limit."""
 _ADOPTION_DELAY = 1.0
 """Seconds for which brokers leave the messages of a departed one to the broker with the smallest uuid, so that they do
 not all adopt and announce them."""
@@ -54,6 +58,8 @@ separately, so an earlier correction could miss one of them."""
 _MAX_DATE_ERROR = 10**9
 """Nanoseconds by which a broker may misjudge another's clock. If dates that close counted, two brokers could each take
 their own change for the newer one."""
+_COPY_LAG = 2 * current.SAME_TIME
+"""Seconds by which a broker's copy of a program's value is dated before it, so that all readers prefer the original."""
 _ANY_BROKER = Peer(UUID(int=0), "", "")
 _NO_ROOM = "there is no room for the retained messages of another broker"
 
@@ -70,6 +76,18 @@ class Brokers(Protocol):
 
     def groups_changed(self) -> None:
         """Tell all of them that shared subscriptions have changed, or that their members have come or gone."""
+
+    def clock_changed(self) -> None:
+        """Compare clocks with all of them again."""
+
+
+class _Replaced(NamedTuple):
+    """A retained message that a program's value or last words have replaced. It returns if they are withdrawn."""
+
+    message: RetainedMessage
+    author: UUID
+    at: float
+    """That of the change. After any further one, the message cannot return."""
 
 
 class _Seen(NamedTuple):
@@ -129,6 +147,10 @@ class Retention:
         self._overtaken: set[str] = set()
         """Topics whose subscribers may have received retained messages out of order."""
         self._adoption_due = math.inf
+        self._dates = RetainedDates(self.messages)
+        self._replaced: BoundedTable[str, _Replaced] = BoundedTable(_MAX_REPLACED)
+        self._presumed_dead: BoundedTable[str, UUID] = BoundedTable(_MAX_REPLACED)
+        """For the topics in `_replaced` that got last words, their authors, which may only have been cut off."""
 
     # -- this broker's own messages
 
@@ -138,6 +160,7 @@ class Retention:
         Raises:
             PacketRefused: there is no room.
         """
+        self._follow_clock()
         topic = batch.topic
         at = self.messages.now(topic)
         sent = time.time()
@@ -152,17 +175,29 @@ class Retention:
         self._brokers.broadcast(Retained.of(batch, at, sent))
 
     def restore(self, stored: Iterable[RestoredMessage]) -> None:
-        """Retain the messages loaded from a file. The limits apply only to later ones."""
+        """Retain the messages from a file, without keeping them in the mesh. The limits apply only to later ones."""
         # The oldest tombstone must come first, because they are evicted in that order.
         for batch, at, dating, presumed_dead in sorted(stored, key=lambda message: message.at):
             if not is_well_formed(batch):
                 _log.warning(
                     "the stored message on %r is not valid in MQTT, and is left out", batch.topic[:80]
                 )
-            elif not batch.payloads[0]:
-                self._clear(batch.topic, at, dating.sent)
+                continue
+            self._dates.note_recorded(batch.topic, dating.sent)
+            if batch.payloads[0]:
+                self.messages.put(
+                    batch, at, self._uuid, dating=dating, is_own=True, presumed_dead=presumed_dead
+                )
             else:
-                self._keep(batch, at, dating, presumed_dead)
+                self.messages.clear(batch.topic, at, dating.sent)
+
+    def keep_restored(self) -> None:
+        """Keep the restored messages and the deletions in the mesh, with the dates that they have now."""
+        for message in self.messages.all():
+            if message.keeper == self._uuid and message.dating.is_restored:
+                self._keep_in_mesh(message)
+        for topic in self.messages.deleted:
+            self._keep_deletion(topic)
 
     def _keep(self, batch: Batch, at: float, dating: Dating, presumed_dead: UUID | None) -> RetainedMessage:
         """Become the keeper of a message that was published earlier."""
@@ -170,19 +205,58 @@ class Retention:
         message = self.messages.put(
             batch, at, self._uuid, dating=dating, is_own=True, presumed_dead=presumed_dead
         )
-        self._mesh.keep(batch, dating.sent, _marks_of(message))
+        self._keep_in_mesh(message)
         return message
+
+    def _keep_in_mesh(self, message: RetainedMessage) -> None:
+        sent, marks = self._date_in_mesh(message.batch.topic, message.dating.sent)
+        self._mesh.keep(message.batch, sent, {**marks, **_marks_of(message)})
+
+    def _keep_deletion(self, topic: str) -> None:
+        self._mesh.keep_deletion(topic, *self._date_in_mesh(topic, self.messages.deleted[topic]))
+
+    def _date_in_mesh(self, topic: str, sent: float) -> tuple[float, dict[str, str]]:
+        """Return the date with which to keep a message or deletion, and its mark if that date is unknown."""
+        if sent < UNKNOWN_DATE or self._dates.is_unknown(topic, sent):
+            return UNKNOWN_DATE, current.age_unknown_mark(sent)
+        return sent, {}
+
+    def _repeating(self, message: RetainedMessage) -> Retained:
+        if self._dates.is_unknown(message.batch.topic, message.dating.sent):
+            silent_since = UNKNOWN_DATE if message.dating.silent_since else 0.0
+            message = message._replace(dating=Dating(UNKNOWN_DATE, silent_since, is_restored=True))
+        return Retained.repeating(message)
+
+    def _tombstone(self, topic: str, at: float) -> Retained:
+        deleted_at = self.messages.deleted.get(topic, 0.0)
+        is_unknown = deleted_at and self._dates.is_unknown(topic, deleted_at)
+        return Retained.tombstone(topic, at, UNKNOWN_DATE if is_unknown else deleted_at)
+
+    def _follow_clock(self) -> None:
+        step = self._dates.follow_clock()
+        if not step:
+            return
+        for key, seen in [*self._seen.items()]:
+            self._seen[key] = seen._replace(sent=seen.sent + step)
+        self.keep_restored()
+        self._brokers.clock_changed()
 
     def _clear(self, topic: str, at: float, deleted_at: float) -> None:
         """Apply a deletion that was published earlier; see `RetainedMessages.clear`."""
         self.messages.clear(topic, at, deleted_at)
         if topic in self.messages.deleted:
-            self._mesh.keep_deletion(topic, deleted_at)
+            self._keep_deletion(topic)
         else:
             self._mesh.release(topic)
 
     def expire(self) -> None:
-        """Delete expired retained messages."""
+        """Delete expired retained messages, and notice a step of the clock and the return of programs."""
+        self._follow_clock()
+        if self._presumed_dead:
+            peers = self._mesh.peers()
+            for topic, author in [*self._presumed_dead.items()]:
+                if author in peers:
+                    self.withdraw(topic, author)
         for message in self.messages.ended():
             topic = message.batch.topic
             # Only the keeper has the value in the mesh, so it alone withdraws it and announces a tombstone.
@@ -205,9 +279,9 @@ class Retention:
                 yield LastWill.of(newest.topic, newest)
         for message in self.messages.all():
             if message.keeper == self._uuid:
-                yield Retained.repeating(message)
+                yield self._repeating(message)
         for topic, at in self.messages.cleared.items():
-            yield Retained.tombstone(topic, at, self.messages.deleted.get(topic, 0.0))
+            yield self._tombstone(topic, at)
 
     def _forget(self, topic: str) -> None:
         self._mesh.forget(topic)
@@ -289,6 +363,7 @@ class Retention:
 
         That happens if their brokers were apart, and one's clock is ahead. Returns whether the change has lost.
         """
+        self._follow_clock()
         topic = change.topic
         if not change.is_repeated or change.at <= self.messages.known_at(topic):
             return False
@@ -301,6 +376,8 @@ class Retention:
         is_older = current.rank(int(dating.sent * 1e9)) + _MAX_DATE_ERROR < current.rank(int(sent * 1e9))
         # Otherwise the sender's clock was behind, and `at` shows that the change was made to replace the known one.
         seems_newer = (change.dating(shift=0.0).sent - sent) * 1e9 > _MAX_DATE_ERROR
+        if dating.sent == UNKNOWN_DATE:  # Then `at` decides, unless it is from the future by this clock too.
+            seems_newer = (change.at - time.time()) * 1e9 > _MAX_DATE_ERROR
         if not (is_older and seems_newer):
             return False
         at = change.at + 2 * HALF_TICK
@@ -343,6 +420,8 @@ class Retention:
             # If two brokers keep the same message, the one with the smaller uuid wins.
             if known.keeper < broker and self._is_present(known.keeper):
                 return False
+            if dating.sent == UNKNOWN_DATE:
+                dating = known.dating
 
         batch = change.batch()
         # The sender is the keeper from now on, so this broker's value must leave the mesh.
@@ -379,9 +458,9 @@ class Retention:
         """Return the state of a topic, unless it is for another broker to tell."""
         known = self.messages.get(topic)
         if known is not None:
-            return Retained.repeating(known) if known.keeper == self._uuid else None
+            return self._repeating(known) if known.keeper == self._uuid else None
         at = self.messages.known_at(topic)
-        return Retained.tombstone(topic, at, self.messages.deleted.get(topic, 0.0)) if at else None
+        return self._tombstone(topic, at) if at else None
 
     # -- brokers that leave and return
 
@@ -476,7 +555,7 @@ class Retention:
 
     def _adopt(self, message: RetainedMessage) -> None:
         adopted = self._keep(message.batch, message.at, message.dating, message.presumed_dead)
-        self._brokers.broadcast(Retained.repeating(adopted))
+        self._brokers.broadcast(self._repeating(adopted))
 
     def withdraw_wills(self, broker: UUID) -> None:
         """Restore what the wills of a broker's clients have replaced, because that broker is alive."""
@@ -520,7 +599,7 @@ class Retention:
             at = self.messages.known_at(topic)
             batch = known.batch if known else Batch(topic, [b""], 1, retain=True)
             seen = self._seen.get(hash(topic))
-            if seen is None or seen.sent >= at:
+            if seen is None or seen.sent >= at or (known is None and topic in self._replaced):
                 continue  # Nothing shows that subscribers were left with an older message.
             if seen.payload_hash != hash(batch.payloads[0]):
                 self._correct(batch, at)
@@ -553,17 +632,78 @@ class Retention:
         """Apply a deletion or a will from the mesh that other brokers do not tell, so that it outlasts its holder."""
         if value.sender.uuid in self._brokers and not value.stored:
             return
+        self._follow_clock()
         if current.is_deletion(value):
             self._learn_deletion(value)
         elif value.stored and current.is_last_words(value):
             self._learn_will(value)
+
+    def yield_to(self, value: TopicMessage[Any]) -> None:
+        """Let the current value of a topic in the mesh replace an older retained message.
+
+        The value is retained instead if it is meant to outlast its publisher. Any other vanishes with its publisher.
+        """
+        topic = value.topic
+        if self.messages.get(topic) is None or current.is_deletion(value):
+            return
+        if current.MQTT_RETAIN in all_properties(value) and not value.stored:
+            return  # Its broker tells this one, even if they have not met yet.
+        self._follow_clock()
+        known = self.messages.get(topic)
+        assert known is not None
+        batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
+        is_copy = batch.payloads[0] == known.batch.payloads[0]
+        margin = _COPY_LAG + current.SAME_TIME if is_copy else current.SAME_TIME
+        ours = self._as_value(topic, known.dating, _marks_of(known))
+        is_later = current.sent_of(value) > current.rank(current.sent_of(ours)) + margin * 1e9
+        # Brokers settle the wills of their clients among themselves.
+        has_client_will = current.MQTT_RETAIN in all_properties(value) or known.presumed_dead is not None
+        is_between_wills = current.is_last_words(value) and has_client_will
+        # The keeper of the message may know the date that this broker lacks.
+        is_for_keeper = value.kept and known.keeper != self._uuid and known.dating.sent == UNKNOWN_DATE
+        if not is_later or is_between_wills or is_for_keeper or self.supersedes(value):
+            return
+
+        outlasts = (value.stored or RETAINED in all_properties(value)) and not current.is_presumed(value)
+        has_content = bool(batch.payloads[0] and value.sent) and not batch.has_expired()
+        at = math.nextafter(known.at, math.inf)  # Every change by a client is later.
+        if outlasts and has_content and self.messages.has_room(batch):
+            batch.retain = True
+            sent = min(value.sent, time.time()) - _COPY_LAG
+            at = max(at, sent)
+            self._brokers.broadcast(Retained.repeating(self._keep(batch, at, Dating(sent), None)))
+        else:
+            self._clear(topic, at, 0.0)
+            self._brokers.broadcast(Retained.tombstone(topic, at))
+        earlier = self._replaced.get(topic)
+        is_next_value = earlier is not None and (earlier.author, earlier.at) == (
+            value.publisher.uuid,
+            known.at,
+        )
+        message = earlier.message if earlier is not None and is_next_value else known
+        self._replaced[topic] = _Replaced(message, value.publisher.uuid, at)
+        if current.is_presumed(value):
+            self._presumed_dead[topic] = value.publisher.uuid
+
+    def withdraw(self, topic: str, author: UUID) -> None:
+        """Bring back the message that a program has replaced, because it has forgotten the topic or is not dead."""
+        if self._presumed_dead.get(topic) == author:
+            del self._presumed_dead[topic]
+        replaced = self._replaced.get(topic)
+        if replaced is None or replaced.author != author:
+            return
+        del self._replaced[topic]
+        message = replaced.message
+        is_unchanged = self.messages.known_at(topic) == replaced.at
+        if is_unchanged and message.ends > time.monotonic() and self.messages.has_room(message.batch):
+            self._adopt(message._replace(at=math.nextafter(replaced.at, math.inf)))
 
     def _learn_deletion(self, deletion: TopicMessage[Any]) -> None:
         topic = deletion.topic
         is_known = deletion.sent < self.messages.deleted.get(topic, -math.inf) + current.SAME_TIME
         if is_known or self.supersedes(deletion):
             return
-        sent = min(deletion.sent, time.time())
+        sent = min(deletion.sent, time.time()) or UNKNOWN_DATE
         at = max(sent, self.messages.known_at(topic) + 2 * HALF_TICK)
         self._clear(topic, at, sent)
         self._brokers.broadcast(Retained.tombstone(topic, at, sent))
@@ -605,15 +745,25 @@ class Retention:
             is_copy = (is_from_broker or value.stored) and ours.batch.payloads[0] == value.data
             if is_copy:
                 return True
-            held = _as_value(ours.dating, _marks_of(ours))
+            held = self._as_value(topic, ours.dating, _marks_of(ours))
         elif is_from_broker and self.messages.known_at(topic) >= value.sent:
             return True
         elif topic in self.messages.deleted:
-            held = _as_value(Dating(self.messages.deleted[topic]), {current.DELETED: "1"})
+            held = self._as_value(topic, Dating(self.messages.deleted[topic]), {current.DELETED: "1"})
         else:
             return False
         running = () if value.stored else (sender,)
         return current.current_of([value, held], running) is held
+
+    def _as_value(self, topic: str, dating: Dating, marks: dict[str, str]) -> TopicMessage[Any]:
+        """Return a retained message or a deletion as a kept value without content, to compare it with others."""
+        if dating.is_restored:
+            marks = {**marks, current.RESTORED: "0"}
+        properties = encode_properties({**marks, current.MQTT_RETAIN: "1"})
+        value = TopicMessage[Any](
+            "", b"", _ANY_BROKER, int(dating.sent * 1e9), keep=True, _properties=properties
+        )
+        return current.as_undated(value) if self._dates.is_unknown(topic, dating.sent) else value
 
     def offer_kept(self, batch: Batch, value: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> None:
         """Deliver the current value of a topic, which `batch` holds in MQTT's form, to those who need it."""
@@ -685,16 +835,6 @@ def _marks_of(message: RetainedMessage) -> dict[str, str]:
     if message.presumed_dead is None or not silent_since:
         return {}
     return current.presumed_marks(message.presumed_dead, sent - silent_since)
-
-
-def _as_value(dating: Dating, marks: dict[str, str]) -> TopicMessage[Any]:
-    """Return a retained message or a deletion as a kept value without content, to compare it with others."""
-    if dating.is_restored:
-        marks = {**marks, current.RESTORED: "0"}
-    marks = {**marks, current.MQTT_RETAIN: "1"}
-    return TopicMessage(
-        "", b"", _ANY_BROKER, int(dating.sent * 1e9), keep=True, _properties=encode_properties(marks)
-    )
 
 
 def _refutes(value: TopicMessage[Any], will: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> bool:

@@ -15,12 +15,16 @@ from covey.values import Value
 
 from ..protocol.messages import Batch, deadline
 from ..protocol.packets import NEVER
-from .retained import Dating, RetainedMessage
+from .retained import UNKNOWN_DATE, Dating, RetainedMessage
 
 _MAX_TIME = 8e9
 """The latest Unix time that is accepted. In nanoseconds, it still fits into a signed 64-bit integer."""
 UnixTime = Annotated[float, Meta(ge=0, le=_MAX_TIME)]
 Lifetime = Annotated[float, Meta(ge=0, le=NEVER)]
+
+
+def _told(date: float) -> float:
+    return UNKNOWN_DATE if date < 0 else min(date, _MAX_TIME)
 
 
 class Retained(Value, tag="retained"):
@@ -55,23 +59,20 @@ class Retained(Value, tag="retained"):
     def repeating(cls, message: RetainedMessage) -> Retained:
         """Return the statement for a message that was retained earlier."""
         statement = cls.of(message.batch, message.at)
-        return replace(
-            statement, is_repeated=True, presumed_dead=message.presumed_dead, **message.dating._asdict()
-        )
+        sent, silent_since, is_restored = message.dating
+        dating = Dating(_told(sent), _told(silent_since), is_restored)
+        return replace(statement, is_repeated=True, presumed_dead=message.presumed_dead, **dating._asdict())
 
     @classmethod
     def tombstone(cls, topic: str, at: float, deleted_at: float = 0.0) -> Retained:
         """Return the statement for a topic that was cleared earlier; see `RetainedMessages.clear`."""
-        return cls(topic, payload=b"", qos=0, properties=b"", at=at, is_repeated=True, sent=deleted_at)
+        return cls(topic, payload=b"", qos=0, properties=b"", at=at, is_repeated=True, sent=_told(deleted_at))
 
     def dating(self, shift: float) -> Dating:
         """Return the dates by this machine's clock, which is `shift` seconds ahead of the sender's."""
-
-        def converted(time: float) -> float:
-            return min(max(1.0, time + shift), _MAX_TIME) if time else 0.0
-
         sent = self.at if self.sent is None else self.sent
-        return Dating(converted(sent), converted(self.silent_since), self.is_restored)
+        sent, silent_since, is_restored = Dating(sent, self.silent_since, self.is_restored).moved(shift)
+        return Dating(min(sent, _MAX_TIME), min(silent_since, _MAX_TIME), is_restored)
 
     def batch(self) -> Batch:
         """Return the message."""

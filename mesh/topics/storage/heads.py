@@ -1,0 +1,303 @@
+"""Records which messages of a keeper's file are current.
+
+A message is compared with its topic's current value once, when it arrives, and the table `heads` has the result.
+Dates are compared again only when a topic has lost its current value. `current_of` makes every decision.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from covey.bounded import BoundedTable
+
+from ..current import (
+    SAME_TIME_NS,
+    current_of,
+    is_undated,
+    may_have_died_later,
+    outline,
+    sent_of,
+    silent_since,
+)
+from ..message import StoredMessage, TopicMessage
+from ..properties import KEEP
+from .ages import Dates
+
+_MAX_CACHED = 10_000
+"""The number of cached topics, so that memory does not grow with the file."""
+_MAX_SUCCESSORS = 8
+"""The newest values that last words are compared with. Any one of them is enough to make them lose."""
+_MAX_POSTPONEMENTS = 3
+"""How often a value is dated after one that it has replaced. Two keepers that have seen two values in opposite orders
+would otherwise never stop."""
+_LONG_AGO = 20 * 365 * 86_400 * 10**9
+"""The age of a value that must outrank one whose age is unknown. It fails every reasonable `max_age`."""
+_SELECT = """SELECT series.id, messages.id, uuid, published, sent, stored, encoding,
+        CASE WHEN messages.id = state THEN silent_since END, messages.id IS state AND is_backdated
+    FROM series CROSS JOIN publishers ON publishers.id = publisher CROSS JOIN messages ON messages.id ="""
+_SERIES = "(SELECT id AS series_id, publisher, state, plain, newest FROM series)"
+_HAS_VALUE = "EXISTS (SELECT 1 FROM series WHERE series.id = value_series AND state NOTNULL)"
+_HAS_PLAIN = "EXISTS (SELECT 1 FROM series WHERE series.id = plain_series AND plain NOTNULL)"
+
+
+class Candidate(NamedTuple):
+    """The state of a series, or its newest message without `keep`."""
+
+    series: int
+    id: int
+    outline: TopicMessage[Any]
+
+
+class Selected(NamedTuple):
+    """A message to serve, and the uuid of its publisher."""
+
+    topic: str
+    uuid: bytes
+    id: int
+
+
+class _Head(NamedTuple):
+    """The series of a topic's current value, and that of a newer message without `keep`."""
+
+    value: int | None = None
+    plain: int | None = None
+
+
+class Heads:
+    """The current value and the newest message of each topic. Changes need a transaction.
+
+    Attributes:
+        redated: the topics whose current value has got a later date, which subscribers have yet to learn.
+    """
+
+    CURRENT_VALUES = f"""SELECT topic, state AS id, newest
+        FROM heads CROSS JOIN {_SERIES} ON series_id = value_series"""
+    """A query for the current values, each with the newest message of its series."""
+    NEWER_PLAIN = "SELECT plain AS id FROM heads CROSS JOIN series ON series.id = plain_series"
+    """A query for the messages without `keep` that are the newest of their topics."""
+
+    def __init__(self, database: sqlite3.Connection, dates: Dates) -> None:
+        self.redated: set[str] = set()
+        self._execute = database.execute
+        self._dates = dates
+        self._cache: dict[str, _Head] = {}
+        self._postponements: BoundedTable[int, int] = BoundedTable(_MAX_CACHED)
+
+    def clear_cache(self) -> None:
+        """Forget what was read, because a transaction was rolled back."""
+        self._cache = {}
+
+    # -- reading
+
+    def select(self, where: str, values: Sequence[object], limit: int) -> list[Selected]:
+        """Return the newest message and then the current value of the first topics that meet a condition."""
+        uuid = "(SELECT uuid FROM publishers WHERE id = {}.publisher)"
+        select = f"""SELECT topic, {uuid.format("newer")}, newer.plain, {uuid.format("value")}, value.state
+            FROM (SELECT * FROM heads WHERE {where} AND coalesce(plain_series, value_series) NOTNULL
+                ORDER BY topic LIMIT {limit})
+            LEFT JOIN {_SERIES} AS newer ON newer.series_id = plain_series
+            LEFT JOIN {_SERIES} AS value ON value.series_id = value_series ORDER BY topic"""
+        found = []
+        for topic, plain_uuid, plain, value_uuid, value in self._execute(select, values).fetchall():
+            if plain is not None:
+                found.append(Selected(topic, plain_uuid, plain))
+            if value is not None:
+                found.append(Selected(topic, value_uuid, value))
+        return found
+
+    def current(self, topic: str) -> Candidate | None:
+        """Return the current value of a topic."""
+        return self._candidate("state", self._head(topic).value)
+
+    def state_of(self, topic: str, publisher: UUID) -> Candidate | None:
+        """Return a publisher's last kept value, last words or deletion on a topic."""
+        where = "topic = ? AND publisher IN (SELECT id FROM publishers WHERE uuid = ?)"
+        return next(iter(self._candidates("state", where, topic, publisher.bytes)), None)
+
+    def _head(self, topic: str) -> _Head:
+        head = self._cache.get(topic)
+        if head is None:
+            select = "SELECT value_series, plain_series FROM heads WHERE topic = ?"
+            head = _Head(*self._execute(select, (topic,)).fetchone() or ())
+            self._remember(topic, head)
+        return head
+
+    def _remember(self, topic: str, head: _Head) -> None:
+        if len(self._cache) >= _MAX_CACHED:
+            self._cache = {}
+        self._cache[topic] = head
+
+    def _candidate(self, column: str, series: int | None) -> Candidate | None:
+        if series is None:
+            return None
+        return next(iter(self._candidates(column, "series.id = ?", series)), None)
+
+    def _candidates(self, column: str, where: str, *values: object) -> list[Candidate]:
+        """Return the messages that a column names, in the order of storing."""
+        found = []
+        for row in self._execute(f"{_SELECT} {column} WHERE {where}", values).fetchall():
+            series, message_id, uuid, published, sent, stored, encoding, silent, is_backdated = row
+            date = self._dates.of_value(message_id, published, sent, stored)
+            message = outline(
+                UUID(bytes=uuid),
+                published,
+                date,
+                None if silent is None else date - (sent - silent),
+                keep=bool(encoding & KEEP),
+                is_backdated=bool(is_backdated),
+            )
+            found.append(Candidate(series, message_id, message))
+        return sorted(found, key=lambda candidate: candidate.id)
+
+    # -- new messages
+
+    def add_topic(self, topic: str) -> None:
+        """Note that a topic is about to get its first message."""
+        self._remember(topic, _Head())
+
+    def challenge(self, topic: str, series: int, *, has_state: bool, has_plain: bool) -> None:
+        """Compare what a series has just got with the current value and the newest message of its topic.
+
+        Args:
+            topic: that of the series.
+            series: its ID.
+            has_state: whether it has a new kept value, last words or deletion.
+            has_plain: whether its newest message is none of those.
+        """
+        previous = self._head(topic)
+        value, plain = previous
+        if has_state and (value in (None, series) or self._replaces_value(topic, series, value)):
+            value = series
+            if plain not in (None, series) and self._is_newer(("state", series), ("plain", plain)):
+                plain = None
+        if not has_plain and plain == series:
+            plain = None
+        elif has_plain and plain != series:
+            rival = ("state", value) if plain is None else ("plain", plain)
+            if rival[1] in (None, series) or self._is_newer(("plain", series), rival):
+                plain = series
+        if (value, plain) != previous:
+            self._set(topic, _Head(value, plain))
+
+    def _set(self, topic: str, head: _Head) -> None:
+        self._execute("INSERT OR REPLACE INTO heads VALUES (?, ?, ?)", (topic, *head))
+        self._remember(topic, head)
+
+    def _is_newer(self, new: tuple[str, int], old: tuple[str, int | None]) -> bool:
+        """Compare two messages, each given by its column and series."""
+        first = self._candidate(*old)
+        second = self._candidate(*new)
+        assert second is not None
+        return first is None or current_of([first.outline, second.outline]) is second.outline
+
+    def _replaces_value(self, topic: str, series: int, value: int | None) -> bool:
+        challenger = self._candidate("state", series)
+        assert challenger is not None
+        return self._wins(topic, challenger.outline, self._candidate("state", value))
+
+    def _wins(self, topic: str, message: TopicMessage[Any], current: Candidate | None) -> bool:
+        if current is None:
+            return True
+        rivals = [current.outline]
+        if (silence := silent_since(message)) is not None and silent_since(current.outline) is not None:
+            # The successor of their author may have died too.
+            where = (
+                f"topic = ? AND sent > ? AND silent_since ISNULL ORDER BY sent DESC LIMIT {_MAX_SUCCESSORS}"
+            )
+            rivals += [one.outline for one in self._candidates("state", where, topic, silence)]
+        return current_of([*rivals, message]) is message
+
+    # -- messages that others still hold
+
+    def is_news(self, copy: StoredMessage) -> bool:
+        """Return whether another keeper's value replaces the current one. What was stored here before never does."""
+        if self._has_seen(copy):
+            self.defend(copy)
+            return False
+        return self._wins(copy.topic, self._outline_of(copy), self.current(copy.topic))
+
+    def _has_seen(self, copy: StoredMessage) -> bool:
+        select = """SELECT kept_until, state, silent_since, (SELECT published FROM messages WHERE id = state)
+            FROM series WHERE topic = ? AND publisher IN (SELECT id FROM publishers WHERE uuid = ?)"""
+        for kept_until, state, silent, published in self._execute(select, (copy.topic, copy.uuid.bytes)):
+            if copy.encoding & KEEP:
+                is_seen = copy.published <= kept_until
+            else:  # The timestamp of last words shows only when they were set, so it does not rank them among values.
+                is_seen = state is None or (silent is not None and copy.published <= published)
+            if is_seen:
+                return True
+        return False
+
+    def defend(self, known: StoredMessage) -> None:
+        """Handle a value that has arrived again. If readers would prefer it, date the current value after it.
+
+        The current value is known to be newer, so the other date is a lower bound for its own.
+        """
+        current = self.current(known.topic)
+        if current is None:
+            return
+        ours = current.outline
+        theirs = self._outline_of(known)
+        if (ours.publisher.uuid, ours.published, ours.keep) == (known.uuid, known.published, theirs.keep):
+            if is_undated(sent_of(ours)) and not is_undated(sent_of(theirs)):
+                self._postpone(known.topic, current, sent_of(theirs))
+            return
+        # Each keeper dates last words itself, so that it may have another order for nodes that died together.
+        is_disputed = may_have_died_later(theirs, ours) and may_have_died_later(ours, theirs)
+        if is_disputed or current_of([ours, theirs]) is ours:
+            return
+        silence = sent_of(ours) - (silent_since(ours) or sent_of(ours))
+        self._postpone(known.topic, current, sent_of(theirs) + SAME_TIME_NS + silence)
+
+    def _postpone(self, topic: str, current: Candidate, date: int) -> None:
+        count = self._postponements.get(current.id, 0)
+        if count < _MAX_POSTPONEMENTS:
+            self._postponements[current.id] = count + 1
+            now = time.time_ns()
+            self._dates.set_earliest(current.id, min(max(date, now - _LONG_AGO), now))
+            self.redated.add(topic)
+
+    def _outline_of(self, message: StoredMessage) -> TopicMessage[Any]:
+        date = self._dates.of_arrival(message.published, message.sent)
+        silent = None if message.silent_since is None else date - (message.sent - message.silent_since)
+        keep = bool(message.encoding & KEEP)
+        return outline(
+            message.uuid, message.published, date, silent, keep=keep, is_backdated=message.is_backdated
+        )
+
+    # -- deleted messages
+
+    def repair(self, topic: str | None = None) -> None:
+        """Choose again by date where the current value or the newest message is gone, on one topic or on all."""
+        where = "1" if topic is None else "topic = ?"
+        values = () if topic is None else (topic,)
+        has_series = "EXISTS (SELECT 1 FROM series WHERE series.topic = heads.topic)"
+        self._execute(f"DELETE FROM heads WHERE {where} AND NOT {has_series}", values)
+        select = f"""SELECT topic, value_series, {_HAS_VALUE} FROM heads WHERE {where}
+            AND (value_series NOTNULL AND NOT {_HAS_VALUE} OR plain_series NOTNULL AND NOT {_HAS_PLAIN})"""
+        for name, value, has_value in self._execute(select, values).fetchall():
+            if has_value:
+                current = self._candidate("state", value)
+            else:
+                current = _choose(self._candidates("state", "topic = ?", name))
+            candidates = self._candidates("plain", "topic = ?", name)
+            newest = _choose(candidates if current is None else [current, *candidates])
+            head = _Head(
+                None if current is None else current.series,
+                None if newest is None or newest is current else newest.series,
+            )
+            self._set(name, head)
+        if topic is None:
+            self._cache = {}
+        else:
+            self._cache.pop(topic, None)
+
+
+def _choose(candidates: Sequence[Candidate]) -> Candidate | None:
+    ordered = sorted(candidates, key=lambda candidate: candidate.id)
+    current = current_of([candidate.outline for candidate in ordered])
+    return next((candidate for candidate in ordered if candidate.outline is current), None)

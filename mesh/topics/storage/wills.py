@@ -1,0 +1,113 @@
+"""The last words of running nodes in a keeper's file, in case their authors die while the keeper is off."""
+
+from __future__ import annotations
+
+import logging
+import sqlite3
+import time
+from collections.abc import Sequence
+from uuid import UUID
+
+from ...peer import Peer
+from ..current import SAME_TIME_NS, as_last_words, is_backdated, is_deletion_content, sent_of, silent_since
+from ..message import Role, StoredMessage, content_of, message_of
+from .ages import Dates
+from .heads import Heads
+
+_log = logging.getLogger(__name__)
+_OVERHEAD = 60
+"""Approximate bytes that last words occupy in the file in addition to their topic, which is there twice, and data."""
+
+
+class StoredWills:
+    """Stores last words that are not due yet. Changes need a transaction.
+
+    Args:
+        database: a keeper's file.
+        heads, dates: those of the file.
+        max_size: the bytes that all last words may take. They are never evicted.
+    """
+
+    def __init__(self, database: sqlite3.Connection, heads: Heads, dates: Dates, max_size: int) -> None:
+        self._execute = database.execute
+        self._heads = heads
+        self._dates = dates
+        self._max_size = max_size
+        self._has_warned = False
+
+    def all(self) -> list[StoredMessage]:
+        """Return the last words in the file."""
+        rows = self._execute("SELECT topic, uuid, name, published, encoding, data FROM wills")
+        return [
+            StoredMessage(topic, UUID(bytes=uuid), name, published, 0, encoding, data, role=Role.ORPHANED)
+            for topic, uuid, name, published, encoding, data in rows
+        ]
+
+    def update(self, changes: Sequence[StoredMessage]) -> list[StoredMessage]:
+        """Store and delete last words, and return those that are due because their authors are gone."""
+        if not changes:
+            return []
+        execute = self._execute
+        for will in changes:
+            execute("DELETE FROM wills WHERE topic = ? AND uuid = ?", (will.topic, will.uuid.bytes))
+        (size,) = execute(
+            f"SELECT total(2 * length(topic) + length(data) + {_OVERHEAD}) FROM wills"
+        ).fetchone()
+        for will in changes:
+            if will.role is not Role.PENDING:
+                continue
+            needed = 2 * len(will.topic) + len(will.data) + _OVERHEAD
+            if size + needed <= self._max_size:
+                size += needed
+                row = will.topic, will.uuid.bytes, will.name, will.published, will.encoding, will.data
+                execute("INSERT OR REPLACE INTO wills VALUES (?, ?, ?, ?, ?, ?)", row)
+            elif not self._has_warned:
+                self._has_warned = True
+                _log.warning(
+                    "the last words on %r and others are lost if their author dies while this keeper is off;"
+                    " give the keeper a larger max_size",
+                    will.topic,
+                )
+        now = time.time_ns()
+        due = (self._as_due(will, now) for will in changes if will.role is Role.ORPHANED)
+        return [will for will in due if will is not None]
+
+    def forget(self, topic: str, publisher: UUID, until: int) -> None:
+        """Delete the last words that a node had set on a topic up to a timestamp."""
+        delete = "DELETE FROM wills WHERE topic = ? AND uuid = ? AND published <= ?"
+        self._execute(delete, (topic, publisher.bytes, until))
+
+    def _as_due(self, will: StoredMessage, now: int) -> StoredMessage | None:
+        """Date and mark the last words of a node that is gone; return None unless they replace a kept value."""
+        current = self._heads.current(will.topic)
+        if current is None or silent_since(current.outline) is not None:
+            return None
+        select = "SELECT encoding, data FROM messages WHERE id = ?"
+        if is_deletion_content(*self._execute(select, (current.id,)).fetchone()):
+            return None
+        value = current.outline
+        heard_at = self._dates.last_run_ended() or now
+        # A value that is new to the file is a successor's, unless a broker has only restored an old one.
+        is_restored_copy = is_backdated(value) and sent_of(value) < heard_at + SAME_TIME_NS
+        is_new = self._dates.is_from_this_run(current.id) and not is_restored_copy
+        if is_new and value.publisher.uuid != will.uuid:
+            return None
+
+        died = min(max(heard_at, sent_of(value) + SAME_TIME_NS), now)
+        author = Peer(will.uuid, will.name, "")
+        shift = now - will.published
+        message = message_of(
+            will.topic, will.data, author, will.published, shift, will.encoding, _died=died / 1e9
+        )
+        own = self._heads.state_of(will.topic, will.uuid)
+        if own is not None and not own.outline.keep:
+            return None  # They were delivered already.
+        message = as_last_words(message, None if own is None else own.outline)
+        silence = silent_since(message)
+        if silence is None:
+            return None
+        step = self._dates.steps.total()
+        times = will.published, now - step
+        return StoredMessage(
+            will.topic, will.uuid, will.name, *times, *content_of(message), silent_since=silence - step
+        )

@@ -1,0 +1,351 @@
+"""Keepers and brokers with wrong clocks, power failures and absences: what they have seen replaced stays replaced."""
+
+import asyncio
+import shutil
+import time
+
+import pytest
+
+from covey.tools.commands import clear, pub
+from tests.simulation import simulated
+from tests.simulation.mqtt.site import Device
+from tests.simulation.scenarios.test_state import TOPIC, House, data
+
+pytestmark = pytest.mark.integration
+IN_1970 = "1970"
+wrong_clocks = pytest.mark.parametrize("error", [-3600, -40, 3600, IN_1970])
+
+
+class Museum(House):
+    """A house whose machines lose power and have their clocks set."""
+
+    def set_clock(self, name, error):
+        self.host(name).clock_offset = 20 - self.clients.call(time.time) if error == IN_1970 else error
+
+    async def restart(self, name, error=0):
+        """Start a keeper or broker after a power failure. The dead process has the lock, so the file is replaced."""
+        self.host(name).crash()
+        for path in [*self.folder.glob(f"{name}*")]:
+            shutil.copy(path, self.folder / "copy")
+            (self.folder / "copy").replace(path)
+        self.set_clock(name, error)
+        process = await (self.broker(name) if name.startswith("broker") else self.keeper(name))
+        await asyncio.sleep(3)
+        return process
+
+    async def leave(self, value):
+        """Retain a value from a program that ends at once. None clears the topic."""
+        status = await (
+            self.command(clear) if value is None else self.command(pub, value.decode(), "--retain")
+        )
+        assert status == 0
+
+    async def exhibit(self, name="exhibit", process=None, *, always=True):
+        process = process or await self.node(name)
+        await process.run(process.node.last_words(TOPIC, b"offline", always=always))
+        await self.publish(process, b"online", keep=True)
+        return process
+
+    async def ages(self, **options):
+        """Return each value with its age; None if that is unknown."""
+        process = await self.node("reader")
+        found = await process.run(process.node.get(TOPIC, **options))
+        now = process.call(time.time)
+        await process.exit()
+        return [(message.data, now - message.sent if message.sent else None) for message in found]
+
+
+def about(seconds):
+    return pytest.approx(seconds, abs=3)
+
+
+# -- clocks
+
+
+@wrong_clocks
+@pytest.mark.parametrize("is_corrected", [False, True])
+@pytest.mark.parametrize("commit_interval", [0, 30])
+@simulated
+async def test_ages_are_right_after_a_step_of_a_running_keepers_clock(
+    world, tmp_path, error, is_corrected, commit_interval
+):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("keeper", error if is_corrected else 0)
+    await museum.keeper(commit_interval=commit_interval)
+    panel = await museum.node("panel")
+    await museum.publish(panel, b"first")
+    await museum.publish(panel, b"before")
+    museum.set_clock("keeper", 0 if is_corrected else error)
+    await museum.publish(panel, b"after")
+    await panel.exit()
+    await asyncio.sleep(40)
+    assert await museum.ages() == [(b"after", about(42))]
+    assert await museum.get(max_age=20) == []
+    history = await museum.ages(since=1)
+    assert history[1:] == [(b"before", about(44)), (b"after", about(43))]
+    if is_corrected:
+        await museum.restart("keeper")
+        assert await museum.ages() == [(b"after", about(49))]
+
+
+@wrong_clocks
+@pytest.mark.parametrize("change", [b"closed", None])
+@simulated
+async def test_a_replaced_value_stays_replaced_whatever_the_keepers_clock_does(
+    world, tmp_path, error, change
+):
+    museum = Museum(world, tmp_path)
+    expected = [change] if change else []
+    await museum.keeper()
+    await museum.leave(b"open")
+    await museum.restart("keeper", error)
+    await museum.leave(change)
+    await asyncio.sleep(45)
+    assert await museum.get() == expected
+    museum.set_clock("keeper", 0)
+    assert await museum.get() == expected
+    await museum.restart("keeper", -7200)
+    assert await museum.get() == data(await museum.follow()) == expected
+
+
+@pytest.mark.parametrize("error", [-3600, IN_1970])
+@pytest.mark.parametrize("reader_error", [0, IN_1970])
+@simulated
+async def test_a_value_of_unknown_age_fails_max_age_until_the_clock_is_set(
+    world, tmp_path, error, reader_error
+):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    await museum.leave(b"unlock")
+    left_at = world.now
+    await museum.restart("keeper", error)
+    museum.set_clock("reader", reader_error)
+    assert await museum.ages() == [(b"unlock", None)]
+    assert await museum.get(max_age=86_400) == await museum.get(max_age=86_400, since=1) == []
+    assert await museum.follow(max_age=86_400) == []
+    museum.set_clock("keeper", 0)
+    assert await museum.ages(max_age=86_400) == [(b"unlock", about(world.now - left_at))]
+
+
+@pytest.mark.parametrize("error", [3600, IN_1970])
+@simulated
+async def test_a_running_programs_older_value_stays_replaced(world, tmp_path, error):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    await museum.publish(await museum.node("panel"), b"open", keep=True)
+    await museum.leave(b"closed")
+    await museum.restart("keeper", error)
+    assert (await museum.get())[-1] == (await museum.follow())[-1].data == b"closed"
+
+
+# -- several keepers
+
+
+@pytest.mark.parametrize(
+    "errors", [(0, 0), (IN_1970, IN_1970), (0, IN_1970), (0, 3600), (-3600, 0), (IN_1970, 0)]
+)
+@pytest.mark.parametrize("change", [b"closed", None])
+@simulated
+async def test_a_keeper_learns_the_change_that_it_missed(world, tmp_path, errors, change):
+    museum = Museum(world, tmp_path)
+    expected = [change] if change else []
+    stale, _ = await museum.keeper("stale"), await museum.keeper("witness")
+    await museum.leave(b"open")
+    await stale.exit()
+    await museum.leave(change)
+    witness = await museum.restart("witness", errors[1])
+    received = await museum.follow()
+    await museum.restart("stale", errors[0])
+    assert await museum.get() == [value for value in data(received[-1:]) if value] == expected
+    await witness.exit()
+    assert await museum.get() == expected
+
+
+@simulated
+async def test_keepers_that_cannot_know_the_order_choose_the_same_value(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    for name in ("one", "two"):
+        keeper = await museum.keeper(name)
+        await museum.leave(name.encode())
+        await keeper.exit()
+    keepers = [await museum.restart(name, IN_1970) for name in ("one", "two")]
+    await keepers[1].exit()
+    assert await museum.get() == [b"two"]
+
+
+@simulated
+async def test_a_keeper_does_not_take_a_forgotten_value_back_from_another(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    stale, _ = await museum.keeper("stale"), await museum.keeper("witness")
+    panel = await museum.node("panel")
+    await museum.publish(panel, b"secret", keep=True)
+    await stale.exit()
+    await panel.run(panel.node.forget(TOPIC))
+    await panel.exit()
+    await museum.restart("stale")
+    assert await museum.get() == await museum.get(since=1) == []
+
+
+@simulated
+async def test_keepers_do_not_give_an_expired_value_back_to_each_other(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    await museum.keeper("archive")
+    await museum.leave(b"old")
+    await asyncio.sleep(30)
+    await museum.keeper(max_age=20)
+    museum.host("archive").crash()
+    await asyncio.sleep(8)
+    assert await museum.get() == []
+
+
+# -- last words
+
+
+@pytest.mark.parametrize("error", [0, 3600, IN_1970])
+@pytest.mark.parametrize("author", ["exhibit", "keeper", "device"])
+@simulated
+async def test_a_program_that_does_not_boot_after_a_power_failure_is_offline(world, tmp_path, error, author):
+    museum = Museum(world, tmp_path)
+    keeper = await museum.keeper()
+    if author == "device":
+        await museum.device(await museum.broker(), b"online", will=(TOPIC, b"offline", 1, True))
+    else:
+        await museum.exhibit(process=keeper if author == "keeper" else None)
+    for name in ("keeper", "exhibit", "broker"):
+        museum.host(name).crash()
+    await asyncio.sleep(20)
+    await museum.restart("keeper", error)
+    assert await museum.get() == [b"offline"]
+    assert await museum.retained(await museum.restart("broker")) == [b"offline"]
+    await museum.restart("keeper")
+    assert await museum.get() == data(await museum.follow()) == [b"offline"]
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+@simulated
+async def test_an_author_that_is_alive_keeps_its_value_when_the_keeper_restarts(world, tmp_path, is_late):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    exhibit = await museum.exhibit(always=False)
+    others = [museum.host(name) for name in ("keeper", "display", "reader")]
+    with world.cut(exhibit.host, others if is_late else []):
+        await museum.restart("keeper")
+        received = await museum.follow()
+    await asyncio.sleep(20)
+    assert data(received) == [b"offline"] * is_late + [b"online"]
+    await exhibit.exit()
+    await museum.restart("keeper")
+    assert await museum.get() == [b"online"]
+
+
+@pytest.mark.parametrize("end", ["withdraws", "forgets", "has a successor", "is cleared"])
+@simulated
+async def test_stored_last_words_do_not_count_after_their_end(world, tmp_path, end):
+    museum = Museum(world, tmp_path)
+    keeper, _ = await museum.keeper(), await museum.keeper("witness")
+    exhibit = await museum.exhibit(always=False)
+    if end == "withdraws":
+        await exhibit.run(exhibit.node.last_words(TOPIC, None))
+        await asyncio.sleep(1)
+    await keeper.exit()
+    if end == "forgets":
+        await exhibit.run(exhibit.node.forget(TOPIC))
+    await exhibit.exit()
+    if end in ("has a successor", "is cleared"):
+        await museum.leave(b"moved" if end == "has a successor" else None)
+    await museum.restart("keeper")
+    assert await museum.get() == {"withdraws": [b"online"], "has a successor": [b"moved"]}.get(end, [])
+
+
+@simulated
+async def test_the_last_words_of_a_keepers_own_node_do_not_follow_a_normal_exit(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper = await museum.exhibit(process=await museum.keeper(), always=False)
+    await keeper.exit()
+    await museum.restart("keeper")
+    assert await museum.get() == [b"online"]
+
+
+# -- brokers
+
+
+@pytest.mark.parametrize("by", ["retain", "publish"])
+@pytest.mark.parametrize("brokers", [1, 2])
+@simulated
+async def test_a_broker_does_not_repeat_a_replaced_value(world, tmp_path, by, brokers):
+    museum = Museum(world, tmp_path)
+    keeper = await museum.keeper()
+    first, *_ = [await museum.broker(f"broker{number}") for number in range(brokers)]
+    received = await museum.follow()
+    await museum.device(first, b"open")
+    if by == "retain":
+        await museum.leave(b"closed")
+    else:
+        cron = await museum.node("cron")
+        await museum.publish(cron, b"closed", keep=True)
+        await cron.exit()
+    first.kill()
+    await asyncio.sleep(10)
+    await museum.restart("broker0")
+    assert data(received) == [b"open", b"closed"]
+    for host in (keeper.host, museum.host("broker1")):
+        host.crash()
+    broker = await museum.restart("broker0")
+    await asyncio.sleep(5)
+    assert await museum.retained(broker) == await museum.get() == [b"closed"]
+
+
+@wrong_clocks
+@simulated
+async def test_a_brokers_old_message_stays_replaced_whatever_its_clock_does(world, tmp_path, error):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    await museum.device(await museum.broker(), b"open")
+    broker = await museum.restart("broker", error)
+    panel = await museum.node("panel")
+    await museum.publish(panel, b"closed", keep=True)
+    await panel.exit()
+    await asyncio.sleep(45)
+    assert await museum.get() == [b"closed"]
+    museum.set_clock("broker", 0)
+    await asyncio.sleep(2)
+    assert await museum.get() == await museum.retained(broker) == [b"closed"]
+
+
+@wrong_clocks
+@simulated
+async def test_a_retained_message_has_its_true_age_after_the_brokers_clock_was_set(world, tmp_path, error):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("broker", error)
+    await museum.device(await museum.broker(), b"open")
+    retained_at = world.now - 1
+    museum.set_clock("broker", 0)
+    await asyncio.sleep(3)
+    await museum.restart("broker", IN_1970)
+    assert await museum.ages() == [(b"open", None)]
+    museum.set_clock("broker", 0)
+    await asyncio.sleep(3)
+    assert await museum.ages() == [(b"open", about(world.now - retained_at))]
+
+
+@pytest.mark.parametrize("end", ["exits", "forgets", "returns"])
+@simulated
+async def test_a_retained_message_returns_only_if_what_replaced_it_is_withdrawn(world, tmp_path, end):
+    museum = Museum(world, tmp_path)
+    broker = await museum.broker()
+    panel = await museum.node("panel")
+    await panel.run(panel.node.last_words(TOPIC, b"unguarded"))
+    lamp = await museum.clients.run(Device.connect(broker, "lamp"))
+    await museum.clients.run(lamp.subscribe(TOPIC))
+    await museum.device(broker, b"open")
+    if end == "returns":
+        with world.cut(panel.host, [broker.host]):
+            await asyncio.sleep(15)
+            assert await museum.retained(broker) == []
+        await asyncio.sleep(20)
+    else:
+        await museum.publish(panel, b"closed", keep=True)
+        if end == "forgets":
+            await panel.run(panel.node.forget(TOPIC))
+        await panel.exit()
+    assert await museum.retained(broker) == await museum.get() == ([] if end == "exits" else [b"open"])
