@@ -300,6 +300,9 @@ class BeaconService:
         dual_stack = [interface for interface in found if interface.name in names]
         listen_routes = plan_routes(dual_stack, [Mode.MULTICAST_V6])
         listen_routes += plan_routes(container_bridges, [Mode.BROADCAST])
+        with_ipv4 = {interface.name for interface in container_bridges if interface.family == 4}
+        ipv6_bridges = [row for row in container_bridges if row.ports and row.name not in with_ipv4]
+        listen_routes += plan_routes(ipv6_bridges, [Mode.MULTICAST_V6])
         if listen_routes == self._listen_routes:
             return
         try:

@@ -144,17 +144,19 @@ async def test_only_a_default_route_of_the_main_table_is_a_gateway(lan: LanFacto
 
 
 @pytest.mark.lan
-async def test_a_route_to_one_host_changes_no_interface(lan: LanFactory) -> None:
+async def test_only_a_change_of_the_default_route_changes_the_interfaces(lan: LanFactory) -> None:
     from covey.system.linux_interfaces import LinkTable
     from covey.system.netlink import subscribe
 
     (host,) = lan(1).hosts
-    host.shell("ip -6 addr flush dev eth0")
+    host.shell("ip -6 addr flush dev eth0; ip route replace default dev eth0")
     with host.inside(), subscribe() as notifications:
         table = LinkTable(notifications)
         before = table.rows(may_lag=False)
         host.shell("ip route add 10.9.0.1 dev eth0")
         assert table.rows(may_lag=False) is before
+        host.shell("ip route replace unreachable default")
+        assert not any(row.has_gateway for row in table.rows(may_lag=False))
 
 
 @pytest.mark.lan

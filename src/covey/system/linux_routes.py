@@ -21,15 +21,15 @@ _MAX_ROUTES = 4096
 
 def is_default(route: bytes) -> bool:
     """Whether this is a default route of the main table. Other tables hold those of proxies and containers."""
-    _, prefix_length, table, kind = _HEAD.unpack_from(route)
-    return bool(prefix_length == 0 and table == _RT_TABLE_MAIN and kind == _RTN_UNICAST)
+    _, prefix_length, table, _ = _HEAD.unpack_from(route)
+    return bool(prefix_length == 0 and table == _RT_TABLE_MAIN)
 
 
 def with_default_route(family: int) -> frozenset[int]:
     """Return the indexes of the interfaces with a default route. Raises OSError or ProtocolError if netlink fails."""
     indexes: set[int] = set()
     for _, route in islice(dump_messages(RTM_GETROUTE, _HEAD.pack(family, 0, 0, 0)), _MAX_ROUTES):
-        if route and is_default(route):
+        if route and is_default(route) and _HEAD.unpack_from(route)[-1] == _RTN_UNICAST:
             indexes.update(_next_hops(attributes(route[_HEAD.size :])))
     return frozenset(indexes)
 

@@ -233,3 +233,21 @@ async def test_every_interface_is_listed_with_a_reason(lan: LanFactory) -> None:
     done = await host.run([sys.executable, "-m", "covey", "interfaces", "--json", "--interface", "docker0"])
     used = {row["name"] for row in map(json.loads, done.output.splitlines()) if row["used"]}
     assert used == {"docker0"}
+
+
+async def test_a_host_meets_its_container_on_a_bridge_without_ipv4(
+    remote: RemoteFactory, lan: LanFactory
+) -> None:
+    host, container = lan(2).hosts
+    container.remove_interface("eth0")
+    for machine in (host, container):
+        machine.shell("echo 0 > /proc/sys/net/ipv6/conf/default/accept_dad")
+    pid = container.shell("sleep 60 > /dev/null 2>&1 & echo $!").strip()
+    host.shell(
+        "ip link add docker0 up type bridge mcast_snooping 0\n"
+        f"ip link add veth7 up master docker0 type veth peer name eth0 netns {pid}\nkill {pid}"
+    )
+    container.shell("ip link set eth0 up")
+    outside = await remote("outside", host, "discover=beacon")
+    await remote("inside", container, "discover=beacon")
+    await outside.wait_event("Entered", name="inside")
