@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 import struct
 import sys
+from codecs import BOM_UTF8
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -138,6 +139,11 @@ def find_codec(kind: type) -> _Codec:
     return codec
 
 
+def without_bom(json: bytes) -> bytes:
+    """Remove the byte order mark with which programs on Windows begin JSON (RFC 8259, section 8.1)."""
+    return json[len(BOM_UTF8) :] if json[: len(BOM_UTF8)] == BOM_UTF8 else json
+
+
 def text_encoding(text: bytes) -> EncodingName:
     """Detect the encoding of user input or `ANY` data: JSON if it is valid, else text if it is UTF-8, else bytes."""
     for encoding in (Encoding.JSON, Encoding.TEXT):
@@ -178,7 +184,7 @@ def _decode_any(data: bytes, kind: Any) -> Any:
     if kind is bytes:
         return data  # As JSON, a string would be decoded from base64.
     try:
-        return decode_value(Encoding.JSON, data, kind)
+        return decode_value(Encoding.JSON, without_bom(data), kind)
     except InvalidValue:
         for encoding in (Encoding.TEXT, Encoding.BYTES):
             with suppress(InvalidValue):

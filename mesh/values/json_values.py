@@ -21,7 +21,7 @@ import msgspec
 from covey.errors import InvalidValue
 
 from .arrays import array_items
-from .codec import Encoding, decode_value
+from .codec import Encoding, decode_value, without_bom
 
 _log = logging.getLogger(__name__)
 
@@ -128,7 +128,7 @@ def value_payload(value: object) -> bytes:
 def compact_json(data: bytes) -> bytes | None:
     """Return JSON without whitespace, or None if it is invalid. Numbers and strings keep their spelling."""
     try:
-        return msgspec.json.format(data.decode(), indent=-1).encode()
+        return msgspec.json.format(without_bom(data).decode(), indent=-1).encode()
     except (ValueError, RecursionError):
         return None
 

@@ -18,7 +18,7 @@ from mcap.opcode import Opcode
 from mcap.records import Channel, McapRecord, Schema
 
 from covey.mesh.topics.message import attributes_of
-from covey.mesh.values.codec import Encoding, text_encoding
+from covey.mesh.values.codec import Encoding, text_encoding, without_bom
 
 from .formats import KEPT, MESSAGE, MISSED_TOPIC, OBJECT, RAW, RECORD, message_encoding_of, pack, schema_of
 
@@ -196,7 +196,9 @@ class ChunkBuilder:
             data = message.data
             sender = message.sender
             if encoding == _ANY:
-                encoding = Encoding[text_encoding(data).upper()]
+                encoding = Encoding[text_encoding(without_bom(data)).upper()]
+                if encoding == Encoding.JSON:
+                    data = without_bom(data)
             form = RAW
             is_slow = len(data) >= _MAX_ALWAYS_CONVERTED and encoding == Encoding.MSGPACK
             is_out_of_time = is_slow and monotonic() >= until

@@ -6,7 +6,7 @@ from encodings import normalize_encoding
 from encodings.aliases import aliases
 
 from covey.errors import InvalidValue
-from covey.mesh.values.codec import EncodingName
+from covey.mesh.values.codec import EncodingName, without_bom
 from covey.mesh.values.json_values import compact_json
 
 _FORM = "application/x-www-form-urlencoded"
@@ -23,7 +23,7 @@ def decode_content(content_type: str, body: bytes) -> tuple[EncodingName, bytes]
     if media_type.endswith(("/json", "+json")):
         if compact_json(body) is None:
             raise InvalidValue("The body is not valid JSON.")
-        return "json", body
+        return "json", without_bom(body)
     if media_type.startswith("text/"):
         try:
             return "text", body.decode(_charset_in(parameters)).encode()
