@@ -119,11 +119,11 @@ async def _examine(options: MeshOptions, ours: OwnMesh, peer: str | None, wait: 
     host = await asyncio.to_thread(inspect_host, options.interfaces, needs)
     own, localhost = await asyncio.gather(look_up(host.host_name), look_up("localhost"))
     host = replace(host, host_addresses=own, localhost_addresses=localhost)
-    findings = diagnose_host(host)
-    heard = 0
     if not host.port_error and not host.selection_error and host.used:
-        on_network, heard = await examine_network(ours, peer, wait, host, findings)
-        findings += on_network
+        findings, heard = await examine_network(ours, peer, wait, host)
+    else:
+        findings = diagnose_host(host)
+        heard = 0
     if places := (*options.seeds, *options.gossip_connect):
         from covey.tools.doctor.servers import check_hubs
 

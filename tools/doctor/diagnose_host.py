@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 
 from covey.discovery.beacon.codec import MULTICAST_V4
 from covey.discovery.interfaces import MUTE, Candidate
@@ -190,11 +190,19 @@ def _misroute(misroute: Misroute, facts: HostFacts) -> Finding:
     hosts = f"hosts on the subnet of {link}" if is_whole else network.removesuffix("/32")
     if not misroute.egress:
         return _unroutable(misroute, hosts, is_whole=is_whole)
+    if any(IPv4Address(host) in IPv4Network(network) for host in facts.answering):
+        way = (
+            f"go to the gateway {misroute.gateway}"
+            if misroute.egress == link
+            else f"leave by {misroute.egress}"
+        )
+        text = f"packets to {hosts} {way}, but arrive: they take a detour"
+        return note("route", text, f"to send them directly: {_bypass(link, network)}")
     if misroute.egress == link:
         text = f"packets to {hosts} go to the gateway {misroute.gateway} instead of directly to them"
         return fault("route", text, f"ip route replace {network} dev {link} src {misroute.address}")
     if is_whole:
-        text = f"packets to {hosts} leave by {misroute.egress}: their beacons arrive, but nothing else works"
+        text = f"packets to {hosts} leave by {misroute.egress}, and none of them is known to answer"
         return fault("route", text, vpn_remedy(link, network))
     text = (
         f"packets to {hosts} leave by {misroute.egress}, although the subnet of {link} contains that address"
@@ -218,10 +226,11 @@ def _unroutable(misroute: Misroute, hosts: str, *, is_whole: bool) -> Finding:
 
 def vpn_remedy(name: str, network: str) -> str:
     """Return the remedy for packets that should leave by one interface but are routed through another."""
-    return (
-        "a VPN or another route captures them; exclude the LAN from it, or bypass it: "
-        f"ip route add {network} dev {name} table 5670; ip rule add to {network} table 5670 priority 1"
-    )
+    return f"a VPN or another route captures them; exclude the LAN from it, or bypass it: {_bypass(name, network)}"
+
+
+def _bypass(name: str, network: str) -> str:
+    return f"ip route add {network} dev {name} table 5670; ip rule add to {network} table 5670 priority 1"
 
 
 def _multicast_route(facts: HostFacts, names: list[str]) -> Finding:
@@ -278,12 +287,17 @@ def _broadcast(row: Interface) -> Iterator[Finding]:
 
 
 def _bridge_ports(facts: HostFacts) -> Iterator[Finding]:
-    """Report addresses on a port of a bridge, where they do not work."""
+    """Report addresses on a port of a bridge, where they do not work, and those in a VRF."""
     rows = [candidate.interface for candidate in facts.candidates]
     masters = {port: row.name for row in rows for port in row.ports}
     for row in rows:
         master = masters.get(row.name)
-        if master is not None and row.family == 4 and row.address:
+        if master is None or row.family != 4 or not row.address:
+            continue
+        if row.part_of == "vrf":
+            text = f"{row.name} is in the VRF {master}, so only programs that run in this VRF can use it"
+            yield note("interface", text, f"start nodes there with `ip vrf exec {master} COMMAND`")
+        else:
             where = f"{row.address}/{row.prefix_length}"
             text = f"{row.name} is part of {master} and has the address {where}, but {master} receives its packets"
             remedy = f"ip addr del {where} dev {row.name}; ip addr add {where} broadcast + dev {master}"

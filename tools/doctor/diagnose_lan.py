@@ -143,6 +143,8 @@ def _asymmetric_routes(facts: LanFacts, host: HostFacts) -> Iterator[Finding]:
     for address, (heard_on, egress) in facts.asymmetric_routes.items():
         if is_automatic(address):
             continue  # Nodes bind their connections to its link.
+        if address in host.answering:
+            continue  # The route works.
         # A wrong route has been reported already.
         if heard_on not in {misroute.interface for misroute in host.misroutes}:
             text = f"{address} is heard on {heard_on}, but packets to it leave by {egress}"

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_interface
 
+from msgspec.structs import replace
+
 from covey.discovery.link_local import is_automatic
 
 from .diagnose_host import vpn_remedy
@@ -16,6 +18,8 @@ _MAX_SKEW = 5.0
 """Tolerated clock skew, in seconds. Synchronized clocks differ by far less, so more shows a machine without a time
 source."""
 _OUTCOME_TEXTS = {"refused": "rejected", "silent": "dropped", "unreachable": "rejected", "barred": "rejected"}
+_ETHERNET_MTU = 1500
+_MIN_IPV6_MTU = 1280
 _BAD_LOSS = 0.2
 _SOME_LOSS = 0.02
 """The shares of lost datagrams that are a fault, and that deserve a warning. TCP is noticeably slower at the lower one,
@@ -43,6 +47,8 @@ def diagnose_path(facts: PathFacts) -> list[Finding]:
     findings += _udp(facts)
     if facts.handshake:
         findings += [*_secret(facts), *_node_ports(facts), *_mtu(facts), _clock(facts), *_beacons(facts)]
+    elif not facts.udp.arrived:  # No doctor answers there, so pings or a node have been tested.
+        findings += _mtu(replace(facts, udp=ProbeResults()))
     if facts.multicast is not None:
         findings += diagnose_multicast(facts.multicast, facts.peer)
     return findings
@@ -356,7 +362,8 @@ def _mtu(facts: PathFacts) -> Iterator[Finding]:
         text = f"packets of {size} bytes are lost{direction}, but small ones pass: {why}"
         if working:
             text += f"; up to {working} bytes pass"
-        command = f"ip link set {name or 'DEV'} mtu {working or 1280}"
+        usual = _ETHERNET_MTU if size > _ETHERNET_MTU else _MIN_IPV6_MTU
+        command = f"ip link set {name or 'DEV'} mtu {working or usual}"
         yield fault("mtu", text, f"{first}set the same MTU on both ends and in between: {command}")
 
 

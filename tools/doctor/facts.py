@@ -172,6 +172,8 @@ class HostFacts(Value):
     has_local_address: bool = True
     """Whether this host has the address 127.0.0.1."""
     misroutes: tuple[Misroute, ...] = ()
+    answering: frozenset[str] = frozenset()
+    """The IPv4 neighbours that answer. They are only tested if a route looks wrong."""
     """Networks, or parts of them, to which packets are not sent directly."""
     filtered_links: tuple[str, ...] = ()
     """Interfaces on which strict reverse-path filtering drops the packets from automatic addresses."""

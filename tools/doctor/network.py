@@ -14,6 +14,7 @@ from covey.tools.options import MeshOptions
 from covey.values import Value
 
 from .beacon_listener import BeaconListener
+from .diagnose_host import diagnose_host
 from .diagnose_lan import diagnose_lan, diagnose_neighbours
 from .diagnose_multicast import diagnose_unwanted
 from .diagnose_path import diagnose_neighbour_paths, diagnose_path
@@ -21,7 +22,7 @@ from .facts import Finding, HostFacts, LanFacts
 from .link_layer import IGMP_QUERY, find_address_conflicts, igmp_messages, own_mac_frames
 from .membership import diagnose_membership
 from .multicast import unwanted_topics
-from .probe_path import examine_path, probe_neighbours
+from .probe_path import answering_neighbours, examine_path, probe_neighbours
 from .routes import arp_replies, asymmetric_routes, silent_hosts
 
 
@@ -64,18 +65,24 @@ def own_mesh(options: MeshOptions) -> OwnMesh:
 
 
 async def examine_network(
-    ours: OwnMesh, peer: str | None, wait: float, host: HostFacts, known: Sequence[Finding]
+    ours: OwnMesh, peer: str | None, wait: float, host: HostFacts
 ) -> tuple[list[Finding], int]:
-    """Listen on the LAN, and probe `peer` and some neighbours. Return the findings, and the number of nodes heard."""
+    """Listen on the LAN, and probe `peer` and some neighbours. Return all findings, and the number of nodes heard.
+
+    The findings include those about the host, because only its neighbours show whether an odd route works.
+    """
     used = host.used
     async with BeaconListener(used, ours.codec) as listener:
         with unwanted_topics(used) as unwanted:
             facts = await _listen(listener, wait, has_peer=peer is not None)
-        findings = diagnose_lan(facts, {row.interface.address for row in host.candidates})
+        others = facts.nodes or silent_hosts(used, facts.arp_replies)
+        if host.misroutes or facts.asymmetric_routes:
+            host = replace(host, answering=await answering_neighbours(others))
+        findings = diagnose_host(host)
+        findings += diagnose_lan(facts, {row.interface.address for row in host.candidates})
         is_open = ours.codec is None
         findings += diagnose_neighbours(facts, host, ours.mesh, is_open=is_open, has_keys=ours.has_keys)
         findings += diagnose_unwanted(unwanted, suggests_test=peer is None and bool(facts.nodes))
-        others = facts.nodes or silent_hosts(used, facts.arp_replies)
         if peer is not None:
             path = await examine_path(
                 peer,
@@ -92,7 +99,7 @@ async def examine_network(
         if has_several_links():  # Probes follow the routes, so they would fail where nodes connect.
             others = tuple(other for other in others if not is_automatic(other.address))
         paths = await probe_neighbours(others, listener, used, host.mtus)
-        return findings + diagnose_neighbour_paths(paths, [*known, *findings]), len(facts.nodes)
+        return findings + diagnose_neighbour_paths(paths, findings), len(facts.nodes)
 
 
 async def _listen(listener: BeaconListener, wait: float, *, has_peer: bool) -> LanFacts:

@@ -9,19 +9,21 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from ipaddress import ip_address, ip_interface
 from typing import Any
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from msgspec.structs import replace
 
 from covey import timers
 from covey.discovery.beacon.routes import Mode
 from covey.discovery.nearby import NearbyNode
+from covey.discovery.relay.port_owner import loses_full_packets
+from covey.discovery.sighting import announces
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError, ProtocolError
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.messaging import Req
 from covey.system.interface import Flag, Hardware, Interface
-from covey.system.interfaces import zone_of
+from covey.system.interfaces import is_local_address, zone_of
 
 from .beacon_listener import BeaconListener
 from .connections import connect_both_ways, try_connect, try_tcp
@@ -117,11 +119,62 @@ async def examine_path(
             cached_mac=cached_mac(target) if facts.egress_interface != "lo" else None,
         )
     if facts.tcp != "connected":
+        facts = await _probe_mtu_alone(facts, mtu, nodes)
         return replace(facts, is_dropped_locally=is_dropped_locally(target))
     try:
         return await _query_responder(facts, f"tcp://{TcpAddress(target, PORT)}", listener, key)
     except _BAD_REPLY:
         return facts  # No doctor answered: `handshake` stays false.
+
+
+async def _probe_mtu_alone(facts: PathFacts, mtu: int, nodes: Sequence[NearbyNode]) -> PathFacts:
+    """Test full packets to a neighbour on which no doctor answers."""
+    if not facts.on_link or facts.egress_interface == "lo":
+        return facts
+    [pinged] = await asyncio.to_thread(
+        _ping_all, [replace(facts, tcp="connected")], (), {facts.on_link[0]: mtu}
+    )
+    pinged = await _probe_node_mtu(pinged, mtu, nodes)
+    if pinged.udp.arrived < pinged.udp.sent and not pinged.large.arrived:
+        return facts  # Small packets are lost too.
+    return replace(pinged, tcp=facts.tcp, udp=facts.udp)
+
+
+async def _probe_node_mtu(facts: PathFacts, mtu: int, nodes: Iterable[NearbyNode]) -> PathFacts:
+    """Send a full packet to a node's port if pings are impossible, as they are without privileges or over IPv6."""
+    if facts.udp.sent or facts.node_tcp != "connected":
+        return facts
+    host = facts.target.partition("%")[0]
+    at_port = (node for node in nodes if (node.address, node.port) == (host, facts.node_port))
+    if not any(map(_understands_queries, at_port)):
+        return facts
+    endpoint = f"tcp://{TcpAddress(facts.target, facts.node_port)}"
+    if not await loses_full_packets(endpoint, uuid4(), _ECHO_TIMEOUT):
+        return facts
+    return replace(facts, large=ProbeResults(1, 0), large_size=mtu, max_working_size=0)
+
+
+def _understands_queries(node: NearbyNode) -> bool:
+    """Whether a node is covey's, and not one of Zyre."""
+    try:
+        return announces(UUID(node.uuid or node.key))
+    except ValueError:
+        return False
+
+
+async def answering_neighbours(nodes: Iterable[NearbyNode]) -> frozenset[str]:
+    """Return those of a few IPv4 neighbours that accept a connection or answer a ping."""
+    ports = {
+        node.address: node.port
+        for node in nodes
+        if ":" not in node.address and not is_local_address(node.address)
+    }
+    hosts = sorted(ports)[:_MAX_NEIGHBOURS]
+    replies = await asyncio.to_thread(ping, hosts, [_SMALL_SIZE] * _LARGE_PING_COUNT)
+    untested = [host for host in hosts if ports[host] and not replies.get(host)]
+    outcomes = await asyncio.gather(*(try_tcp(host, ports[host]) for host in untested))
+    connected = {host for host, outcome in zip(untested, outcomes, strict=True) if outcome == "connected"}
+    return frozenset(connected | {host for host in hosts if replies.get(host)})
 
 
 def _with_zone(address: str, interfaces: Sequence[Interface]) -> str:
@@ -299,7 +352,10 @@ async def probe_neighbours(
     alive = [
         path for path in found if path.node_tcp != "refused" or await listener.is_still_sending(path.peer)
     ]
-    return await asyncio.to_thread(_ping_all, alive, interfaces, mtus)
+    pinged = await asyncio.to_thread(_ping_all, alive, interfaces, mtus)
+    return await asyncio.gather(
+        *(_probe_node_mtu(path, mtus.get(path.on_link[0], _ETHERNET_MTU), chosen) for path in pinged)
+    )
 
 
 async def _connect_to(node: NearbyNode, zones: Mapping[str, str]) -> PathFacts:

@@ -268,6 +268,8 @@ def misroutes(interfaces: Sequence[Interface]) -> tuple[Misroute, ...]:
     refused = [network for network, refuses in routes.items() if refuses]
     found = []
     for interface in rows:
+        if interface.part_of == "vrf":
+            continue  # Its routes are in a table that these lookups do not reach.
         network = interface.network
         on_link = {row.name for row in rows if row.network == interface.network}
         inner = [part for part in routes if part.prefixlen > network.prefixlen and part.subnet_of(network)]

@@ -474,3 +474,33 @@ async def test_a_host_with_a_node_and_no_doctor(lan: LanFactory) -> None:
     second.drop(100, match="tcp dport 26700-26799 tcp flags syn", direction="received")
     found = await doctor(first, second.address, wait=1.5)
     found.says("tcp", "fault", f"a node's beacons arrive from {second.address}", "is dropped")
+
+
+@pytest.mark.parametrize("has_ping", [True, False])
+@pytest.mark.parametrize("names_host", [True, False])
+async def test_a_switch_without_jumbo_frames(lan: LanFactory, has_ping: bool, names_host: bool) -> None:
+    first, second = lan(2).hosts
+    for host in (first, second):
+        host.shell("ip link set eth0 mtu 9000 gso_max_segs 1")
+    second.shell(f"echo {int(not has_ping)} > /proc/sys/net/ipv4/icmp_echo_ignore_all")
+    node = await second.start([*COVEY, "agent", "--json"])
+    await node.read_json(event="started")
+    found = await doctor(first, *([second.address] if names_host else []), wait=1.5)
+    found.says("mtu", "fault", "9000 bytes are lost", "ip link set eth0 mtu 1500")
+
+
+@pytest.mark.parametrize(
+    "rule", ["from 10.77.0.1", "to 10.77.0.0/24"], ids=["source routing", "subnet router"]
+)
+async def test_a_detour_that_works_is_no_fault(lan: LanFactory, rule: str) -> None:
+    first, second = lan(2).hosts
+    first.add_interface("eth1", "10.88.0.1/24", network="br1")
+    second.add_interface("eth1", "10.88.0.2/24", network="br1")
+    for host in (first, second):
+        host.shell("for file in /proc/sys/net/ipv4/conf/*/rp_filter; do echo 0 > $file; done")
+    first.shell(f"ip route add default via 10.88.0.2 table 52; ip rule add {rule} table 52 priority 100")
+    node = await second.start([*COVEY, "agent", "--json", "--interface", "eth0"])
+    await node.read_json(event="started")
+    found = await doctor(first, wait=1.5)
+    found.says("route", "note", "leave by eth1, but arrive")
+    assert found.faults() == set()

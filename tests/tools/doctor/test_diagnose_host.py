@@ -249,3 +249,11 @@ def test_the_neighbour_table_must_have_room(entries, limit, overflows, verdict):
 def with_broadcast(address):
     row = Interface("eth0", 2, FLAGS, Hardware.ETHERNET, 4, "10.0.0.7", 24, configured_broadcast=address)
     return (Candidate(row, is_used=True, reason="is up"),)
+
+
+def test_a_card_in_a_vrf_keeps_its_address() -> None:
+    card = replace(ETHERNET, interface=replace(ETHERNET.interface, part_of="vrf"))
+    master = replace(ETHERNET.interface, name="blue", address="", kind="vrf", ports=("eth0",))
+    found = diagnose_host(replace(HEALTHY, candidates=(card, Candidate(master, is_used=False, reason=""))))
+    assert not [finding for finding in found if finding.verdict is Verdict.FAULT]
+    assert any("ip vrf exec blue" in finding.remedy for finding in found)
