@@ -1,9 +1,13 @@
-"""Measures what a working fleet costs, with covey and with zenoh's peers.
+"""Measures what a working fleet costs, with covey and with zenoh.
 
 Each robot publishes its telemetry and subscribes to its commands. A dashboard subscribes to all telemetry, and sends
 each robot a command. That needs two connections for each robot. The column "covey, idle" is the floor: the same nodes
 only meet. Each node is a forked process on its own host of a test network, which no packet can leave. covey's mesh has
-a secret; zenoh's is not encrypted.
+a secret; zenoh's is not encrypted. In the column "zenoh, clients", the robots are given the dashboard's address, and
+do not discover or watch each other.
+
+With --idle, the nodes only meet, so that the figures at rest are those of a small mesh without traffic. covey then also
+runs with its default discovery, which adds mDNS to the beacons.
 
 The start lasts until every node has its peers and its messages, and five seconds more, in which covey closes the
 connections that it made while the mesh was small. The exit status is 1 if a program does not get that far.
@@ -23,8 +27,10 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from importlib import import_module
+from math import comb
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 import covey
 from covey.mesh import preload
@@ -38,8 +44,9 @@ _READY = b"ready\n"
 _ESTABLISHED = "01"
 """The state of a connection in /proc/net/tcp."""
 _REPEAT_INTERVAL = 0.25
-_Program = Callable[[int, int, Host], None]
-"""Runs a node, given its number, the size of the fleet and its host. The first node is the dashboard."""
+_ZENOH_PORT = 7447
+_Program = Callable[[int, Sequence[Host]], None]
+"""Runs a node, given its number and the hosts of the fleet. The first node is the dashboard."""
 
 
 async def work(node: covey.Node, number: int, size: int) -> None:
@@ -56,9 +63,11 @@ async def work(node: covey.Node, number: int, size: int) -> None:
         await node.publish(f"robot/{robot}/command", "go")
 
 
-def _run_covey(secret: covey.Secret, number: int, size: int, _host: Host, *, works: bool) -> None:
+def _run_covey(number: int, hosts: Sequence[Host], *, works: bool, **options: Any) -> None:
+    size = len(hosts)
+
     async def run() -> None:
-        async with covey.Node(f"node{number}", secret=secret, discover="beacon") as node:
+        async with covey.Node(f"node{number}", **options) as node:
             if works:
                 await work(node, number, size)
             await node.wait_for_peers(size - 1)
@@ -68,35 +77,56 @@ def _run_covey(secret: covey.Secret, number: int, size: int, _host: Host, *, wor
     asyncio.run(run())
 
 
-def _run_zenoh(number: int, size: int, host: Host) -> None:
-    """Run a peer. zenoh keeps no values, so it repeats its messages until SIGUSR1 says that all nodes are ready."""
+def _open_zenoh(address: str, router: str | None) -> Any:
+    """Open a peer that finds the others by itself, or else the router at that address or one of its clients."""
     import zenoh
 
+    settings: dict[str, Any] = {"transport": {"shared_memory": {"enabled": False}}}
+    endpoints = {"endpoints": [f"tcp/{router or address}:{_ZENOH_PORT}"]}
+    if router is None:
+        settings["listen"] = endpoints
+    elif router == address:
+        settings |= {"mode": "router", "listen": endpoints}
+    else:  # The router may still be starting.
+        settings |= {"mode": "client", "connect": endpoints | {"timeout_ms": -1}}
+    if router is not None:
+        settings["scouting"] = {"multicast": {"enabled": False}}
+    return zenoh.open(zenoh.Config.from_json5(json.dumps(settings)))
+
+
+def _run_idle_zenoh(number: int, hosts: Sequence[Host]) -> None:
+    with _open_zenoh(hosts[number].address, None) as session:
+        while len(session.info.peers_zid()) < len(hosts) - 1:
+            time.sleep(_REPEAT_INTERVAL)
+        os.write(1, _READY)
+        signal.pause()
+
+
+def _run_zenoh(number: int, hosts: Sequence[Host], *, has_router: bool) -> None:
+    """Run a node. zenoh keeps no values, so it repeats its messages until SIGUSR1 says that all nodes are ready."""
+    size = len(hosts)
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-    config = zenoh.Config()
-    config.insert_json5("listen/endpoints", json.dumps([f"tcp/{host.address}:0"]))
-    config.insert_json5("transport/shared_memory/enabled", "false")
     pattern = f"robot/{number}/command" if number else "robot/*/telemetry"
     topics = [f"robot/{number}/telemetry"] if number else [f"robot/{one}/command" for one in range(1, size)]
     heard: set[str] = set()
     is_ready = False
-    with zenoh.open(config) as session:
+    with _open_zenoh(hosts[number].address, hosts[0].address if has_router else None) as session:
         session.declare_subscriber(pattern, lambda sample: heard.add(str(sample.key_expr)))
         while signal.sigtimedwait([signal.SIGUSR1], _REPEAT_INTERVAL) is None:
             for topic in topics:
                 session.put(topic, b"1")
             has_messages = len(heard) >= (1 if number else size - 1)
-            if has_messages and not is_ready and len(session.info.peers_zid()) >= size - 1:
+            if has_messages and not is_ready and (has_router or len(session.info.peers_zid()) >= size - 1):
                 is_ready = True
                 os.write(1, _READY)
         signal.pause()
 
 
-def _start(program: _Program, number: int, size: int, host: Host) -> Process:
+def _start(program: _Program, number: int, hosts: Sequence[Host]) -> Process:
     def main() -> None:
         signal.signal(signal.SIGUSR1, signal.SIG_IGN)
-        with host.inside():
-            program(number, size, host)
+        with hosts[number].inside():
+            program(number, hosts)
 
     return fork(main)
 
@@ -133,8 +163,8 @@ def _measure(program: _Program, network: Network, arguments: argparse.Namespace)
     packets_before = _packets(network)
     processes: list[Process] = []
     try:
-        for number, host in enumerate(network.hosts):
-            processes.append(_start(program, number, size, host))
+        for number in range(size):
+            processes.append(_start(program, number, network.hosts))
             time.sleep(1 / size)
         _wait_until_ready(processes, arguments.timeout)
         for process in processes:
@@ -150,7 +180,7 @@ def _measure(program: _Program, network: Network, arguments: argparse.Namespace)
                 len(os.listdir(f"/proc/{one.pid}/fd")) for one in processes
             ),
             "start: CPU time, s": start_cpu,
-            "start: packets per pair": (packets_started - packets_before) / (size * (size - 1) / 2),
+            "start: packets per pair": (packets_started - packets_before) / max(1, comb(size, 2)),
             "at rest: packets per node and second": (_packets(network) - packets_started) / node_seconds,
             "at rest: CPU time of a node, ms/s": 1000 * (_cpu_time(processes) - start_cpu) / node_seconds,
         }
@@ -170,27 +200,44 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     )
     add = parser.add_argument
     add("--nodes", type=int, default=50, help="the robots and the dashboard (default: %(default)s)")
+    add("--idle", action="store_true", help="let the nodes only meet")
     add("--no-zenoh", action="store_true", help="run only covey")
     add("--settle", type=float, default=5, help="further seconds of the start (default: %(default)s)")
     add("--rest", type=float, default=10, help="seconds for the figures at rest (default: %(default)s)")
     add("--timeout", type=float, default=120, help="seconds to wait for the start (default: %(default)s)")
     arguments = parser.parse_args(argv)
-    if not 2 <= arguments.nodes <= 1000:  # A Linux bridge has at most 1023 ports.
-        parser.error("--nodes must be between 2 and 1000")
+    if not (1 if arguments.idle else 2) <= arguments.nodes <= 1000:  # A Linux bridge has at most 1023 ports.
+        parser.error("--nodes must be between 2 and 1000; with --idle, it may also be 1")
     if arguments.rest <= 0 or arguments.settle < 0:
         parser.error("--rest must be positive, and --settle must not be negative")
     return arguments
 
 
-def _run(arguments: argparse.Namespace) -> dict[str, dict[str, float]]:
-    secret = covey.Secret.generate()
-    programs: dict[str, _Program] = {
-        "covey, idle": partial(_run_covey, secret, works=False),
-        "covey": partial(_run_covey, secret, works=True),
+def _programs(*, is_idle: bool) -> dict[str, _Program]:
+    by_default = partial(_run_covey, secret=covey.Secret.generate())
+    by_beacon = partial(by_default, discover="beacon")
+    if is_idle:
+        return {
+            "covey": partial(by_default, works=False),
+            "covey, beacons only": partial(by_beacon, works=False),
+            "zenoh": _run_idle_zenoh,
+        }
+    return {
+        "covey, idle": partial(by_beacon, works=False),
+        "covey": partial(by_beacon, works=True),
+        "zenoh": partial(_run_zenoh, has_router=False),
+        "zenoh, clients": partial(_run_zenoh, has_router=True),
     }
+
+
+def _run(arguments: argparse.Namespace) -> dict[str, dict[str, float]]:
+    programs = _programs(is_idle=arguments.idle)
     modules = ["covey.mesh.runtime", *preload.CONNECTING, *preload.PROTECTED]
-    if not arguments.no_zenoh:
-        programs["zenoh"] = _run_zenoh
+    if arguments.idle:
+        modules += preload.MDNS
+    if arguments.no_zenoh:
+        programs = {name: program for name, program in programs.items() if name.startswith("covey")}
+    else:
         modules.append("zenoh")
     for module in modules:
         import_module(module)
@@ -219,7 +266,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     print(f"| {arguments.nodes} nodes | {' | '.join(columns)} |")
     print("| --- |" + " ---: |" * len(columns))
     for row in columns["covey"]:
-        figures = (f"{round(column[row], 1):g}" for column in columns.values())
+        figures = (f"{round(column[row], 2):g}" for column in columns.values())
         print(f"| {row} | {' | '.join(figures)} |")
     return 0
 

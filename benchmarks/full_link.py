@@ -6,6 +6,7 @@ A robot publishes frames at 30 Hz and an alarm at 20 Hz. The switch's port to th
 50 ms. With several stations, which covey serves by multicast, the robot's own interface is that slow instead, and the
 figures are those of the first. Each figure is the median of the rounds. An alarm that has not arrived at the end counts
 with its age then. Only covey encrypts. zenoh blocks instead of dropping, and gives the alarm its highest priority.
+That priority does not reach into the kernel's send buffer, so "zenoh-small-buffer" also limits that buffer.
 """
 
 from __future__ import annotations
@@ -46,7 +47,9 @@ _COVEY_OPTIONS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "covey-max-age": ({}, {"max_age": 1.0}),
 }
 """The options with which frames are published and subscribed to."""
-PROGRAMS = (*_COVEY_OPTIONS, "zenoh")
+_ZENOH_OPTIONS = {"zenoh": "", "zenoh-small-buffer": "#so_sndbuf=16384"}
+"""The options of zenoh's endpoints. The small buffer is enough for this link, but not for a fast or long one."""
+PROGRAMS = (*_COVEY_OPTIONS, *_ZENOH_OPTIONS)
 
 
 class Run(NamedTuple):
@@ -131,7 +134,7 @@ def _open_zenoh(role: str, run: Run) -> tuple[Any, Any]:
     settings = {
         "scouting": {"multicast": {"enabled": False}},
         "listen": {"endpoints": []},
-        role: {"endpoints": [f"tcp/{address}:7447" for address in addresses]},
+        role: {"endpoints": [f"tcp/{address}:7447{_ZENOH_OPTIONS[run.program]}" for address in addresses]},
         "transport": {"shared_memory": {"enabled": False}},  # Real hosts would not share memory.
     }
     return zenoh, zenoh.open(zenoh.Config.from_json5(json.dumps(settings)))
@@ -172,7 +175,9 @@ def _zenoh_station(pipe: Connection, run: Run) -> None:
 
 def measure(program: str, frame_size: int, seconds: float, stations: int) -> Result:
     """Run a program on a new network."""
-    sends, receives = (_zenoh_robot, _zenoh_station) if program == "zenoh" else (_covey_robot, _covey_station)
+    sends, receives = (
+        (_zenoh_robot, _zenoh_station) if program in _ZENOH_OPTIONS else (_covey_robot, _covey_station)
+    )
     with Lan(1 + stations) as lan, ExitStack() as stack:
         # A real switch queues single packets, not the kernel's offloaded segments.
         lan.hosts[0].shell("ip link set eth0 gso_max_segs 1")

@@ -90,6 +90,7 @@ class Calls(NamedTuple):
     count: int
     in_flight: int
     is_map: bool = False
+    """Whether one caller makes all calls. Otherwise, each call in flight has a caller: a task, or a thread."""
     receivers: int = 1
 
 
@@ -115,6 +116,7 @@ CASES: dict[str, Stream | Calls | Answers] = {
     "dict-1kHz": Stream(DICT, 300, 1, rate=1000),
     "dict-100Hz": Stream(DICT, 60, 1, rate=100),
     "small-array": Stream(_array((64,), "f4"), 10, 1000),
+    "16-KiB": Stream(_bytes([16 << 10]), 10, 200),
     "frame-30Hz": Stream(_array((480, 640, 3), "u1"), 15, 1, rate=30),
     "call": Calls(300, 1),
     "call-32": Calls(1600, 32),

@@ -11,6 +11,7 @@ import time
 from abc import abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from functools import partial
 from itertools import cycle, islice
@@ -77,6 +78,17 @@ class Program:
                 assert (await self.call(DICT.make(number)))["sequence"] == number
 
         await asyncio.gather(*(caller() for _ in range(calls.in_flight)))
+
+
+def _call_in_threads(calls: Calls, call: Callable[[object], Any]) -> None:
+    """Make all calls of a case in a blocking program, in which each concurrent caller needs a thread."""
+
+    def caller(_number: int) -> None:
+        for number in range(calls.count // calls.in_flight):
+            assert call(DICT.make(number))["sequence"] == number
+
+    with ThreadPoolExecutor(calls.in_flight) as threads:
+        list(threads.map(caller, range(calls.in_flight)))
 
 
 async def _count(call: covey.Call) -> AsyncIterator[object]:
@@ -156,7 +168,7 @@ class Covey(Program):
 
 
 class CoveyBlocking(Covey):
-    """`covey.blocking` with a secret. Concurrent calls need a thread each."""
+    """`covey.blocking` with a secret."""
 
     is_blocking = True
 
@@ -190,20 +202,11 @@ class CoveyBlocking(Covey):
             arrived()
 
     async def run_calls(self, calls: Calls) -> None:
-        def caller() -> None:
-            for number in range(calls.count // calls.in_flight):
-                assert self.node.call("echo", DICT.make(number))["sequence"] == number
-
         if calls.is_map:
-            assert all(
-                result.value for result in self.node.map("echo", [*map(DICT.make, range(calls.count))])
-            )
-            return
-        threads = [threading.Thread(target=caller) for _ in range(calls.in_flight)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+            jobs = [*map(DICT.make, range(calls.count))]
+            assert all(result.value for result in self.node.map("echo", jobs))
+        else:
+            _call_in_threads(calls, partial(self.node.call, "echo"))
 
 
 class Zenoh(Program):
@@ -288,7 +291,13 @@ class Zenoh(Program):
                 _ = str(sample.key_expr), decode(sample.payload.to_bytes())
             arrived()
 
+    def _call_and_wait(self, value: object) -> Any:
+        return DICT.decode(self.querier.get(payload=DICT.encode(value)).recv().ok.payload.to_bytes())
+
     async def run_calls(self, calls: Calls) -> None:
+        if not calls.is_map:
+            _call_in_threads(calls, self._call_and_wait)
+            return
         for number in range(calls.count // calls.in_flight):
             asked = [self.querier.get(payload=DICT.encode(DICT.make(number))) for _ in range(calls.in_flight)]
             for replies in asked:
@@ -321,22 +330,14 @@ class ZenohInAsyncio(Zenoh):
     is_blocking = False
     _port = 7448
 
-    def _callback(self, function: Callable[[Any], object]) -> Any:
-        """Return a handler that runs in zenoh's own thread. By default, each one gets a further thread."""
-        return self.zenoh.handlers.Callback(function, indirect=False)
-
     async def open_receiver(self, stack: AsyncExitStack) -> None:
         loop = asyncio.get_running_loop()
         self.session = self._open("listen", ["0.0.0.0"])
         self.samples = _Inbox()
         self.declarations = [
-            self.session.declare_queryable(
-                "count", self._callback(partial(loop.call_soon_threadsafe, self._count))
-            ),
-            self.session.declare_subscriber("*/cell/*", self._callback(self.samples.put)),
-            self.session.declare_queryable(
-                "echo", self._callback(partial(loop.call_soon_threadsafe, self._echo))
-            ),
+            self.session.declare_queryable("count", partial(loop.call_soon_threadsafe, self._count)),
+            self.session.declare_subscriber("*/cell/*", self.samples.put),
+            self.session.declare_queryable("echo", partial(loop.call_soon_threadsafe, self._echo)),
         ]
 
     async def receive(self, stream: Stream, arrived: Callable[[], object]) -> None:
@@ -350,7 +351,10 @@ class ZenohInAsyncio(Zenoh):
     async def call(self, value: object) -> Any:
         loop = asyncio.get_running_loop()
         reply = loop.create_future()
-        on_reply = self._callback(partial(loop.call_soon_threadsafe, reply.set_result))
+        # By default, each handler gets a thread. That is best for streams, but up to triples the cost of a call.
+        on_reply = self.zenoh.handlers.Callback(
+            partial(loop.call_soon_threadsafe, reply.set_result), indirect=False
+        )
         self.querier.get(on_reply, payload=DICT.encode(value))
         return DICT.decode((await reply).ok.payload.to_bytes())
 
@@ -358,11 +362,7 @@ class ZenohInAsyncio(Zenoh):
         replies = _Inbox()
         everything = self.zenoh.ConsolidationMode.NONE
         self.session.get(
-            "count",
-            self._callback(replies.put),
-            payload=DICT.encode(count),
-            consolidation=everything,
-            timeout=60,
+            "count", replies.put, payload=DICT.encode(count), consolidation=everything, timeout=60
         )
         return sum([1 for _ in range(count) if DICT.decode((await replies.get()).ok.payload.to_bytes())])
 

@@ -11,15 +11,18 @@ import os
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from covey.system.limits import raise_file_limit, resident_memory
 
 from . import mesh
-from .spec import ProgressReporter, ThroughputMeter, WorkerSpec, percentile
+from .spec import PYZMQ, ProgressReporter, ThroughputMeter, WorkerSpec, percentile
 from .window import Window
 
 LOOPBACK = "tcp://127.0.0.1:*"
+ZERO_COPY_SIZE = 64 << 10
+"""From this size on, pyzmq is faster with `copy=False`. It is pyzmq's own `COPY_THRESHOLD`."""
 Role = Callable[[Any, WorkerSpec, ProgressReporter], Any]
 """The function that one process runs; it receives an adapter that opens sockets."""
 
@@ -50,6 +53,12 @@ class Case:
     """Variants to measure instead of the usual implementations; the first is compared with the others."""
 
 
+def fastest(method: Callable[..., Any], spec: WorkerSpec) -> Callable[..., Any]:
+    """Return a socket's method for sending or receiving, with the options that suit the size of the messages."""
+    uses_libzmq = spec.implementation in PYZMQ and spec.implementation != "covey.pyzmq"
+    return partial(method, copy=False) if uses_libzmq and spec.size >= ZERO_COPY_SIZE else method
+
+
 # -- one-way streams
 
 
@@ -72,16 +81,16 @@ async def flood(socks: list[Any], spec: WorkerSpec) -> None:
     while spec.implementation == "covey-batch":
         for sock in socks:
             await sock.send_many(batch)
+    senders = [fastest(sock.send, spec) for sock in socks]
     while True:
-        for sock in socks:
-            send = sock.send
+        for send in senders:
             for payload in batch:
                 await send(payload)
 
 
 async def drain(sock: Any, spec: WorkerSpec) -> float:
     """Receive until the measurement is over, and return messages per second."""
-    receive = sock.recv
+    receive = fastest(sock.recv, spec)
     await receive()
     meter = ThroughputMeter(spec)
     while burst := meter.next_burst():
@@ -209,7 +218,7 @@ async def publish(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) ->
     await pub.send(GO)
     payload = bytes(spec.size)
     credit = 2 * ThroughputMeter(spec).burst
-    send = pub.send
+    send = fastest(pub.send, spec)
     while True:
         for _ in range(credit):
             await send(payload)
@@ -232,7 +241,7 @@ async def subscribe(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) 
     meter = ThroughputMeter(spec)
     while burst := meter.next_burst():
         for sub in subs:
-            receive = sub.recv
+            receive = fastest(sub.recv, spec)
             for _ in range(burst):
                 await receive()
         await acks.send(b"%d" % burst)
@@ -245,20 +254,24 @@ IN_FLIGHT = 100
 """Requests that a DEALER keeps in flight."""
 
 
-async def reply(adapter: Any, _spec: WorkerSpec, reporter: ProgressReporter) -> None:
+async def reply(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Echo each request until killed."""
     sock = adapter.open("rep")
     reporter.ready(endpoint=await adapter.bind(sock, LOOPBACK))
+    send = fastest(sock.send, spec)
+    receive = fastest(sock.recv, spec)
     while True:
-        await sock.send(await sock.recv())
+        await send(await receive())
 
 
-async def route(adapter: Any, _spec: WorkerSpec, reporter: ProgressReporter) -> None:
+async def route(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
     """Echo each message until killed."""
     sock = adapter.open("router")
     reporter.ready(endpoint=await adapter.bind(sock, LOOPBACK))
+    send = fastest(sock.send_multipart, spec)
+    receive = fastest(sock.recv_multipart, spec)
     while True:
-        await sock.send_multipart(await sock.recv_multipart())
+        await send(await receive())
 
 
 async def request(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> None:
@@ -268,14 +281,16 @@ async def request(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) ->
     payload = bytes(spec.size)
     samples = list[float]()
     clock = time.perf_counter
-    await sock.send(payload)
-    await sock.recv()
+    send = fastest(sock.send, spec)
+    receive = fastest(sock.recv, spec)
+    await send(payload)
+    await receive()
     meter = ThroughputMeter(spec)
     while burst := meter.next_burst():
         for _ in range(burst):
             started = clock()
-            await sock.send(payload)
-            await sock.recv()
+            await send(payload)
+            await receive()
             samples.append(clock() - started)
     measured = samples[-meter.measured :]
     median = percentile(measured, 50) * 1e6
@@ -288,14 +303,16 @@ async def deal(adapter: Any, spec: WorkerSpec, reporter: ProgressReporter) -> No
     sock = adapter.open("dealer")
     await adapter.connect(sock, spec.rendezvous["endpoint"])
     payload = bytes(spec.size)
+    send = fastest(sock.send, spec)
+    receive = fastest(sock.recv, spec)
     for _ in range(IN_FLIGHT):
-        await sock.send(payload)
-    await sock.recv()
+        await send(payload)
+    await receive()
     meter = ThroughputMeter(spec)
     while burst := meter.next_burst():
         for _ in range(burst):
-            await sock.send(payload)
-            await sock.recv()
+            await send(payload)
+            await receive()
     reporter.result(meter.rate)
 
 
@@ -490,7 +507,7 @@ _MESH = Case(
     mesh.publish_stream,
     shows_bytes=True,
     peer_label="subscribers",
-    sizes=(32, 1024, 65_536),
+    sizes=(32, 1024, 16_384, 65_536),
     variants=("node", "secret-node", "zenoh"),
 )
 CASES |= {
