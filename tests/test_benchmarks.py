@@ -60,8 +60,8 @@ def test_the_benchmark_of_commands_runs_each_one() -> None:
 @pytest.mark.lan
 @pytest.mark.needs("zenoh")
 def test_the_benchmark_of_a_full_link_runs_both_programs() -> None:
-    rows = table_of("full_link", "covey", "zenoh", "--rounds=1", "--seconds=1")[2:]
-    assert [row[0] for row in rows] == ["covey", "zenoh"]
+    rows = table_of("full_link", "covey", "zenoh-small-buffer", "--rounds=1", "--seconds=1")[2:]
+    assert [row[0] for row in rows] == ["covey", "zenoh-small-buffer"]
 
 
 @pytest.mark.slow
@@ -69,8 +69,16 @@ def test_the_benchmark_of_a_full_link_runs_both_programs() -> None:
 @pytest.mark.needs("zenoh")
 def test_the_fleet_benchmark_runs_every_program() -> None:
     rows = table_of("fleet", "--nodes=3", "--settle=0", "--rest=0.1")
-    assert rows[0] == ["3 nodes", "covey, idle", "covey", "zenoh"]
+    assert rows[0] == ["3 nodes", "covey, idle", "covey", "zenoh", "zenoh, clients"]
     assert all(int(count) > 0 for count in rows[2][2:])
+
+
+@pytest.mark.lan
+@pytest.mark.needs("zenoh")
+def test_the_fleet_benchmark_measures_a_node_alone() -> None:
+    heading, _, connections, *_ = table_of("fleet", "--idle", "--nodes=1", "--settle=0", "--rest=0.1")
+    assert heading[1:] == ["covey", "covey, beacons only", "zenoh"]
+    assert connections[1:] == ["0", "0", "0"]
 
 
 @pytest.mark.integration
