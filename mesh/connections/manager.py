@@ -239,7 +239,7 @@ class Connections(PeerDriver):
             outgoing.at_once = False
         return is_peer
 
-    def shout(self, group: str, content: Sequence[bytes]) -> int:
+    async def shout(self, group: str, content: Sequence[bytes]) -> int:
         """Send a message to the peers in a group whose queues have room; return their number."""
         members = [record.uuid for record in self.admitted.values() if group in record.groups]
         if not members:
@@ -250,6 +250,7 @@ class Connections(PeerDriver):
         count = self.core.shout(group, content, to=ready)
         self.process_actions()
         self.shouts_dropped += len(members) - len(ready)
+        await self.outgoing.pace_shouts(ready, sum(map(len, content)))
         return count
 
     def change_group(self, group: str, *, is_member: bool) -> None:

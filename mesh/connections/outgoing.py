@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from itertools import chain, islice
 from math import inf
 from typing import Any
@@ -13,7 +14,7 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from covey import timeouts
+from covey import timeouts, timers
 from covey.discovery.sighting import announces
 from covey.messaging import Dealer
 from covey.messaging.events import SocketEvent
@@ -47,6 +48,12 @@ _MAX_HELD = 65_000
 _MAX_HELD_FOR_SHOUTS = 60_000
 """Held messages at which shouts skip the peer. They cannot wait, so a burst may exceed `MAX_IN_FLIGHT`, at the risk of
 a gap if the connection breaks then. Beyond the 65,536 sequence numbers, a duplicate could pass for a new message."""
+_SHOUT_BURST = 1 << 18
+_SHOUT_OVERHEAD = 1 << 10
+"""After this many bytes of shouts, each counted with this overhead, a loop that only shouts lets the event loop run.
+It would otherwise read no acknowledgements, and lose messages to peers that keep up."""
+_FIRST_CONNECTION = timeouts.Timeout(1.0, 8)
+"""How long after its start a connection holds up a burst of shouts that is about to fill its queue."""
 _SHORT_SESSION = 1000
 _SHORT_SESSION_BYTES = 1 << 18
 """Up to this many messages and bytes, acknowledged ones are retained too. They reach back to HELLO in a short
@@ -141,6 +148,7 @@ class OutgoingConnection:
         self._task: asyncio.Task[None] | None = None
         self._is_up = False
         self._was_up = False
+        self._created_at = asyncio.get_running_loop().time()
         self._closed = False
         self._linger = 0.0
         self._must_reconnect = asyncio.Event()
@@ -168,6 +176,17 @@ class OutgoingConnection:
         while not self.has_room and not self._closed:  # Other waiting tasks may have used the room.
             self._writable.clear()
             await self._writable.wait()
+
+    async def wait_if_starting(self) -> None:
+        """Wait briefly for a new connection whose queue is half full. Its peer has had no chance to keep up."""
+        if self._was_up or len(self._queue) < QUEUE_LIMIT // 2:
+            return
+        deadline = self._created_at + _FIRST_CONNECTION.at(self.pool.round_trip(self.uuid))
+        with suppress(TimeoutError):
+            async with timers.timeout_at(deadline):
+                while not (self._was_up or self._closed):
+                    self._writable.clear()
+                    await self._writable.wait()
 
     def post(self, frames: list[bytes], *, at_once: bool = False) -> bool:
         """Queue a message as `Connections.send` asks; return False if the peer must exit because it reads nothing."""
@@ -464,6 +483,8 @@ class OutgoingConnections:
         self._connections: dict[UUID, OutgoingConnection] = {}
         self._running: set[asyncio.Task[None]] = set()
         self._changed = asyncio.Event()
+        self._shouted = 0
+        """The bytes of shouts since the last pause."""
 
     def perform(self, action: Action) -> None:
         """Perform one protocol action."""
@@ -534,6 +555,17 @@ class OutgoingConnections:
         """Whether a peer's queue has room for a message that would otherwise be dropped."""
         connection = self._connections.get(uuid)
         return connection is not None and connection.has_room_below(_MAX_HELD_FOR_SHOUTS)
+
+    async def pace_shouts(self, recipients: Collection[UUID], size: int) -> None:
+        """Count a shout of `size` bytes, and after each burst let the connections work."""
+        self._shouted += size + _SHOUT_OVERHEAD
+        if self._shouted < _SHOUT_BURST:
+            return
+        self._shouted = 0
+        await asyncio.sleep(0)
+        for uuid in recipients:
+            if (connection := self._connections.get(uuid)) is not None:
+                await connection.wait_if_starting()
 
     def has_unsent(self, uuid: UUID) -> bool:
         """Whether the kernel has yet to accept some messages for a peer."""

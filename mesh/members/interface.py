@@ -168,9 +168,9 @@ class Members:
         """
         return self._connections.send(uuid, frames, at_once=at_once)
 
-    def shout(self, group: str, frames: Sequence[bytes]) -> int:
+    async def shout(self, group: str, frames: Sequence[bytes]) -> int:
         """Send a message to the peers in a group whose queues have room; return their number."""
-        return self._connections.shout(group, frames)
+        return await self._connections.shout(group, frames)
 
     def has_room(self, uuid: UUID) -> bool:
         """Return whether the queue for a peer can take another message."""

@@ -14,6 +14,8 @@ from covey.discovery.sighting import Sighting
 from covey.mesh import Entered, Event, Exited, Joined, Left, Node, Shout, Whisper
 from covey.mesh.streams import EventStream
 from covey.security.secret import Secret
+from covey.timeouts import Timeout
+from tests.waiting import until
 
 Factory = Callable[..., Any]
 
@@ -93,6 +95,16 @@ async def test_both_nodes_send_first_simultaneously(enter: Factory) -> None:
         assert sorted(type(event).__name__ for event in events) == ["Entered", "Joined", "Whisper"]
         assert isinstance(events[-1], Whisper)
         assert events[-1].data == said
+
+
+@pytest.mark.integration
+async def test_a_loop_of_shouts_loses_nothing_while_its_reader_keeps_up(enter: Factory, monkeypatch) -> None:
+    monkeypatch.setattr("covey.mesh.connections.outgoing._MAX_HELD_FOR_SHOUTS", 6000)
+    monkeypatch.setattr("covey.mesh.connections.outgoing._FIRST_CONNECTION", Timeout(60, 0))
+    sender, reader = await enter("sender"), await enter("reader")
+    await reader.join("rows")
+    await until(lambda: any("rows" in peer.groups for peer in sender.peers()))
+    assert {await sender.shout("rows", b"row") for _ in range(8000)} == {1}
 
 
 async def test_a_shout_connects_only_to_group_members(enter: Factory) -> None:
