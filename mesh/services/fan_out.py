@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from types import GenericAlias
 from typing import Any, Generic, Self, TypeVar
@@ -33,15 +34,19 @@ def recipients(
     wanted = frozenset(tags)
     if not wanted:
         return list(providers)
+    offering = set(providers)
+    by_host: dict[str, list[Peer]] = {}
+    for provider in providers:
+        by_host.setdefault(_host_of(provider), []).append(provider)
     chosen: dict[Peer, None] = {}
     for peer in peers:
         has_tags = wanted <= peer.groups and _may_claim(peer, wanted, authority)
         if not has_tags:
             continue
-        colocated = [provider for provider in providers if _is_on_agent_host(provider, peer)]
+        colocated = [one for one in by_host.get(_host_of(peer), ()) if _belongs_to_agent(one, peer)]
         if authority is not None:
             colocated = [provider for provider in colocated if provider.public_key == peer.public_key]
-        if not colocated or peer in providers:
+        if not colocated or peer in offering:
             chosen[peer] = None
         chosen |= dict.fromkeys(colocated)
     return list(chosen)
@@ -55,12 +60,17 @@ def _may_claim(peer: Peer, tags: Collection[str], authority: Trust | None) -> bo
     return all(permissions.may_shout_to(tag) for tag in tags)
 
 
-def _is_on_agent_host(provider: Peer, agent: Peer) -> bool:
+def _host_of(peer: Peer) -> str:
+    return peer.endpoint.rpartition(":")[0]
+
+
+def _belongs_to_agent(provider: Peer, agent: Peer) -> bool:
+    """Whether a provider with the address of an agent runs on that agent's machine."""
     if HEADER_HOST not in agent.headers or HEADER_HOST in provider.headers:
         return False
-    if agent.relay or provider.relay:
-        return False  # Relayed peers in different networks may have the same private address.
-    return provider.endpoint.rpartition(":")[0] == agent.endpoint.rpartition(":")[0]
+    return not (
+        agent.relay or provider.relay
+    )  # Relayed peers in different networks may have the same private address.
 
 
 @asynchronous
@@ -86,6 +96,9 @@ class Answers(Generic[R]):
         self._loop = running_loop()
         self._is_started = False
         self._calls: set[asyncio.Task[JobResult[Any, R]]] = set()
+        """The calls whose results have not been read."""
+        self._done: deque[asyncio.Task[JobResult[Any, R]]] = deque()
+        self._changed = asyncio.Event()
 
     def __aiter__(self) -> Self:
         return self
@@ -101,15 +114,23 @@ class Answers(Generic[R]):
             peers = await self._choose()
             if not self._is_started:  # Another task may have started or closed it meanwhile.
                 self._is_started = True
-                self._calls = {asyncio.create_task(self._result(peer), name="a call") for peer in peers}
-        while self._calls:
-            done, _ = await asyncio.wait(self._calls, return_when=asyncio.FIRST_COMPLETED)
-            unread = done & self._calls  # Another task may have read some, or closed the iteration.
-            if unread:
-                call = unread.pop()
+                for peer in peers:
+                    call = asyncio.create_task(self._result(peer), name="a call")
+                    call.add_done_callback(self._handle_done)
+                    self._calls.add(call)
+        while self._calls:  # Another task may read the last result, or close the iteration.
+            if self._done:
+                call = self._done.popleft()
                 self._calls.remove(call)
                 return call.result()
+            self._changed.clear()
+            await self._changed.wait()
         raise StopAsyncIteration
+
+    def _handle_done(self, call: asyncio.Task[JobResult[Any, R]]) -> None:
+        if call in self._calls:
+            self._done.append(call)
+        self._changed.set()
 
     async def _result(self, peer: Peer | str) -> JobResult[Any, R]:
         """Call a provider. One that has never answered this node is given by its name, if even that is known."""
@@ -128,6 +149,8 @@ class Answers(Generic[R]):
         self._is_started = True
         calls = self._calls
         self._calls = set()
+        self._done.clear()
+        self._changed.set()
         for call in calls:
             call.cancel()
         await asyncio.gather(*calls, return_exceptions=True)
