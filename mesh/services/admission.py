@@ -1,11 +1,7 @@
-"""Shares the slots of one service among callers that know nothing of each other.
+"""Tells the callers of one service when it has free slots, and when it has none. `scheduler.py` states the rules.
 
-Calls and reservations get a slot in the order in which they began to wait, at whichever node. A granted slot is held
-until its call arrives. If that takes more than a few round trips, the hold lapses, and the call may find no slot.
-A caller that is late again and again would never get a contested slot, so its call may then wait here for the next.
-
-Holding a slot leaves it idle for a round trip, which is too costly if calls are shorter than that. Such a service lets
-as many calls queue as it can start within a few round trips, and returns those that wait longer after all.
+No slot is ever held: whichever call arrives first gets it. A *promise* only keeps the provider from inviting a second
+caller to the same slot for a few round trips.
 """
 
 from __future__ import annotations
@@ -19,61 +15,61 @@ from uuid import UUID
 from covey import timeouts
 from covey.timers import EarliestTimer
 
-from .messages import MAX_CAPACITY, Grant, Release, Reserve
+from .failure_guard import MIN_STREAK
+from .messages import MAX_CAPACITY, MAX_TIMEOUT, Grant, Release, Request, Reserve
 from .runner import MAX_PREFETCH, Execution, Runner
 from .sender import Sender
 
-_MAX_HOLD = 1.0
-"""Seconds for which a slot is held at most for a caller that has been slow. Others may be waiting for it."""
-_MAX_MISSES = 2
-"""Lapsed holds in a row after which a late call may wait. The first may be an accident, and prolongs the second."""
+_NEXT_CALL = timeouts.Timeout(0.002, 1.25)
+"""The next call of a caller that has just been answered. Inviting another one would make a call move in vain."""
+_FIRST_STEP = 0.001
+"""Seconds after a call's arrival in which a handler that blocks has begun to do so."""
+_TURN_DELAY = 0.25
+"""Seconds before an overdue reservation gets a turn. A caller that declines one asks again at once."""
 _READER_CHECK_INTERVAL = 1.0
 """Seconds between checks for streams with silent readers. The silence itself lasts a minute by default."""
 
 
 @dataclass(slots=True)
 class _Reservation:
-    """A caller's place in the queue. `since` is the loop time at which its oldest call began to wait."""
+    """A caller's wish to be told of free slots. `made_at` is the loop time of its arrival."""
 
     uuid: UUID
     message: Reserve
-    since: float
+    made_at: float
 
 
 @dataclass(slots=True)
-class _Hold:
-    """The slots that one caller has been granted. Times are those of the event loop.
+class _Promise:
+    """The slots for which one caller's calls are expected until the loop time `lapses_at`."""
 
-    Attributes:
-        is_exclusive: whether they stay idle until its calls arrive.
-        is_awaited: whether the caller has yet to react, even if the hold has lapsed.
-        delay: the seconds that the caller took to react to its last grant.
-        misses: how many of its holds in a row had lapsed by then.
-        reservation: the one that was granted last.
-    """
-
-    reservation: _Reservation
-    slots: int = 0
-    is_exclusive: bool = False
-    is_awaited: bool = False
-    granted_at: float = -inf
-    lapses_at: float = -inf
-    delay: float = 0.0
-    misses: int = 0
+    slots: int
+    lapses_at: float
 
 
 class Admission:
     """The reservations for one service, and the watch over its waiting calls."""
 
-    def __init__(self, runner: Runner, sender: Sender) -> None:
+    def __init__(self, service: str, runner: Runner, sender: Sender) -> None:
+        self._service = service
         self._runner = runner
         self._sender = sender
         self._loop = asyncio.get_running_loop()
         self._reservations: dict[tuple[int, int], _Reservation] = {}
-        """By `UUID.int` and number."""
-        self._holds: dict[int, _Hold] = {}
-        self._promised = 0
-        """The slots of all holds, whether exclusive or not."""
+        """By `UUID.int` and number, oldest first."""
+        self._overdue: dict[tuple[int, int], _Reservation] = {}
+        """Those of them whose calls have waited long."""
+        self._granted: dict[int, _Reservation] = {}
+        """By `UUID.int`, the reservations to whose grant the caller has not reacted yet."""
+        self._promises: dict[int, _Promise] = {}
+        self._hopeful = {uuid.int: uuid for uuid in sender.connected()}
+        """The peers that take this provider for open, as all do at first."""
+        self._wary: dict[int, UUID] = {}
+        """The peers that have been told that the handler blocks."""
+        self._failures = 0
+        """The calls that have failed in a row."""
+        self._silent_until = -inf
+        """The loop time before which nothing is granted, because the handler is about to block."""
         self._timer = EarliestTimer(self._review)
 
     def __len__(self) -> int:
@@ -84,12 +80,11 @@ class Admission:
         """Drop all reservations. Callers learn of that from the offers."""
         self._timer.cancel()
         self._runner.on_vacancy = None
-        self._runner.held = 0
 
     def involves(self, uuid: UUID) -> bool:
         """Whether a peer has calls that wait for this service."""
-        hold = self._holds.get(uuid.int)
-        if hold is not None and hold.is_awaited and self._is_current(hold.reservation):
+        granted = self._granted.get(uuid.int)
+        if granted is not None and self._is_current(granted):
             return True
         return any(key[0] == uuid.int and self._is_current(one) for key, one in self._reservations.items())
 
@@ -98,160 +93,236 @@ class Admission:
         silence = self._loop.time() - self._sender.heard_at(reservation.uuid)
         return silence < reservation.message.timeout
 
-    # -- messages of callers
+    # -- callers
+
+    def introduce(self, uuid: UUID) -> None:
+        """Tell a newly connected peer if its calls would have to wait."""
+        if self._free_slots() <= 0 or self._blocks(uuid):
+            self._report_full(uuid)
+        else:
+            self._hopeful[uuid.int] = uuid
 
     def reserve(self, uuid: UUID, message: Reserve) -> None:
         """Grant slots, or report that the reservation has to wait."""
         now = self._loop.time()
         key = uuid.int, message.number
-        self._reservations[key] = _Reservation(uuid, message, now - message.waited)
+        self._reservations[key] = _Reservation(uuid, message, now)
+        if message.is_overdue:
+            self._overdue[key] = self._reservations[key]
         self._runner.on_vacancy = self._grant
         self._grant()
         if key in self._reservations:
-            self._sender.send(uuid, Grant(message.number, message.service, 0))
-            self._timer.set(now + self._patience(uuid))
+            self._report_full(uuid, message.number)
+            self._timer.set(now + _READER_CHECK_INTERVAL)
 
     def release(self, uuid: UUID, message: Release) -> None:
-        """End a reservation, and free the slots for which the caller has no calls."""
-        self._reservations.pop((uuid.int, message.number), None)
+        """End a reservation, and offer the slots for which the caller has no calls to others."""
+        self._drop((uuid.int, message.number))
         if message.slots:
-            self.claim(uuid, message.slots)
-            self._runner.fill_slots()
-
-    def claim(self, uuid: UUID, slots: int = 1) -> bool:
-        """Use up slots that a caller was granted; return whether any were still held."""
-        hold = self._holds.get(uuid.int)
-        if hold is None:
-            return False
-        if hold.is_awaited:
-            hold.is_awaited = False
-            hold.delay = self._loop.time() - hold.granted_at
-            hold.misses = 0 if hold.slots else hold.misses + 1
-        if not hold.slots:
-            return False
-        self._resize(hold, max(0, hold.slots - slots))
-        return True
-
-    def grace(self, uuid: UUID) -> float:
-        """Return the seconds for which a call that arrives now may wait, because its caller keeps missing its slots.
-
-        That is as long as it has waited so far. The time thus doubles until it outlasts the calls that are running.
-        """
-        hold = self._holds.get(uuid.int)
-        if hold is None:
-            return 0.0
-        is_late = hold.is_awaited and not hold.slots
-        if not is_late or hold.misses + 1 < _MAX_MISSES:
-            return 0.0
-        return self._loop.time() - hold.reservation.since
-
-    def note_progress(self, uuid: UUID) -> None:
-        """Keep a caller's slots while its large request arrives."""
-        hold = self._holds.get(uuid.int)
-        if hold is not None and hold.slots:
-            hold.lapses_at = self._loop.time() + self._hold_time(uuid, hold)
+            self._claim(uuid, message.slots)
+            self._grant()
 
     def drop_reservations(self, uuid: UUID) -> None:
-        """Forget the reservations and the holds of a peer that has exited."""
-        self._reservations = {key: one for key, one in self._reservations.items() if key[0] != uuid.int}
-        hold = self._holds.pop(uuid.int, None)
-        if hold is not None:
-            self._resize(hold, 0)
+        """Forget a peer that has exited."""
+        for key in [key for key in self._reservations if key[0] == uuid.int]:
+            self._drop(key)
+        self._wary.pop(uuid.int, None)
+        self._hopeful.pop(uuid.int, None)
+        self._claim(uuid, MAX_CAPACITY)
 
-    # -- calls without a reservation
+    def _drop(self, key: tuple[int, int]) -> None:
+        self._reservations.pop(key, None)
+        self._overdue.pop(key, None)
 
-    def admits(self, uuid: UUID) -> bool:
-        """Whether a call that could go to another provider would start here at once, or very soon."""
+    # -- calls
+
+    def handle_arrival(self, uuid: UUID) -> None:
+        """Warn the other callers if a call takes the last slot. This comes before its handler, which may block."""
         runner = self._runner
-        return len(runner.running) + len(runner.waiting) + runner.held < self._depth(uuid)
+        if self._promises or self._granted:
+            self._claim(uuid, 1)
+        if runner.peak_duration < timeouts.QUEUED_WORK.seconds and runner.peak_step < timeouts.SLOT.seconds:
+            return
+        takes_last_slot = len(runner.running) + len(runner.waiting) + 1 >= runner.slots
+        if not takes_last_slot and runner.peak_step <= self._patience(uuid):
+            return
+        if self._blocks(uuid):
+            self._silent_until = self._loop.time() + _FIRST_STEP
+            self._warn_hopeful()
+        elif self._depth(uuid) == runner.slots:
+            self._warn_hopeful(but=uuid)  # That caller counts its own calls.
 
-    def prefetch_limit(self, uuid: UUID, *, allow_queue: bool) -> int:
-        """Return how many calls a caller may have open without a reservation; 0 if it must make one."""
-        slots = self._runner.slots
-        depth = self._depth(uuid)
-        # Prefetched calls would overtake the reservations that wait, and long calls must not queue at all.
-        if self._reservations or depth == slots:
-            return 0
-        return min(depth, slots + MAX_PREFETCH if allow_queue else slots, MAX_CAPACITY)
+    def handle_answer(self, uuid: UUID, request: Request, duration: float) -> tuple[int, bool]:
+        """Offer the slot of a call that took `duration` seconds; return `capacity` and `is_full` for its answer."""
+        runner = self._runner
+        # Callers of e159cee4 cannot move a call, so theirs must not pass the reservations.
+        must_ask = self._blocks(uuid) or (request.is_granted and not request.has_choice and len(self) > 0)
+        # A tracked call queued behind a hung handler would never start, and so never time out.
+        capacity = runner.capacity(allow_queue=not request.is_tracked)
+        depth = self._depth(uuid) if request.has_choice else runner.slots
+        if not request.is_tracked:
+            capacity = max(capacity, min(depth, runner.slots + MAX_PREFETCH, MAX_CAPACITY))
+        is_full = len(runner.running) + len(runner.waiting) >= depth
 
-    def watch(self, execution: Execution, uuid: UUID, timeout: float, grace: float) -> None:
-        """Look at a waiting call again after a few round trips and its `grace`, and before its timeout if not 0."""
+        self._failures = 0
+        if self._wary and not must_ask:
+            self._wary.pop(uuid.int, None)
+            self._reassure_wary()
+        if must_ask:
+            self._wary[uuid.int] = uuid
+        elif not is_full:
+            self._hopeful[uuid.int] = uuid
+            if self._reservations:
+                self._promise(uuid, 1, _NEXT_CALL.at(self._sender.fastest_round_trip(uuid)))
+        self._silent_until = -inf
+        if self._reservations:
+            self._grant()
+            self._grant_turn(duration)
+        return (0 if must_ask else capacity), is_full
+
+    def handle_failure(self, duration: float) -> None:
+        """Count a call whose handler has failed after `duration` seconds."""
+        self._failures += 1
+        if self._runner.waiting:
+            self._grant_turn(duration)
+
+    def watch(self, execution: Execution, uuid: UUID, request: Request) -> None:
+        """Tell a caller that its call waits: at once if the call could move, and the wait may be long."""
+        runner = self._runner
         now = self._loop.time()
-        # Half of the timeout is left, so that a call that is returned can still start elsewhere.
-        due = now + min(self._patience(uuid) + grace, timeout / 2 or inf)
-        self._timer.set(due)
-        if self._runner.running and self._runner.may_block:
-            execution.handle_delay()  # The timer cannot run while the handler computes.
-        else:
-            execution.overdue_at = due
+        lacks_slot = len(runner.running) + len(runner.waiting) > runner.slots
+        is_urgent = request.has_choice and lacks_slot and self._depth(uuid) == runner.slots
+        if is_urgent or (runner.running and runner.may_block):  # No timer runs while the handler computes.
+            self._timer.set(now + _READER_CHECK_INTERVAL)
+            execution.handle_delay()
+            return
+        # Half of the timeout is left, so that a call that is recalled can still start elsewhere.
+        execution.overdue_at = now + min(self._patience(uuid), request.timeout / 2 or inf)
+        self._timer.set(execution.overdue_at)
 
     def _patience(self, uuid: UUID) -> float:
         return timeouts.SLOT.at(self._sender.fastest_round_trip(uuid))
 
     def _depth(self, uuid: UUID) -> int:
-        """Return how many calls may run or wait here at once, if a peer could send its own elsewhere."""
+        """Return how many calls may run or wait here before a peer would be better served elsewhere."""
         seconds = timeouts.QUEUED_WORK.at(self._sender.fastest_round_trip(uuid))
         return self._runner.slots * (1 + int(seconds / self._runner.peak_duration))
 
+    def _blocks(self, uuid: UUID) -> bool:
+        """Whether the handler may keep the event loop for longer than it takes to move a peer's call."""
+        runner = self._runner
+        if runner.peak_step > timeouts.SLOT.seconds and runner.peak_step > self._patience(uuid):
+            return True
+        # A handler that never waits for anything blocks for the whole of each call, so only short ones may queue.
+        if runner.has_waited or runner.peak_duration < timeouts.QUEUED_WORK.seconds:
+            return False
+        return self._depth(uuid) == runner.slots
+
+    def _warn_hopeful(self, but: UUID | None = None) -> None:
+        others = [uuid for uuid in self._hopeful.values() if uuid != but]
+        for uuid in others:
+            self._report_full(uuid)
+        if others:
+            self._sender.flush()
+
+    def _report_full(self, uuid: UUID, reservation: int = 0) -> None:
+        self._hopeful.pop(uuid.int, None)
+        self._send(uuid, reservation, 0)
+
+    def _reassure_wary(self) -> None:
+        """Let callers queue again if the handler has stopped blocking. They would lose against those that do."""
+        for uuid in [uuid for uuid in self._wary.values() if not self._blocks(uuid)]:
+            self._report_full(uuid)
+
+    def _send(self, uuid: UUID, reservation: int, slots: int, delay: float = 0.0) -> None:
+        blocks = self._blocks(uuid)
+        if blocks:
+            self._wary[uuid.int] = uuid
+        else:
+            self._wary.pop(uuid.int, None)
+        self._sender.send(uuid, Grant(reservation, self._service, slots, blocks, delay))
+
     # -- grants
 
+    def _free_slots(self) -> int:
+        runner = self._runner
+        promised = sum(promise.slots for promise in self._promises.values())
+        return runner.slots - len(runner.running) - len(runner.waiting) - promised
+
     def _grant(self) -> None:
-        """Give the free slots to the oldest reservations, unless calls have waited longer."""
+        """Promise the free slots to the oldest reservations."""
         while self._reservations:
-            key = min(self._reservations, key=lambda key: self._reservations[key].since)
-            reservation = self._reservations[key]
-            uuid = reservation.uuid
-            depth = self._depth(uuid)
-            free = depth - len(self._runner.running) - self._promised - self._calls_before(reservation.since)
+            free = self._free_slots()
             if free <= 0:
                 return
-            del self._reservations[key]
-            message = reservation.message
-            slots = min(message.slots, free)
-            self._hold(reservation, slots, is_exclusive=depth == self._runner.slots)
-            self._sender.send(uuid, Grant(message.number, message.service, slots))
+            reservation = next(iter(self._reservations.values()))
+            if self._failures >= MIN_STREAK and not self._blocks(reservation.uuid):
+                # This provider may only be free because it is broken, which a new caller cannot know.
+                if not self._overdue:
+                    return
+                reservation = next(iter(self._overdue.values()))
+            uuid = reservation.uuid
+            if self._blocks(uuid):
+                # A second call would wait behind the first, however many slots there are.
+                if self._promises:
+                    return
+                if self._loop.time() < self._silent_until:
+                    self._timer.set(self._silent_until)
+                    return
+                free = 1
+                self._warn_hopeful(but=uuid)
+            slots = min(reservation.message.slots, free)
+            self._hopeful[uuid.int] = uuid
+            self._promise(uuid, slots, self._patience(uuid))
+            self._send_grant(reservation, slots)
         self._runner.on_vacancy = None
 
-    def _calls_before(self, since: float) -> int:
-        return sum(1 for _ in takewhile(lambda call: call.waiting_since <= since, self._runner.waiting))
+    def _grant_turn(self, duration: float) -> None:
+        """Offer an overdue reservation a place in the queue, because others may never leave a slot free."""
+        runner = self._runner
+        reservation = next(iter(self._overdue.values()), None)
+        if reservation is None or self._loop.time() < reservation.made_at + _TURN_DELAY:
+            return
+        if self._blocks(reservation.uuid) and not runner.waiting:
+            return  # Its slots go to the reservations in their order.
+        since = reservation.made_at - reservation.message.waited
+        ahead = sum(1 for _ in takewhile(lambda call: call.waiting_since <= since, runner.waiting))
+        delay = max(duration, _FIRST_STEP) * (ahead + 1) / runner.slots
+        self._send_grant(reservation, 1, min(delay, MAX_TIMEOUT))
 
-    def _hold(self, reservation: _Reservation, slots: int, *, is_exclusive: bool) -> None:
+    def _send_grant(self, reservation: _Reservation, slots: int, delay: float = 0.0) -> None:
         uuid = reservation.uuid
-        hold = self._holds.setdefault(uuid.int, _Hold(reservation))
-        hold.reservation = reservation
-        total = hold.slots + slots
-        self._resize(hold, 0)
-        hold.is_exclusive = is_exclusive
-        self._resize(hold, total)
-        hold.is_awaited = True
-        hold.granted_at = self._loop.time()
-        hold.lapses_at = hold.granted_at + self._hold_time(uuid, hold)
-        self._timer.set(hold.lapses_at)
+        number = reservation.message.number
+        self._drop((uuid.int, number))
+        self._granted[uuid.int] = reservation
+        self._send(uuid, number, slots, delay)
 
-    def _hold_time(self, uuid: UUID, hold: _Hold) -> float:
-        """Return how long to wait for a caller. One that is always slow would otherwise never get a contested slot."""
-        return 2 * self._patience(uuid) + min(2 * hold.delay, _MAX_HOLD)
+    def _promise(self, uuid: UUID, slots: int, seconds: float) -> None:
+        promise = self._promises.setdefault(uuid.int, _Promise(0, -inf))
+        promise.slots += slots
+        promise.lapses_at = max(promise.lapses_at, self._loop.time() + seconds)
+        self._timer.set(promise.lapses_at)
 
-    def _resize(self, hold: _Hold, slots: int) -> None:
-        change = slots - hold.slots
-        hold.slots = slots
-        self._promised += change
-        if hold.is_exclusive:
-            self._runner.held += change
+    def _claim(self, uuid: UUID, slots: int) -> None:
+        """Use up slots that were promised to a caller."""
+        self._granted.pop(uuid.int, None)
+        promise = self._promises.get(uuid.int)
+        if promise is not None:
+            promise.slots -= slots
+            if promise.slots <= 0:
+                del self._promises[uuid.int]
 
     # -- waits that last too long
 
     def _review(self) -> None:
         runner = self._runner
         now = self._loop.time()
-        for hold in self._holds.values():
-            if hold.slots and now >= hold.lapses_at:
-                self._resize(hold, 0)
+        self._promises = {key: one for key, one in self._promises.items() if now < one.lapses_at}
         self._handle_overdue(now)
         runner.fill_slots()
         self._end_unread_streams()
 
-        times = [hold.lapses_at for hold in self._holds.values() if hold.slots]
+        times = [promise.lapses_at for promise in self._promises.values()]
         times += [execution.overdue_at for execution in runner.waiting]
         if runner.waiting or self._reservations:
             times.append(now + _READER_CHECK_INTERVAL)
@@ -260,7 +331,7 @@ class Admission:
     def _handle_overdue(self, now: float) -> None:
         runner = self._runner
         overdue = [execution for execution in runner.waiting if now >= execution.overdue_at]
-        lacks_slots = len(runner.running) + runner.held >= runner.slots
+        lacks_slots = len(runner.running) >= runner.slots
         for execution in reversed(overdue):  # The end of an older one could start a newer one.
             if lacks_slots:
                 execution.overdue_at = inf

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from operator import attrgetter
 
-from covey.errors import CallRefused
+from covey.errors import CallRefused, ServiceError
 from covey.internals import ResumingFuture
 
 from ..peer import Peer
@@ -23,7 +23,6 @@ class AwaitedCall(OpenCall):
     """A call for which a task waits.
 
     Attributes:
-        made_at: the loop time at which the application made it, which decides its place in the queue.
         deadline: the loop time at which it times out.
         is_queued: whether it is in a `CallQueue`.
     """
@@ -31,7 +30,6 @@ class AwaitedCall(OpenCall):
     waiter: asyncio.Future[None]
     data: bytes
     encoding: int
-    made_at: float
     deadline: float
     is_queued: bool = False
     outcome: Answer | Exception | None = None
@@ -71,26 +69,25 @@ class CallQueue:
         self._congested = caller.sender.congested
         self._on_close = on_close
         self._calls: deque[AwaitedCall] = deque()
-        self._are_all_evasive = False
 
     def __len__(self) -> int:
         return len(self._calls)
 
     def submit(self, call: AwaitedCall, now: float) -> None:
         """Send a call as soon as a provider can take it. It must later be passed to `end`."""
-        if not self._calls:
-            direct = self.scheduler.direct
-            if direct is not None and not self._congested:
-                self.scheduler.assign(call, direct, now)
-                self._send(call, now)
-                return
-            if self.scheduler.assign_at_once(call, now):
-                self._send(call, now)
-                return
+        scheduler = self.scheduler
+        if scheduler.direct is not None and not (self._calls or self._congested):
+            scheduler.assign(call, scheduler.direct, now)
+            self._send(call, now)
+            return
+        if not (self._calls or scheduler.waiting):
             self.longest_timeout = 0.0
         # Whole seconds keep calls with equal timeouts from renewing the reservations for a rounding error.
         timeout = round(min(call.deadline - now, MAX_TIMEOUT))
         self.longest_timeout = max(self.longest_timeout, timeout)
+        if not self._calls and scheduler.assign_at_once(call, now):
+            self._send(call, now)
+            return
         call.is_queued = True
         if self._calls and call.made_at < self._calls[-1].made_at:
             insort(self._calls, call, key=_MADE_AT)
@@ -101,10 +98,11 @@ class CallQueue:
     def end(self, call: AwaitedCall) -> None:
         """Forget a call, whether it has been sent or not."""
         if call.candidate is not None:
-            del call.candidate.running[call]
-            if call.is_movable or type(call.outcome) is not Answer:
-                self.scheduler.note_outcome(call, call.outcome)
-            if self._calls:
+            outcome = call.outcome
+            self.scheduler.vacate(call, outcome)
+            if call.has_choice and isinstance(outcome, (Answer, ServiceError)):
+                self.scheduler.note_result(call.candidate, None if isinstance(outcome, Answer) else outcome)
+            if self._calls or (call.has_choice and self.scheduler.waiting):
                 self.scheduler.wake()
         elif call.is_queued:
             # A search from the start would make it quadratic to cancel all calls in random order.
@@ -126,7 +124,7 @@ class CallQueue:
 
     def new_candidate(self, peer: Peer, _now: float) -> Candidate:
         """Implement `Backlog`."""
-        return Candidate(peer)
+        return Candidate(peer, peer.name)
 
     def prepare(self, now: float) -> None:
         """Implement `Backlog`."""
@@ -137,9 +135,8 @@ class CallQueue:
             self._on_close()
             return
         self._drop_ended(now)
-        self._are_all_evasive = all(candidate.is_evasive for candidate in candidates)
-        if any(candidate.is_full for candidate in candidates):
-            self._refuse_excess(MAX_WAITING * len(candidates), now)
+        if self.scheduler.is_saturated:
+            self._refuse_excess(max(0, MAX_WAITING * len(candidates) - len(self.scheduler.waiting)), now)
 
     def _drop_ended(self, now: float) -> None:
         """Drop the next calls if they have timed out or been cancelled, so that no slot is spent on them."""
@@ -159,9 +156,9 @@ class CallQueue:
         """Implement `Backlog`."""
         return self._calls[0].made_at
 
-    def has_call_for(self, candidate: Candidate, _now: float) -> bool:
-        """Implement `Backlog`. An evasive provider is better than none, because it may only be computing."""
-        return bool(self._calls) and (self._are_all_evasive or not candidate.is_avoided)
+    def has_call_for(self, _candidate: Candidate) -> bool:
+        """Implement `Backlog`."""
+        return bool(self._calls)
 
     def send_next(self, candidate: Candidate, now: float) -> None:
         """Implement `Backlog`."""

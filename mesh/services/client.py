@@ -11,7 +11,7 @@ from typing import Any, TypeAlias
 from uuid import UUID
 
 from covey import timeouts, timers
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.errors import (
     CallFailed,
     CallRefused,
@@ -28,7 +28,7 @@ from ..peer import Peer
 from .call_queue import AwaitedCall, CallQueue
 from .clocks import ProviderClock
 from .deadlines import Deadlines
-from .directory import Providers
+from .directory import Load, Providers
 from .messages import (
     BUSY,
     CALLER_LOST,
@@ -51,10 +51,10 @@ from .messages import (
     Release,
     Request,
 )
-from .open_call import PATIENCE, ItemHandler, NotStarted, OpenCall, Returned, describe_limits
+from .open_call import ItemHandler, NotStarted, OpenCall, Returned, describe_limits
 from .pieces import request_lane
 from .scheduler import Scheduler
-from .sender import Sender
+from .sender import BUNDLE_SIZE, Sender
 
 _ERRORS: dict[int, type[CallFailed]] = {
     NOT_PERMITTED: CallRefused,
@@ -64,12 +64,15 @@ _ERRORS: dict[int, type[CallFailed]] = {
 }
 _OFFERS_STEP = 0.5
 """The wait for offers is counted in steps, because the clock would count a stall in which the provider has left."""
-_MAX_CLOCKS = 1024
+_MAX_CLOCKS = MAX_NODES
 """The providers whose clocks are remembered. They outlast exits, so this bounds the memory in a mesh of short
 programs."""
 NOT_ITSELF = "a node does not call itself; call the handler directly, or use a second node"
 _LEFT = "the node left the mesh during the call"
 _NO_SLOT = "; the call did not start, because no slot was free"
+_WAS_WAITING = (
+    "; the call was waiting for a free slot at its provider's last report, and may have started since"
+)
 _NOT_READY = "; the call did not start, because no provider was ready for it"
 
 Discover: TypeAlias = Callable[[Callable[[], object], float | None], Awaitable[None]]
@@ -106,6 +109,8 @@ class Caller:
         self._loop = asyncio.get_running_loop()
         self._last_number = 0
         self._waiting: dict[int, OpenCall] = {}
+        self._calls_to: dict[int, dict[int, OpenCall]] = {}
+        """The same calls by `UUID.int` of their provider."""
         self._queues: dict[str, CallQueue] = {}
         self._last_reservation = 0
         self._reservations: dict[int, Scheduler[Any]] = {}
@@ -114,7 +119,8 @@ class Caller:
         """By provider, the seconds spent waiting for its offers, and the loop time at which the current step ends."""
         self._clocks: BoundedTable[int, ProviderClock] = BoundedTable(_MAX_CLOCKS)
         """By `UUID.int`. They outlast an outage, because the first reading after it is often delayed."""
-        self._changed = asyncio.Event()
+        self._changes: dict[UUID, asyncio.Event] = {}
+        """For each chosen provider that calls wait for, the event that wakes them."""
         sender.on_room = self.notify
 
     async def call(
@@ -159,12 +165,12 @@ class Caller:
                     asyncio.Future(loop=self._loop) if self._waiting else ResumingFuture(),
                     data,
                     encoding,
-                    made_at,
                     deadline,
+                    made_at=made_at,
                     service=service,
                     properties=properties,
                     on_items=on_items,
-                    patience=PATIENCE if call is None else call.patience,
+                    moves=0 if call is None else call.moves + call.is_recalled,
                 )
                 outcome = await self._attempt(call, queue, peer, now)
                 if isinstance(outcome, Answer):
@@ -198,7 +204,7 @@ class Caller:
             raise
         finally:
             self._deadlines.discard(call)
-            self._waiting.pop(call.number, None)
+            self.end(call)
             if queue is not None:
                 queue.end(call)
 
@@ -243,25 +249,23 @@ class Caller:
         return queue
 
     def _why_unstarted(self, call: AwaitedCall | None) -> str:
-        """Return what the error of a timeout adds if the call is known not to have started."""
+        """Return what the error of a timeout adds if the call waited. A missing report of its start proves nothing."""
         if call is None:
             return _NOT_READY
         if not call.number:
             queue = self._queues.get(call.service)
             if queue is None:
                 return _NOT_READY
-            is_full = any(candidate.is_full for candidate in queue.scheduler.candidates.values())
-            return (_NO_SLOT if is_full else _NOT_READY) + queue.scheduler.describe_limits()
+            scheduler = queue.scheduler
+            return (_NO_SLOT if scheduler.is_saturated else _NOT_READY) + scheduler.describe_limits()
         uuid = call.peer.uuid
         if not (call.is_waiting or isinstance(call.outcome, NotStarted)):
             return ""
         limit = self.providers.capacities.get(uuid.int, {}).get(call.service)
         limits = describe_limits([(call.peer.name, limit)])
-        if call.is_waiting and not self.sender.is_up(uuid):  # The report of its start may be held up.
-            return (
-                "; the call had not started when its provider fell silent, because no slot was free" + limits
-            )
-        return (_NO_SLOT if call.is_waiting or call.code == NO_SLOT else _NOT_READY) + limits
+        if not isinstance(call.outcome, NotStarted):
+            return _WAS_WAITING + limits
+        return (_NO_SLOT if call.code == NO_SLOT else _NOT_READY) + limits
 
     def no_service(self, service: str) -> NoService:
         """Return the error for a service that no peer offers."""
@@ -276,6 +280,11 @@ class Caller:
             provider = self._peer_of(uuid)
             if provider is not None and self.may_offer(provider, service):
                 yield provider
+
+    def provider(self, uuid: UUID, service: str) -> Peer | None:
+        """Return a peer if it offers a service and is permitted to."""
+        peer = self._peer_of(uuid) if uuid in self.providers.of(service) else None
+        return peer if peer is not None and self.may_offer(peer, service) else None
 
     def _begin(self, call: AwaitedCall, now: float) -> None:
         """Send a call whose provider is chosen, and whose deadline is still ahead."""
@@ -344,14 +353,15 @@ class Caller:
             pause = MAX_TIMEOUT if has_offers else _OFFERS_STEP
             with suppress(TimeoutError):
                 async with timers.timeout_at(min(deadline, now + pause)):
-                    await self._changed.wait()
+                    await self._changes.setdefault(peer.uuid, asyncio.Event()).wait()
 
-    def notify(self) -> None:
-        """Wake the calls and jobs that wait for a provider."""
-        self._changed.set()
-        self._changed.clear()
+    def notify(self, uuid: UUID) -> None:
+        """Wake the calls and jobs that wait for a provider, because something about it has changed."""
+        change = self._changes.pop(uuid, None)
+        if change is not None:
+            change.set()
         for scheduler in self.schedulers:
-            scheduler.invalidate()
+            scheduler.invalidate(uuid)
 
     def open_reservation(self, scheduler: Scheduler[Any]) -> int:
         """Return the number of a new reservation, whose grant goes to a scheduler."""
@@ -378,6 +388,11 @@ class Caller:
         self._last_number = number
         call.number = number
         waiting[number] = call  # Sending may end the peer, which must fail this call too.
+        calls = self._calls_to.get(uuid.int)
+        if calls is None:
+            calls = self._calls_to[uuid.int] = {}
+        calls[number] = call
+        call.is_large = len(data) > BUNDLE_SIZE
         deadline = inf
         if timeout:
             clock = self._clocks.get(uuid.int)
@@ -390,13 +405,14 @@ class Caller:
             0.0 if is_tracked else timeout,
             data,
             encoding,
-            is_tracked,
-            deadline,
-            call.on_items is not None,
-            time_limit,
-            call.properties,
-            True,
-            call.is_movable,
+            is_tracked=is_tracked,
+            deadline=deadline,
+            is_stream=call.on_items is not None,
+            time_limit=time_limit,
+            properties=call.properties,
+            is_granted=call.is_granted,
+            has_choice=call.has_choice,
+            waited=min(call.sent_at - call.made_at, MAX_TIMEOUT) if call.moves else 0.0,
         )
         self.sender.send(uuid, request, len(data), is_last=len(waiting) == 1)
 
@@ -404,7 +420,7 @@ class Caller:
         """Whether a call to a peer is pending, or waits for one of its slots."""
         if any(scheduler.is_waiting_for(uuid.int) for scheduler in self.schedulers):
             return True
-        return any(call.peer.uuid == uuid for call in self._waiting.values())
+        return bool(self._calls_to.get(uuid.int))
 
     def cancel(self, call: OpenCall) -> None:
         """Notify a provider that a call was cancelled."""
@@ -413,7 +429,7 @@ class Caller:
         was_incomplete = self._discard_request(call)
         if not was_incomplete:  # A provider knows of a call only once it has the whole request.
             self.sender.send(call.peer.uuid, Forget(call.number))
-        elif call.is_movable:
+        elif call.is_granted:
             self.sender.send(call.peer.uuid, Release(0, call.service, 1))
 
     def recall(self, call: OpenCall) -> None:
@@ -428,27 +444,49 @@ class Caller:
 
     def end(self, call: OpenCall) -> None:
         """Forget a call."""
-        self._waiting.pop(call.number, None)
+        if self._waiting.pop(call.number, None) is not None:
+            calls = self._calls_to.get(call.peer.uuid.int)
+            if calls is not None:
+                calls.pop(call.number, None)
 
     # -- answers
 
     def handle_offers(self, peer: Peer, offers: Offers) -> None:
         """Store the capacities of a provider."""
         self.providers.capacities[peer.uuid.int] = dict(zip(offers.services, offers.capacities, strict=False))
-        if offers.clock is not None:
-            self.handle_clock(peer, Clock(offers.clock))
-        if offers.takes_reservations:
-            self.providers.reserving.add(peer.uuid.int)
+        self.handle_clock(peer, Clock(offers.clock))
         for scheduler in list(self.schedulers):
             scheduler.handle_offers(peer)
-        self.notify()
+        self.notify(peer.uuid)
 
     def handle_grant(self, peer: Peer, grant: Grant) -> None:
         """Pass a grant to its scheduler, or return the slots of a reservation that has ended."""
+        if grant.blocks:
+            self._set_load(peer, grant.service, Load.BLOCKING)
+        else:
+            self._set_load(peer, grant.service, Load.OPEN if grant.slots and not grant.delay else Load.FULL)
         scheduler = self._reservations.get(grant.number)
         is_wanted = scheduler is not None and scheduler.handle_grant(peer, grant)
         if grant.slots and not is_wanted:
             self.sender.send(peer.uuid, Release(0, grant.service, grant.slots))
+
+    def _set_load(self, peer: Peer, service: str, load: Load) -> None:
+        if load is Load.OPEN:
+            if self.providers.loads.pop((peer.uuid.int, service), None) is None:
+                return
+        elif peer.uuid in self.providers.of(service):
+            self.providers.loads[peer.uuid.int, service] = load
+        for scheduler in self._schedulers_of(service):
+            scheduler.handle_load(peer, load)
+
+    def _schedulers_of(self, service: str) -> list[Scheduler[Any]]:
+        return [scheduler for scheduler in self.schedulers if scheduler.service == service]
+
+    def _scheduler_of(self, call: OpenCall) -> Scheduler[Any] | None:
+        """Return the scheduler that has sent a call, unless that has closed or dropped the provider."""
+        if call.candidate is None:
+            return None
+        return next((one for one in self.schedulers if one.roster.has(call.candidate)), None)
 
     def handle_clock(self, peer: Peer, message: Clock) -> None:
         """Store a reading of a provider's clock."""
@@ -462,7 +500,6 @@ class Caller:
         if call is None or call.on_items is None or call.peer.uuid.int != peer.uuid.int:
             self.sender.send(peer.uuid, Forget(items.number))
         else:
-            call.has_started = True
             call.on_items(call, items)
 
     def handle_waiting(self, peer: Peer, number: int) -> None:
@@ -471,17 +508,18 @@ class Caller:
         if call is None or call.peer.uuid != peer.uuid:
             return
         call.is_waiting = True
-        if call.candidate is not None and not call.is_recalled:
-            for scheduler in self.schedulers:
-                if scheduler.service == call.service:
-                    scheduler.handle_waiting()
+        if (peer.uuid.int, call.service) not in self.providers.loads:
+            self._set_load(peer, call.service, Load.FULL)
+        if (scheduler := self._scheduler_of(call)) is not None:
+            scheduler.handle_waiting(call)
 
     def handle_started(self, peer: Peer, number: int) -> None:
         """Handle the start of a call; ignore it unless it comes from the called peer."""
         call = self._waiting.get(number)
         if call is not None and call.peer.uuid == peer.uuid:
+            if call.is_waiting and (scheduler := self._scheduler_of(call)) is not None:
+                scheduler.handle_start(call)
             call.is_waiting = False
-            call.has_started = True
             call.handle_start()
 
     def handle_answer(self, peer: Peer, answer: Answer, *, came_alone: bool = False) -> None:
@@ -492,8 +530,16 @@ class Caller:
         call = self._waiting.get(answer.number)
         at_once = came_alone and len(self._waiting) == 1
         if call is None or call.peer.uuid.int != peer.uuid.int:
-            is_in_time = False
-        elif at_once and type(call) is AwaitedCall:
+            self.late += 1
+            return
+        if not answer.capacity:
+            if self.providers.loads.get((peer.uuid.int, call.service)) is not Load.BLOCKING:
+                self._set_load(peer, call.service, Load.BLOCKING)
+        elif call.has_choice and answer.is_full:
+            self._set_load(peer, call.service, Load.FULL)
+        elif self.providers.loads and not answer.is_full:
+            self._set_load(peer, call.service, Load.OPEN)
+        if at_once and type(call) is AwaitedCall:
             is_in_time = call.resume(answer)
         else:
             is_in_time = call.resolve(answer)
@@ -505,17 +551,16 @@ class Caller:
         uuid = peer.uuid
         number = failure.number
         if failure.code == CALLER_LOST:
-            self._fail(
-                lambda call: call.number <= number and call.peer.uuid == uuid, ProviderGone, failure.reason
-            )
+            lost = [call for call in self._calls(uuid) if call.number <= number]
+            self._fail(lost, ProviderGone, failure.reason)
         elif failure.code == LEAVING:
             self.providers.withdrew_all(uuid)
-            for call in self._calls(lambda call: call.peer.uuid == uuid):
+            for call in self._calls(uuid):
                 # The provider has seen the calls up to that number, except those that are still being sent.
                 was_incomplete = self._discard_request(call)
                 if was_incomplete or call.number > number:
                     call.resolve(NotStarted(None))
-            self.notify()
+            self.notify(uuid)
         else:
             failed = self._waiting.get(number)
             if failed is None or failed.peer.uuid != uuid:
@@ -530,33 +575,32 @@ class Caller:
         """Handle the exit of a peer."""
         self.providers.withdrew_all(uuid)
         self.providers.capacities.pop(uuid.int, None)
-        self.providers.reserving.discard(uuid.int)
         self._offers_waits.pop(uuid, None)
-        self._fail(lambda call: call.peer.uuid == uuid, ProviderGone, "its provider left before it answered")
-        self.notify()
+        self._fail(self._calls(uuid), ProviderGone, "its provider left before it answered")
+        self._calls_to.pop(uuid.int, None)
+        self.notify(uuid)
 
     def recheck_permissions(self, peer: Peer) -> None:
         """Fail the calls to services that a peer may no longer offer."""
-        self._fail(
-            lambda call: call.peer.uuid == peer.uuid and not self.may_offer(peer, call.service),
-            CallRefused,
-            "its provider may not offer it any more",
-        )
-        self.notify()
+        forbidden = [call for call in self._calls(peer.uuid) if not self.may_offer(peer, call.service)]
+        self._fail(forbidden, CallRefused, "its provider may not offer it any more")
+        self.notify(peer.uuid)
 
     def fail_all_but(self, may_call: Callable[[str], bool]) -> None:
         """Fail the calls to services that this node may no longer call."""
         reason = "this node's certificate does not permit it any more"
-        self._fail(lambda call: not may_call(call.service), CallRefused, reason)
+        self._fail(
+            [call for call in self._waiting.values() if not may_call(call.service)], CallRefused, reason
+        )
         for service, queue in self._queues.items():
             if not may_call(service):
                 queue.fail_all(partial(CallRefused, reason, service))
 
-    def _calls(self, matches: Callable[[OpenCall], bool]) -> list[OpenCall]:
-        return [call for call in self._waiting.values() if matches(call)]
+    def _calls(self, uuid: UUID) -> list[OpenCall]:
+        return list(self._calls_to.get(uuid.int, {}).values())
 
-    def _fail(self, matches: Callable[[OpenCall], bool], kind: type[CallFailed], reason: str) -> None:
-        for call in self._calls(matches):
+    def _fail(self, calls: list[OpenCall], kind: type[CallFailed], reason: str) -> None:
+        for call in calls:
             self._discard_request(call)
             call.resolve(kind(reason, call.service, call.peer.name))
 
@@ -568,7 +612,10 @@ class Caller:
             queue.fail_all(partial(SocketClosed, _LEFT))
             queue.scheduler.close()
         self._queues.clear()
-        self.notify()
+        for change in self._changes.values():
+            change.set()
+        for scheduler in self.schedulers:
+            scheduler.wake()
         for call in list(self._waiting.values()):
             call.resolve(SocketClosed(_LEFT))
 
@@ -583,7 +630,7 @@ def _error_of(failure: Failure, call: OpenCall) -> Exception:
     if failure.code == EXPIRED:
         # The provider has sent a new reading of its clock, and there may still be time.
         return Returned(None)
-    if failure.code == NO_SLOT or (failure.code == BUSY and call.is_recalled):
+    if failure.code == NO_SLOT:
         return Returned(None)
     if failure.code == FAILED:
         return ServiceError(failure.reason, call.service, call.peer.name, code=failure.handler_code)

@@ -2,8 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from enum import Enum, auto
 from math import inf
 from uuid import UUID
+
+
+class Load(Enum):
+    """What a provider has last reported about the slots of a service."""
+
+    OPEN = auto()
+    """One is free. That is also assumed of a provider that has reported nothing."""
+    FULL = auto()
+    """All were taken. It does not report by itself when that ends."""
+    BLOCKING = auto()
+    """Its handler may block its event loop, so each call needs a grant."""
 
 
 class Providers:
@@ -12,11 +25,11 @@ class Providers:
     def __init__(self) -> None:
         self._by_service: dict[str, dict[UUID, None]] = {}
         self.capacities: dict[int, dict[str, int]] = {}
-        """By `UUID.int`, each peer's capacities by service, once it has sent its offers; empty for older nodes."""
+        """By `UUID.int`, each peer's capacities by service, once it has sent its offers."""
         self.known_at = -inf
         """The loop time before which a new node chooses no provider; minus infinity until it has had to choose."""
-        self.reserving: set[int] = set()
-        """The peers that take reservations, by `UUID.int`."""
+        self.loads: dict[tuple[int, str], Load] = {}
+        """By `UUID.int` and service, the loads other than `Load.OPEN`."""
 
     def offered(self, uuid: UUID, service: str) -> None:
         """Add a provider of a service."""
@@ -26,6 +39,7 @@ class Providers:
         """Remove a provider of a service."""
         offering = self._by_service.get(service, {})
         offering.pop(uuid, None)
+        self.loads.pop((uuid.int, service), None)
         if not offering:
             self._by_service.pop(service, None)
 
@@ -34,9 +48,9 @@ class Providers:
         for service in list(self._by_service):
             self.withdrew(uuid, service)
 
-    def of(self, service: str) -> tuple[UUID, ...]:
-        """Return the providers of a service."""
-        return tuple(self._by_service.get(service, ()))
+    def of(self, service: str) -> Collection[UUID]:
+        """Return the providers of a service, as a view that changes with them."""
+        return self._by_service.get(service, {}).keys()
 
     def __contains__(self, service: str) -> bool:
         return service in self._by_service

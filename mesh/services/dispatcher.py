@@ -166,12 +166,12 @@ class ServiceDispatcher:
             self._has_woken_readers = True
         elif isinstance(event, Offered):
             self.caller.providers.offered(event.peer.uuid, event.service)
-            self.caller.notify()
+            self.caller.notify(event.peer.uuid)
         elif isinstance(event, Withdrew):
             self.caller.providers.withdrew(event.peer.uuid, event.service)
-            self.caller.notify()
+            self.caller.notify(event.peer.uuid)
         elif isinstance(event, (Evasive, Recovered)):
-            self.caller.notify()
+            self.caller.notify(event.peer.uuid)
         elif isinstance(event, Exited):
             self.caller.exited(event.peer.uuid)
             if self._provider is not None:
@@ -236,7 +236,6 @@ class ServiceDispatcher:
         self.caller.providers.withdrew_all(uuid)
         for service in self.proxied.intersection(offers.services):
             self.caller.providers.offered(uuid, service)
-        self._sender.use_bundles(uuid)
         self.caller.handle_offers(self._itself, offers)
 
     def heard(self, event: Whisper) -> None:
@@ -244,9 +243,8 @@ class ServiceDispatcher:
         peer = event.peer
         sender = self._sender
         try:
-            if (messages := decode_bundle(event.frames)) is not None:
-                sender.use_bundles(peer.uuid)
-            else:
+            messages = decode_bundle(event.frames)
+            if messages is None:
                 messages = [decode(event.frames)]
         except ProtocolError:
             self._members.count_malformed()
@@ -303,8 +301,6 @@ class ServiceDispatcher:
 
     def _handle_piece(self, peer: Peer, piece: Piece) -> None:
         self._sender.send(peer.uuid, Ack(piece.serial))
-        if not piece.is_reply:
-            self.provider.note_progress(peer.uuid)
         try:
             data = self._joiners.setdefault(peer.uuid, Joiner()).add(piece)
             if data is None:
@@ -327,8 +323,4 @@ class ServiceDispatcher:
         self._members.set_details(peer.uuid, offers.details)
         permitted = [service for service in offers.services if self._permits(peer, Offers, service)]
         self._members.set_services(peer.uuid, permitted)
-        if offers.accepts_bundles:
-            self._sender.use_bundles(peer.uuid)
-        if offers.clock is not None:  # Pieces have no flag of their own; see `Offers.clock`.
-            self._sender.use_pieces(peer.uuid)
         self.caller.handle_offers(peer, offers)

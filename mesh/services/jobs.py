@@ -10,7 +10,7 @@ A worker keeps the jobs that it has started as long as it is a peer. The failure
 calls while its machine answers, so a busy worker is never replaced.
 
 A `Scheduler` moves jobs along this path, as it does calls. `JobSource` reads them, `JobQueue` chooses the next one, and
-`WorkerPool` says which workers may get one. `Jobs._handle_outcome` turns the end of an attempt into a result or another
+`WorkerPool` presents them to the scheduler. `Jobs._handle_outcome` turns the end of an attempt into a result or another
 attempt.
 """
 
@@ -38,8 +38,8 @@ from .client import Caller
 from .job_queue import JobQueue
 from .job_source import JobSource
 from .job_state import Attempt, Job, Worker
-from .messages import CANCELLED, MAX_TIMEOUT, WITHDRAWN, Answer
-from .open_call import PATIENCE, NotStarted, Returned
+from .messages import MAX_TIMEOUT, WITHDRAWN, Answer
+from .open_call import PATIENCE, NotStarted
 from .scheduler import REVIEW_INTERVAL
 from .values import encode_content
 from .worker_pool import WorkerPool
@@ -59,8 +59,8 @@ DEFAULT_ATTEMPTS: Final = 3
 """With this many attempts, a job survives the loss of two workers, and a job that kills its workers kills at most
 three."""
 _SPARE_JOBS = 2
-"""Jobs that are read beyond the free slots. They detect the end of the source early, and keep the reservations open
-while a slow source replaces a job that has been sent."""
+"""Jobs that are read beyond the free slots. They detect the end of the source early, and are at hand while a slow
+source replaces a job that has been sent."""
 _MAX_WITHDRAWALS = 100
 """How often a job may be cut off by an orderly stop without cost. The job itself may be causing them."""
 _LONG_SILENCE = 60.0
@@ -244,10 +244,10 @@ class Jobs(Generic[J, R]):
             self._fail_waiting(now)
         self._poll.set(self._review_at)
 
-        available = pool.available(now)
-        pool.is_paused = len(self._results) > sum(worker.capacity for worker in available)
+        capacity, room = pool.scheduler.free_capacity(now)
+        pool.is_paused = len(self._results) > capacity
         if not pool.is_paused:
-            self._wanted = sum(worker.spare_capacity for worker in available) + _SPARE_JOBS
+            self._wanted = room + _SPARE_JOBS
             self._source.read_ahead()
 
     def _needs_job(self) -> bool:
@@ -268,8 +268,6 @@ class Jobs(Generic[J, R]):
 
     def _send(self, job: Job, worker: Worker, now: float) -> None:
         """Begin an attempt."""
-        # The timeout runs from the start of the handler, which only a worker that states a capacity can report.
-        is_tracked = self._timeout is not None and worker.offered is not None
         attempt = Attempt(
             self._start_timer,
             self._handle_outcome,
@@ -277,8 +275,9 @@ class Jobs(Generic[J, R]):
             worker,
             service=self._service,
             properties=self._properties,
-            patience=job.patience,
-            is_tracked=is_tracked,
+            moves=job.moves,
+            made_at=job.read_at,
+            is_tracked=self._timeout is not None,
         )
         self._pool.scheduler.assign(attempt, worker, now)
         self._attempts[attempt] = None
@@ -288,14 +287,11 @@ class Jobs(Generic[J, R]):
 
         if self._timeout is None:
             self._caller.send(attempt, job.content, job.encoding)
-        elif is_tracked:
+        else:
             # The job fails if its worker is silent for too long, and must not start when the worker is back.
             time_limit = min(self._timeout, MAX_TIMEOUT)
             arrival_limit = max(_LONG_SILENCE, time_limit)
             self._caller.send(attempt, job.content, job.encoding, arrival_limit, time_limit)
-        else:
-            self._start_timer(attempt)  # This worker will not report the start.
-            self._caller.send(attempt, job.content, job.encoding)
 
     def _start_timer(self, attempt: Attempt) -> None:
         if self._timeout is None or attempt.timer is not None:
@@ -314,9 +310,7 @@ class Jobs(Generic[J, R]):
         worker = attempt.worker
         scheduler = self._pool.scheduler
         scheduler.wake()
-        if attempt.code == CANCELLED and attempt.is_recalled and attempt.awaits_start:
-            outcome = Returned(None)  # This is how the oldest workers return a recalled job.
-        scheduler.note_outcome(attempt, outcome)
+        scheduler.vacate(attempt, outcome)
         is_current = job in self._open and not attempt.is_replaced
         if is_current and isinstance(outcome, ProviderGone):
             self._handle_loss(attempt, outcome)
@@ -329,7 +323,7 @@ class Jobs(Generic[J, R]):
         elif attempt.is_replaced:
             return  # The attempt that replaced this one determines the result.
         elif isinstance(outcome, NotStarted):
-            job.patience = attempt.patience
+            job.moves += attempt.is_recalled
             self._queue.put_back(job)
         else:
             self._fail_at(worker, job, outcome)
@@ -345,7 +339,7 @@ class Jobs(Generic[J, R]):
             self._fail_at(worker, job, error)
             return
         self._finish(job, worker.name, value)
-        self._pool.note_success(worker)
+        self._pool.scheduler.note_result(worker, None)
 
     def _handle_loss(self, attempt: Attempt, error: ProviderGone) -> None:
         job = attempt.job
@@ -370,27 +364,24 @@ class Jobs(Generic[J, R]):
     def _handle_timeout(self, attempt: Attempt) -> None:
         job = attempt.job
         worker = attempt.worker
-        if attempt.is_tracked:
-            # The slot stays occupied until the worker confirms, as a handler may be unable to stop.
-            job.attempts.remove(attempt)
-            worker.stuck.add(attempt)
+        # The slot stays occupied until the worker confirms, as a handler may be unable to stop.
+        job.attempts.remove(attempt)
+        worker.stuck.add(attempt)
         if attempt.is_replaced:
             self._queue.discard(job)  # It was requeued, and must not run again once it has a result.
         error = CallTimeout(f"no answer within {self._timeout:g} s", self._service, worker.peer.name)
         self._fail_at(worker, job, error)
         self._schedule()
-        if attempt.is_tracked:
-            self._caller.cancel(attempt)
+        self._caller.cancel(attempt)
 
     def _fail_at(self, worker: Worker, job: Job, error: Exception) -> None:
         """Report a failure for which the worker may be to blame."""
         self._finish(job, worker.name, error=error)
-        self._pool.note_failure(worker, self._loop.time())
+        self._pool.scheduler.note_result(worker, error)
 
     def _finish(self, job: Job, worker: str, value: Any = None, error: Exception | None = None) -> None:
         """Report the result of a job that is not queued, and cancel its attempts."""
         self._open.remove(job)
-        self._pool.count_result()
         while job.attempts:
             self._cancel(job.attempts[-1])
         request: Any = job.request
@@ -407,8 +398,7 @@ class Jobs(Generic[J, R]):
         if attempt.timer is not None:
             attempt.timer.cancel()
             attempt.timer = None
-        attempt.worker.running.pop(attempt, None)
-        attempt.worker.stuck.discard(attempt)
+        self._pool.scheduler.vacate(attempt)
 
     def _release(self, attempt: Attempt) -> None:
         """Forget an attempt, without notifying its worker."""
@@ -444,10 +434,12 @@ class Jobs(Generic[J, R]):
         """Move the unstarted jobs of silent workers, which cannot return them, if they have a timeout and retries."""
         if self._max_attempts == 1:
             return
+        responsive = [worker for worker in self._pool.workers if not worker.is_evasive]
+        # A worker that is full now had room when it got its last job.
+        room_at = max((now if one.spare_capacity else one.assigned_at for one in responsive), default=-inf)
         for worker in [worker for worker in self._pool.workers if worker.is_evasive]:
-            room_at = self._pool.scheduler.room_elsewhere_at(worker, now)
             for attempt in reversed(list(worker.running)):
-                is_overdue = attempt.awaits_start and attempt.sent_at + attempt.patience <= room_at
+                is_overdue = attempt.awaits_start and attempt.sent_at + PATIENCE <= room_at
                 if is_overdue and not attempt.is_replaced:
                     # The attempt keeps its slot, because its handler may have started unnoticed.
                     attempt.is_replaced = True
@@ -471,7 +463,7 @@ class Jobs(Generic[J, R]):
             f"{self._pool.scheduler.describe_limits()}"
         )
         waiting = [attempt.job for attempt in self._attempts if attempt.sent_at + PATIENCE <= now]
-        free_slots = sum(worker.spare_capacity for worker in self._pool.available(now))
+        _, free_slots = self._pool.scheduler.free_capacity(now)
         for index, job in enumerate(self._queue):
             if index >= free_slots or job.read_at + PATIENCE <= now:
                 waiting.append(job)

@@ -300,9 +300,10 @@ class Services:
 
     async def wait_for_providers(self, service: str, count: int, timeout: float | None) -> None:
         """Implement `Node.wait_for_service`."""
+        offering = self._caller.providers.of  # This is much faster than checking the permissions of all.
         providers = self._dispatcher.providers
         await self._bus.wait_until(
-            lambda: len(providers(service)) >= count,
+            lambda: len(offering(service)) >= count and len(providers(service)) >= count,
             timeout,
             lambda: f"{len(providers(service))} of {count} peers offer {service!r}",
         )

@@ -4,13 +4,14 @@
 
     frame 1   SERVICE_PREFIX
     frame 2   kind(1), followed by
-                offers   1   count(2) names: each length(1) UTF-8   [flags(1) capacities: each (2) details clock(8)]
-                call     2   id(8) timeout(4) name   [encoding(1) [flags(1) [deadline(8) time limit(4) properties]]]
-                answer   3   id(8)   [encoding(1) capacity(2)]
-                failure  4   id(8) code(1) reason   [the handler's code]
+                offers   1   count(2) names: each length(1) UTF-8   flags(1) capacities: each (2) [details] clock(8)
+                call     2   id(8) timeout(4) name   encoding(1) flags(1) deadline(8) time limit(4) properties
+                             [waited(4)]
+                answer   3   id(8) encoding(1) capacity(2)   [flags(1)]
+                failure  4   id(8) code(1) reason, the handler's code
                 forget   5   id(8)   [flags(1)]
                 started  6   id(8)
-                bundle   7   a MessagePack array of calls, answers, forgets and starts, with their data
+                bundle   7   a MessagePack array of the messages of `BUNDLED_TYPES`, with their data
                 items    8   id(8) count(2) encodings: each (1)
                 credit   9   id(8) amount(4)
                 clock   10   reading(8) flags(1)
@@ -19,13 +20,15 @@
               and only in bundles: reserve 13, grant 14, release 15, waiting 16
     frame 3   call, answer, items and piece: the data; failure: the whole reason if frame 2 has only its start
 
-Numbers are in network byte order; the timeout is in milliseconds, 0 for none. Encodings are those of topics. Older
-nodes omit the fields in brackets.
+Numbers are in network byte order; the timeout is in milliseconds, 0 for none. Encodings are those of topics.
+Calls and answers are sent outside a bundle only if they are large. Forgets and starts never are, but nodes of e159cee4
+send them so until they have received a bundle.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from struct import Struct
 from typing import Annotated, Any, Final, TypeAlias, get_args
 
@@ -58,7 +61,7 @@ LEAVING: Final = 8
 EXPIRED: Final = 9
 """Failure: the deadline of the call had passed. The handler did not run."""
 NO_SLOT: Final = 10
-"""Failure: a movable call would have had to wait. The handler did not run."""
+"""Failure: the call is returned, so that it can go to another provider. The handler did not run."""
 MAX_WAITING: Final = 1000
 """Maximum number of calls that wait for one provider of a service; more are refused as busy. That absorbs a burst, and
 a caller that keeps overloading a provider gets an error instead of ever longer waits."""
@@ -84,10 +87,13 @@ _ACCEPTS_BUNDLES = 0x02  # OFFERS
 _HAS_CLOCK = 0x04  # OFFERS
 _HAS_DETAILS = 0x10  # OFFERS
 _TAKES_RESERVATIONS = 0x20  # OFFERS
+_ALL_OFFERS = _HAS_CAPACITIES | _ACCEPTS_BUNDLES | _HAS_CLOCK | _TAKES_RESERVATIONS
 _TRACKED = 0x01  # CALL
 _STREAM = 0x02  # CALL
 _WANTS_NOTICE = 0x04  # CALL
-_MOVABLE = 0x08  # CALL
+_GRANTED = 0x08  # CALL
+_HAS_CHOICE = 0x10  # CALL
+_FULL = 0x01  # ANSWER
 _RECALL = 0x01  # FORGET
 _REPLY = 0x01  # PIECE
 _JUMPED = 0x01  # CLOCK
@@ -95,8 +101,8 @@ _KIND_AND_COUNT = Struct("!BH")
 _KIND_AND_ID = Struct("!BQ")
 _CALL_HEAD = Struct("!BQI")
 _FAILURE_HEAD = Struct("!BQB")
-_ANSWER_HEAD = Struct("!BQBH")
-_CALL_TAIL = Struct("!BdIH")
+_ANSWER_HEAD = Struct("!BQBHB")
+_CALL_TAIL = Struct("!BBdIH")
 _ITEMS_HEAD = Struct("!BQH")
 _CREDIT_HEAD = Struct("!BQI")
 _CLOCK_HEAD = Struct("!BdB")
@@ -126,15 +132,11 @@ class Offers(Value):
 
     services: tuple[str, ...]
     capacities: tuple[int, ...] = ()
-    """How many calls of each service run at once. A provider that reports this also supports tracked calls."""
+    """How many calls of each service run at once."""
     details: str = ""
     """What the sender states for the catalog."""
-    accepts_bundles: bool = False
-    """Whether the sender accepts bundles and recalls."""
-    clock: float | None = None
-    """A reading of the sender's clock, as in `Clock`. A provider that sends one accepts pieces."""
-    takes_reservations: bool = False
-    """Whether the sender answers `Reserve`, and returns movable calls."""
+    clock: float = 0.0
+    """A reading of the sender's clock, as in `Clock`."""
 
 
 class _Bundled(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -150,22 +152,26 @@ class Request(_Bundled, frozen=True, tag=_CALL):
     timeout: _Seconds
     """How long the caller waits, in seconds; 0 for no limit."""
     data: bytes
-    encoding: _Byte | None = 0
-    """The `Encoding` of the data; None if the caller supports only bytes."""
+    encoding: _Byte = 0
+    """The `Encoding` of the data."""
     is_tracked: bool = False
     """Whether the provider reports when the handler starts, and when it stops after `Forget`."""
-    deadline: float | None = None
-    """The latest start, or arrival of a tracked call, on the provider's clock. A caller with one accepts pieces."""
+    deadline: float = inf
+    """The latest start, or arrival of a tracked call, on the provider's clock."""
     is_stream: bool = False
     """Whether the caller accepts items."""
     time_limit: _Seconds = 0
     """How long the caller of a tracked call waits after its start, in seconds."""
     properties: Annotated[bytes, msgspec.Meta(max_length=_MAX_PROPERTIES)] = b""
     """Encoded like those of topics."""
-    wants_notice: bool = False
-    """Whether the caller accepts `Waiting`."""
-    is_movable: bool = False
-    """Whether the provider returns the call if it has no slot, because another provider may have one."""
+    wants_notice: bool = True
+    """Always true. Providers of e159cee4 send no `Waiting` without it."""
+    is_granted: bool = False
+    """Whether the call follows a `Grant`. A provider of e159cee4 returns it if the slot has been taken meanwhile."""
+    has_choice: bool = False
+    """Whether the caller could move the call to another provider."""
+    waited: _Seconds = 0
+    """How long a call that has moved has waited so far. It passes the calls that have waited less."""
 
 
 class Answer(_Bundled, frozen=True, tag=_ANSWER):
@@ -175,7 +181,9 @@ class Answer(_Bundled, frozen=True, tag=_ANSWER):
     data: bytes
     encoding: _Byte = 0
     capacity: _Slots = 1
-    """How many calls the provider wants at once. For a movable call, 0 says that further ones need a reservation."""
+    """How many calls the provider wants at once. 0 says that each further one needs a grant."""
+    is_full: bool = False
+    """Whether a waiting call has taken the slot."""
 
 
 class Failure(Value):
@@ -209,24 +217,31 @@ class Waiting(_Bundled, frozen=True, tag=_WAITING):
 
 
 class Reserve(_Bundled, frozen=True, tag=_RESERVE):
-    """The caller has calls that wait for slots. One `Grant` with slots ends the reservation."""
+    """The caller wants to be told of the next free slots. One `Grant` with slots ends the reservation."""
 
     number: _Number
     """Its id, which has nothing to do with those of calls."""
     service: _Name
     slots: Annotated[int, msgspec.Meta(ge=1, le=MAX_CAPACITY)]
     waited: _Seconds
-    """How long the oldest of the calls has waited."""
+    """How long the oldest of the calls has waited. Providers of e159cee4 order reservations by it."""
     timeout: _Seconds
     """The longest timeout of the calls. If the caller is silent for that long, none of them waits any more."""
+    is_overdue: bool = True
+    """Whether the calls have waited so long that a turn in the queue would help. Those of e159cee4 always have."""
 
 
 class Grant(_Bundled, frozen=True, tag=_GRANT):
-    """The provider holds slots for a reservation; with 0 slots, the reservation waits."""
+    """The provider has free slots for a reservation; with 0 slots, it has none, and the reservation waits."""
 
     number: _Number
+    """The reservation; 0 if the provider reports by itself that it has no free slot any more."""
     service: _Name
     slots: _Slots
+    blocks: bool = False
+    """Whether the handler may block the event loop, so that the provider could not return a call that waits."""
+    delay: _Seconds = 0
+    """Unless it is 0, no slot is free. The grant is a turn in the queue, which takes about this many seconds."""
 
 
 class Release(_Bundled, frozen=True, tag=_RELEASE):
@@ -326,7 +341,8 @@ def encode(message: ServiceMessage) -> list[bytes]:
         case Request():
             return [SERVICE_PREFIX, _encode_request(message), message.data]
         case Answer(number=number, data=data, encoding=encoding, capacity=capacity):
-            head = _ANSWER_HEAD.pack(_ANSWER, number, encoding, min(capacity, MAX_CAPACITY))
+            flags = _FULL if message.is_full else 0
+            head = _ANSWER_HEAD.pack(_ANSWER, number, encoding, min(capacity, MAX_CAPACITY), flags)
             return [SERVICE_PREFIX, head, data]
         case Failure(number=number, code=code, reason=reason):
             encoded_reason = reason.encode("utf-8", "replace")
@@ -337,13 +353,6 @@ def encode(message: ServiceMessage) -> list[bytes]:
             if len(encoded_reason) > _MAX_TEXT:
                 frames.append(_truncated(encoded_reason, _MAX_REASON))
             return frames
-        case Forget(number=number):
-            head = _KIND_AND_ID.pack(_FORGET, number)
-            if message.is_recall:
-                head += bytes((_RECALL,))
-            return [SERVICE_PREFIX, head]
-        case Started(number=number):
-            return [SERVICE_PREFIX, _KIND_AND_ID.pack(_STARTED, number)]
         case Items(number=number, encodings=encodings, data=items):
             head = _ITEMS_HEAD.pack(_ITEMS, number, len(items)) + encodings
             return [SERVICE_PREFIX, head, items[0] if len(items) == 1 else _encode_array(items)]
@@ -358,49 +367,35 @@ def encode(message: ServiceMessage) -> list[bytes]:
             return [SERVICE_PREFIX, head + message.head, message.data]
         case Ack(serial=serial):
             return [SERVICE_PREFIX, _KIND_AND_ID.pack(_ACK, serial)]
-        case Waiting() | Reserve() | Grant() | Release():
+        case Forget() | Started() | Waiting() | Reserve() | Grant() | Release():
             return encode_bundle([message])
 
 
 def _encode_offers(offers: Offers) -> bytes:
     head = _KIND_AND_COUNT.pack(_OFFERS, len(offers.services)) + b"".join(map(_name, offers.services))
-    flags = _ACCEPTS_BUNDLES if offers.accepts_bundles else 0
-    if offers.takes_reservations:
-        flags |= _TAKES_RESERVATIONS
-    fields = b""
-    if offers.capacities:
-        flags |= _HAS_CAPACITIES
-        fields += b"".join(min(capacity, MAX_CAPACITY).to_bytes(2) for capacity in offers.capacities)
+    flags = _ALL_OFFERS
+    capacities = offers.capacities or [1] * len(offers.services)
+    fields = b"".join(min(capacity, MAX_CAPACITY).to_bytes(2) for capacity in capacities)
     if details := offers.details.encode():
         flags |= _HAS_DETAILS
         fields += len(details).to_bytes(2) + details
-    if offers.clock is not None:
-        flags |= _HAS_CLOCK
-        fields += _TIME.pack(offers.clock)
-    if not flags:
-        return head
-    return head + bytes((flags,)) + fields
+    return head + bytes((flags,)) + fields + _TIME.pack(offers.clock)
 
 
 def _encode_request(request: Request) -> bytes:
     head = _CALL_HEAD.pack(_CALL, request.number, _milliseconds(request.timeout)) + _name(request.service)
-    if request.encoding is None:
-        return head
-    head += bytes((request.encoding,))
-    flags = 0
+    flags = _WANTS_NOTICE
     if request.is_tracked:
         flags |= _TRACKED
     if request.is_stream:
         flags |= _STREAM
-    if request.wants_notice:
-        flags |= _WANTS_NOTICE
-    if request.is_movable:
-        flags |= _MOVABLE
-    if request.deadline is None:
-        return head + bytes((flags,)) if flags else head
+    if request.is_granted:
+        flags |= _GRANTED
+    if request.has_choice:
+        flags |= _HAS_CHOICE
     time_limit = _milliseconds(request.time_limit)
-    tail = _CALL_TAIL.pack(flags, request.deadline, time_limit, len(request.properties))
-    return head + tail + request.properties
+    tail = _CALL_TAIL.pack(request.encoding, flags, request.deadline, time_limit, len(request.properties))
+    return head + tail + request.properties + _milliseconds(request.waited).to_bytes(4)
 
 
 def _milliseconds(seconds: float) -> int:
@@ -427,11 +422,9 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
     if kind == _CALL:
         return _decode_request(number, head, data)
     if kind == _ANSWER:
-        if head.left < 3:  # Older nodes omit the encoding and the capacity.
-            return Answer(number, data)
         encoding = head.number(1)
         capacity = head.number(2)
-        return Answer(number, data, encoding, capacity)
+        return Answer(number, data, encoding, capacity, is_full=bool(_flags(head) & _FULL))
     if kind == _FORGET:
         return Forget(number, bool(_flags(head) & _RECALL))
     if kind == _STARTED:
@@ -452,44 +445,41 @@ def decode(frames: Sequence[bytes]) -> ServiceMessage:
     code = head.number(1)
     short_reason = head.text()
     reason = data[:_MAX_REASON].decode("utf-8", "replace") or short_reason
-    return Failure(number, code, reason, head.text() if head.left else "")
+    return Failure(number, code, reason, head.text())
 
 
 def _decode_offers(head: Fields) -> Offers:
     services = tuple([head.text() for _ in range(head.count(2, MAX_SERVICES))])
     flags = _flags(head)
+    if not flags & _TAKES_RESERVATIONS:
+        return Offers(())  # The sender is older than e159cee4, so its services cannot be called.
     capacities = tuple([head.number(2) for _ in services]) if flags & _HAS_CAPACITIES else ()
     details = head.text(2, MAX_DETAILS) if flags & _HAS_DETAILS else ""
-    clock = _time(head) if flags & _HAS_CLOCK else None
-    accepts_bundles = bool(flags & _ACCEPTS_BUNDLES)
-    return Offers(services, capacities, details, accepts_bundles, clock, bool(flags & _TAKES_RESERVATIONS))
+    return Offers(services, capacities, details, _time(head))
 
 
 def _decode_request(number: int, head: Fields, data: bytes) -> Request:
     timeout = head.number(4) / 1000
     service = head.text()
-    encoding = head.number(1) if head.left else None
-    flags = _flags(head)
-    is_tracked = bool(flags & _TRACKED)
-    if not head.left:
-        return Request(number, service, timeout, data, encoding, is_tracked)
+    encoding = head.number(1)
+    flags = head.number(1)
     deadline = _time(head)
     time_limit = head.number(4) / 1000
     properties = head.take(head.number(2))
-    is_stream = bool(flags & _STREAM)
     return Request(
         number,
         service,
         timeout,
         data,
         encoding,
-        is_tracked,
-        deadline,
-        is_stream,
-        time_limit,
-        properties,
-        wants_notice=bool(flags & _WANTS_NOTICE),
-        is_movable=bool(flags & _MOVABLE),
+        is_tracked=bool(flags & _TRACKED),
+        deadline=deadline,
+        is_stream=bool(flags & _STREAM),
+        time_limit=time_limit,
+        properties=properties,
+        is_granted=bool(flags & _GRANTED),
+        has_choice=bool(flags & _HAS_CHOICE),
+        waited=head.number(4) / 1000 if head.left else 0,
     )
 
 

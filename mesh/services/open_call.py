@@ -11,12 +11,12 @@ import msgspec
 
 from covey.errors import CallFailed
 
-from ..peer import Liveness, Peer
+from ..peer import Peer
+from .directory import Load
 from .messages import Answer, Items
 
 PATIENCE: Final = 1.0
-"""Seconds that a call stays at a provider without reservations before it is recalled for another. This doubles each
-time, because a call that keeps moving would never reach the head of a queue."""
+"""Seconds for which a call waits at one provider before it may move to the shorter queue of another."""
 
 ItemHandler: TypeAlias = "Callable[[OpenCall, Items], None]"
 """Receives the items of a stream."""
@@ -44,10 +44,14 @@ class OpenCall(msgspec.Struct, eq=False, kw_only=True):
         number: 0 until it is sent.
         code: the code of the failure that its provider sent; 0 for none.
         candidate: the scheduler's record of its provider; None if the application chose that.
-        is_movable: whether its provider returns it, instead of letting it wait.
+        moves: how often it was recalled from a provider before.
+        made_at: the loop time at which the application made it, which decides its place in a queue.
+        target: the provider for whose grant it has been recalled.
+        is_large: whether its request travels in pieces.
+        is_granted: whether it follows a grant.
+        has_choice: whether there were other providers when it was sent.
         is_tracked: whether its provider reports the start of the handler in any case.
         is_waiting: whether its provider has reported that it waits for a slot, and not yet its start.
-        has_started: whether its provider has reported the start.
         is_recalled: whether its provider was asked to return it.
     """
 
@@ -59,11 +63,14 @@ class OpenCall(msgspec.Struct, eq=False, kw_only=True):
     code: int = 0
     candidate: Candidate | None = None
     sent_at: float = inf
-    patience: float = PATIENCE
-    is_movable: bool = False
+    moves: int = 0
+    made_at: float = inf
+    target: Candidate | None = None
+    is_large: bool = False
+    is_granted: bool = False
+    has_choice: bool = False
     is_tracked: bool = False
     is_waiting: bool = False
-    has_started: bool = False
     is_recalled: bool = False
 
     def handle_start(self) -> None:
@@ -79,62 +86,54 @@ class Candidate:
 
     Attributes:
         is_evasive: whether the failure detector has stopped hearing from it.
-        is_avoided: whether it is evasive, and would get calls without first showing by a grant that it is back.
-        has_reported: whether its offers have arrived.
-        offered: the capacity in its offers; None before they arrive, and for the earliest releases.
-        takes_reservations: False before its offers arrive, and for earlier releases.
+        is_ready: whether its offers have arrived, or are no longer waited for.
+        offered: the capacity in its offers; None before they arrive.
         capacity: the latest capacity that it reported, in its offers or in an answer.
         running: the calls that it has got and not ended.
-        prefetch_until: until when it may get calls without a reservation; minus infinity if it has not said so.
-        asked: the slots that it is being asked for, even if this node is still connecting; 0 for none.
+        stuck: those of them that have timed out, and still occupy their slots.
+        share: the calls that are kept for it while this node connects to it.
+        connect_until: until when calls are kept for it; infinity before this node has begun to connect.
+        open_at: from when a provider that blocks may get a call, because it has not revoked an unused grant.
         reservation: the number of the open reservation; 0 for none.
-        asked_at: when the open reservation was sent.
-        stated_timeout: the timeout that the open reservation states, in seconds.
+        is_asked_ahead: whether that reservation has followed a call, and has not had to wait for the call's end.
+        asked_at: when the latest reservation was sent.
         fastest_reply: the seconds of its fastest answer to a reservation.
-        expected_until: until when the scheduler counts on the slots that it has asked for.
-        is_full: whether it has answered the open reservation with no slots.
-        granted: the slots that it holds for this scheduler.
+        granted: the slots of a grant that has yet to be used.
+        grant_delay: the `delay` of the latest grant.
+        granted_at: when the latest grant arrived.
         paused_until: before when it gets no calls.
         assigned_at: when it last got a call.
+        has_large_answers: whether its latest answer came in pieces.
     """
 
-    def __init__(self, peer: Peer) -> None:
+    def __init__(self, peer: Peer, name: str) -> None:
         self.peer = peer
+        self.name = name
+        self.load = Load.OPEN
         self.is_evasive = False
-        self.is_avoided = False
-        self.has_reported = False
+        self.is_ready = False
         self.offered: int | None = None
-        self.takes_reservations = False
         self.capacity = 1
         self.running: dict[OpenCall, None] = {}
-        self.prefetch_until = -inf
-        self.asked = 0
+        self.stuck: set[OpenCall] = set()
+        self.share = 0
+        self.connect_until = inf
+        self.open_at = inf
         self.reservation = 0
+        self.is_asked_ahead = False
         self.asked_at = -inf
-        self.stated_timeout = inf
         self.fastest_reply = inf
-        self.expected_until = -inf
-        self.is_full = False
         self.granted = 0
+        self.grant_delay = 0.0
+        self.granted_at = -inf
         self.paused_until = -inf
         self.assigned_at = -inf
+        self.has_large_answers = False
 
     @property
     def spare_capacity(self) -> int:
         """The calls that it could take if it had no other callers."""
         return max(0, self.capacity - len(self.running))
-
-    def update(
-        self, peer: Peer, offered: int | None, *, has_reported: bool, takes_reservations: bool
-    ) -> None:
-        """Take over what the node knows of the provider."""
-        self.peer = peer
-        self.is_evasive = peer.liveness is not Liveness.ALIVE
-        self.has_reported = has_reported
-        self.takes_reservations = takes_reservations
-        if offered != self.offered:
-            self.offered = offered
-            self.capacity = offered or 1
 
 
 def describe_limits(limits: Iterable[tuple[str, int | None]]) -> str:

@@ -20,13 +20,14 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey import timers
-from covey.bounded import BoundedTable
+from covey.bounded import MAX_NODES, BoundedTable
 from covey.draining import DEFAULT_DRAIN, drain
 from covey.errors import OptionError, StateError
 from covey.system.clock import boot_time
 
 from ..peer import Peer
 from ..topics.host import ServiceCounters
+from .admission import Admission
 from .call import Call, CallState
 from .messages import (
     BUSY,
@@ -60,12 +61,11 @@ from .sender import Sender
 from .stream_writer import StreamWriter
 
 if TYPE_CHECKING:
-    from .admission import Admission
     from .server import Serving
 
 _log = logging.getLogger(__name__)
-_MAX_LOST_CALLERS = 1024
-"""The callers whose last call is remembered after their exit. It covers a partition of a thousand nodes."""
+_MAX_LOST_CALLERS = MAX_NODES
+"""The callers whose last call is remembered after their exit. It covers a partition of the largest mesh."""
 _MAX_WAITING_SIZE = 1 << 30
 """Bytes of requests that may wait for all services of a node together; more are refused as busy. `MAX_WAITING` alone
 would allow a thousand of the largest messages, and this is room for four."""
@@ -80,7 +80,6 @@ _CLOCK_TOLERANCE = 0.01
 and rounding to milliseconds explain less."""
 _COSTLY_TIME = 0.0002
 """While handlers take this many seconds, each answer is sent before the next handler runs, which may crash."""
-_NO_SLOT = "it has no free slot"
 
 
 class _Client:
@@ -115,6 +114,11 @@ class _Incoming(Execution):
     arrived_at: float
     is_reported: bool = False
 
+    @property
+    def duration(self) -> float:
+        """The seconds since its handler was called."""
+        return 0.0 if self.started_at is None else time.monotonic() - self.started_at
+
     def report_start(self) -> None:
         if self.request.time_limit:
             self.state.deadline = boot_time() + self.request.time_limit
@@ -124,14 +128,14 @@ class _Incoming(Execution):
         self.provider.reply(self, outcome)
 
     def handle_delay(self) -> None:
-        if self.request.is_movable:
-            runner = self.serving._runner
-            # Calls that are still running may be far longer than those that have ended.
-            runner.peak_duration = max(runner.peak_duration, time.monotonic() - self.arrived_at)
-            self.provider.abort(self, NO_SLOT, _NO_SLOT)
-        elif self.request.wants_notice:
-            self.is_tracked = True
-            self.provider.sender.send(self.client.uuid, Waiting(self.request.number))
+        request = self.request
+        runner = self.serving._runner
+        # A recall would not be read while the handler computes. A granted call stays, or it might never get its turn.
+        if request.has_choice and not request.is_granted and runner.may_block:
+            self.provider.abort(self, NO_SLOT, "it has no free slot")
+            return
+        self.is_tracked = True
+        self.provider.sender.send(self.client.uuid, Waiting(request.number))
 
     def has_silent_reader(self) -> bool:
         return self.provider.sender.has_stalled(self.client.uuid)
@@ -195,9 +199,7 @@ class Provider:
         """The message that lists the current services."""
         names = tuple(sorted(self._services))
         capacities = tuple(self._services[name].capacity() for name in names)
-        return Offers(
-            names, capacities, self.details, accepts_bundles=True, clock=boot_time(), takes_reservations=True
-        )
+        return Offers(names, capacities, self.details, boot_time())
 
     @property
     def names(self) -> frozenset[str]:
@@ -308,8 +310,6 @@ class Provider:
     async def _wait_for_callers(self) -> None:
         """Wait until callers have read the last messages. A goodbye takes other paths, and could overtake them."""
         callers = {client.uuid for client in self._clients.values()}
-        # Older callers ignore `LEAVING`. Their calls in flight arrive in one round trip, and are refused in the next.
-        rounds = 1 if all(map(self.sender.accepts_bundles, callers)) else 2
         if self.answered or self.failed:
             callers.update(self.sender.connected(within=_MAX_LINGER))  # Their first call may be on its way.
         if not callers:
@@ -327,8 +327,7 @@ class Provider:
             deadline = max(deadline, self._drain_ends_at)  # A large answer may still be in the kernel.
         with suppress(TimeoutError):
             async with timers.timeout_at(None if deadline == inf else deadline):
-                for _ in range(rounds):
-                    await self.sender.wait_read(callers)
+                await self.sender.wait_read(callers)
 
     def _send_leaving(self, uuid: UUID) -> None:
         client = self._clients.get(uuid.int)
@@ -372,9 +371,7 @@ class Provider:
     def _admission(self, serving: Serving) -> Admission:
         admission = self._admissions.get(serving)
         if admission is None:
-            from .admission import Admission  # A node that only calls starts faster without it.
-
-            admission = Admission(serving._runner, self.sender)
+            admission = Admission(serving.name, serving._runner, self.sender)
             self._admissions[serving] = admission
         return admission
 
@@ -386,13 +383,13 @@ class Provider:
     def handle_reserve(self, peer: Peer, message: Reserve) -> None:
         """Grant slots now or later."""
         if peer.uuid.int not in self._clients:
-            self._add_client(peer.uuid, accepts_pieces=True)
+            self._add_client(peer.uuid)
         serving = self._offered(message.service)
         if serving is None:  # Offers without that service are on their way.
             self.sender.send(peer.uuid, Grant(message.number, message.service, 0))
         elif self._permits(peer, Request, message.service) and len(self._admission(serving)) < MAX_WAITING:
             self._admission(serving).reserve(peer.uuid, message)
-        else:  # Nothing is held. The call is refused when it arrives, so its caller learns why.
+        else:  # The call then arrives, and is refused with the reason or waits in the queue.
             self.sender.send(peer.uuid, Grant(message.number, message.service, message.slots))
 
     def handle_release(self, uuid: UUID, message: Release) -> None:
@@ -400,11 +397,6 @@ class Provider:
         serving = self._services.get(message.service)
         if serving in self._admissions:
             self._admissions[serving].release(uuid, message)
-
-    def note_progress(self, uuid: UUID) -> None:
-        """Handle the arrival of a part of a large request."""
-        for admission in self._admissions.values():
-            admission.note_progress(uuid)
 
     # -- calls
 
@@ -414,8 +406,7 @@ class Provider:
         number = request.number
         client = self._clients.get(uuid.int)
         if client is None:
-            # Pieces have no flag of their own; see `Request.deadline`.
-            client = self._add_client(uuid, accepts_pieces=request.deadline is not None)
+            client = self._add_client(uuid)
         if number > client.last_number:  # A large request may arrive after later ones.
             client.last_number = number
         if not self._permits(peer, Request, request.service):
@@ -427,26 +418,17 @@ class Provider:
             self._refuse(None, uuid, Failure(number, UNKNOWN, "no such service"))
             return
         runner = serving._runner
-        has_slot = False
-        grace = 0.0
-        if request.is_movable:
-            admission = self._admission(serving)
-            grace = admission.grace(uuid)
-            has_slot = admission.claim(uuid)
-        must_wait = bool(runner.waiting) or len(runner.running) + runner.held >= runner.slots
+        must_wait = bool(runner.waiting) or len(runner.running) >= runner.slots
         may_lack_room = must_wait or self.sender.congested
         is_duplicate = number in client.calls
         if may_lack_room or is_duplicate or request.is_tracked:
-            refusal = self._refusal(
-                serving, client, request, must_wait=must_wait and not has_slot, grace=grace
-            )
+            refusal = self._refusal(serving, client, request, must_wait=must_wait)
             if refusal is not None:
                 self._refuse(serving, uuid, refusal)
-                runner.fill_slots()
                 return
 
         state = self._state_of(client, request)
-        call = Call(peer, request.service, request.data, request.encoding or 0)
+        call = Call(peer, request.service, request.data, request.encoding)
         incoming = _Incoming(
             self,
             serving,
@@ -460,15 +442,17 @@ class Provider:
         if request.is_stream:
             incoming.writer = StreamWriter(number, request.service, partial(self.sender.send, uuid))
         client.calls[number] = incoming
-        runner.submit(incoming, request.timeout, is_first=has_slot or grace > 0)
+        admission = self._admissions.get(serving)
+        if admission is None:
+            admission = self._admission(serving)
+        admission.handle_arrival(uuid)
+        runner.submit(incoming, request.timeout, request.waited)
         if runner.waiting and incoming in runner.waiting:
-            self._admission(serving).watch(incoming, uuid, request.timeout, grace)
+            admission.watch(incoming, uuid, request)
 
-    def _add_client(self, uuid: UUID, *, accepts_pieces: bool) -> _Client:
+    def _add_client(self, uuid: UUID) -> _Client:
         client = _Client(uuid)
         self._clients[uuid.int] = client
-        if accepts_pieces:
-            self.sender.use_pieces(uuid)
         return client
 
     def _offered(self, name: str) -> Serving | None:
@@ -480,7 +464,7 @@ class Provider:
         return serving
 
     def _refusal(
-        self, serving: Serving, client: _Client, request: Request, *, must_wait: bool, grace: float
+        self, serving: Serving, client: _Client, request: Request, *, must_wait: bool
     ) -> Failure | None:
         """Return why a permitted call can neither start nor wait; None if it can."""
         number = request.number
@@ -488,18 +472,12 @@ class Provider:
         backlog = self.sender.backlog(client.uuid) if self.sender.congested else 0
         if serving._room() <= backlog or number in client.calls:
             return Failure(number, BUSY, "too many calls are waiting for it")
-        if must_wait and request.is_movable:
-            admission = self._admission(serving)
-            if len(admission) >= MAX_WAITING:
-                return Failure(number, BUSY, "too many calls are waiting for it")
-            if not (grace or admission.admits(client.uuid)):
-                return Failure(number, NO_SLOT, _NO_SLOT)
         if must_wait:
             waiting_size = sum(other._runner.waiting_size for other in self._services.values())
             if waiting_size + len(request.data) > _MAX_WAITING_SIZE:
                 return Failure(number, BUSY, "too many calls are waiting for it: they would exceed 1 GiB")
         # The deadline of a tracked call limits only its arrival. The runner checks those of other calls.
-        if request.is_tracked and request.deadline is not None and request.deadline <= boot_time():
+        if request.is_tracked and request.deadline <= boot_time():
             self._send_clock(client)
             return Failure(number, EXPIRED, "it arrived too late")
         return None
@@ -511,8 +489,6 @@ class Provider:
         now = boot_time()
         expires_at = now + request.timeout
         deadline = request.deadline
-        if deadline is None:  # An older caller sends neither a deadline nor properties.
-            return CallState(expires_at, expires_at)
         if deadline > expires_at + _CLOCK_TOLERANCE:
             self._send_clock(client, has_jumped=True)
             deadline = expires_at
@@ -537,8 +513,7 @@ class Provider:
         call = None if client is None else client.calls.get(message.number)
         if message.is_recall:
             if call is not None and call in call.serving._runner.waiting:
-                code = NO_SLOT if call.request.wants_notice else BUSY
-                self.abort(call, code, "it was recalled")
+                self.abort(call, NO_SLOT, "it was recalled")
             return
         was_sending = self.sender.discard(uuid, reply_lane(message.number))
         if call is not None:
@@ -547,30 +522,25 @@ class Provider:
             self.sender.send(uuid, Failure(message.number, CANCELLED, "it was cancelled"))
 
     def reply(self, call: _Incoming, outcome: Outcome) -> None:
-        """Send the outcome of a call; in JSON if the caller supports only bytes."""
+        """Send the outcome of a call."""
         client = call.client
         request = call.request
         serving = call.serving
         del client.calls[request.number]
         if call.writer is not None:
             call.writer.flush()
-        if request.encoding is None and isinstance(outcome, tuple):
-            outcome = _as_bytes(*outcome)
         if isinstance(outcome, tuple):
             encoding, data = outcome
-            # A tracked call queued behind a hung handler would never start, and so never time out.
-            allow_queue = not request.is_tracked
-            if not request.is_movable:
-                capacity = serving._runner.capacity(allow_queue=allow_queue)
-            elif serving in self._admissions:
-                capacity = self._admissions[serving].prefetch_limit(client.uuid, allow_queue=allow_queue)
-            else:
-                capacity = 0
             now = time.monotonic()
+            admission = self._admissions.get(serving)
+            if admission is None:  # The service has been withdrawn.
+                capacity, is_full = 1, True
+            else:
+                capacity, is_full = admission.handle_answer(client.uuid, request, call.duration)
             self.answered += 1
             serving.answered += 1
             serving.durations.append(now - call.arrived_at)
-            answer = Answer(request.number, data, encoding, capacity)
+            answer = Answer(request.number, data, encoding, capacity, is_full)
             self.sender.send(client.uuid, answer, len(data), is_last=not client.calls)
             is_costly = now - call.resumed_at > _COSTLY_TIME
             if is_costly and client.was_costly:  # Any handler is slow once after the process has been idle.
@@ -581,7 +551,7 @@ class Provider:
         if call.is_reported:
             return
         if outcome is not None and outcome.code != FAILED:
-            if outcome.code == EXPIRED and request.deadline is not None:
+            if outcome.code == EXPIRED:
                 self._send_clock(client)  # With a fresh reading, the caller may still have time to retry.
             self._refuse(serving, client.uuid, Failure(request.number, outcome.code, outcome.reason))
             return
@@ -590,6 +560,8 @@ class Provider:
         serving.failed += 1
         is_awaited = request.is_tracked or not call.is_stopped
         if outcome is not None:
+            if (admission := self._admissions.get(serving)) is not None:
+                admission.handle_failure(call.duration)
             failure = Failure(request.number, FAILED, outcome.reason, outcome.handler_code)
             self.sender.send(client.uuid, failure)
         elif is_awaited:
@@ -666,21 +638,13 @@ class Provider:
         for call in self._calls_from(uuid):
             if call.is_streaming and call.writer is not None:
                 call.writer.send_empty()  # If the peer has lost this node, it answers with `Forget`.
+        for admission in self._admissions.values():
+            admission.introduce(uuid)
         number = self._lost_callers.pop(uuid, None)
         if number is not None:
             self.sender.send(uuid, Failure(number, CALLER_LOST, "its provider lost contact with this node"))
         if self._has_left:
             self._send_leaving(uuid)
-
-
-def _as_bytes(encoding: int, data: bytes) -> tuple[int, bytes] | Failure:
-    """Return an answer for a caller that supports only bytes."""
-    from ..values.json_values import to_payload
-
-    try:
-        return 0, to_payload(encoding, data)
-    except Exception as error:
-        return Failure(0, FAILED, f"its answer cannot be converted to JSON: {error}")
 
 
 def _was_called(serving: Serving) -> bool:

@@ -1,4 +1,4 @@
-"""Runs the handler of one service for its calls, at most `limit` at a time and in order of arrival.
+"""Runs the handler of one service for its calls, at most `limit` at a time and those that have waited longest first.
 
 ::
 
@@ -24,6 +24,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Itera
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
+from itertools import takewhile
 from math import inf
 from typing import Any, TypeAlias
 
@@ -60,6 +61,9 @@ _FIRST_PEAK = 0.25
 """Seconds that the calls of a new service are assumed to take, so that a few short ones prove nothing."""
 _PEAK_DECAY = 0.95
 """What each shorter call leaves of the peak duration. One of 2 s counts as long for the next hundred calls."""
+_STEP_DECAY = 0.99
+"""What each call leaves of the peak step. A block of 2 s is remembered for several hundred calls, because calls that
+arrive during the next one cannot be moved."""
 _MIN_PEAK = 1e-5
 """Seconds that any call takes, even if the clock is too coarse to show it."""
 _MAX_BLOCKING_TIME = 0.5
@@ -98,7 +102,7 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
         work: the task that awaits what the handler has returned, and that object; None without such a task.
         writer: takes the items if the handler yields; None if the caller expects one answer.
         is_streaming: whether the handler yields.
-        waiting_since: the loop time that orders it among reservations; minus infinity puts it before all.
+        waiting_since: the loop time that decides its place among the waiting calls.
         overdue_at: the loop time at which `handle_delay` is due if it still waits.
     """
 
@@ -124,7 +128,7 @@ class Execution(msgspec.Struct, eq=False, kw_only=True):
         """Called once, when the handler has ended or will not run."""
 
     def handle_delay(self) -> None:
-        """Called once, when it has waited for a slot for more than a few round trips."""
+        """Called once, when its caller should learn that it waits for a slot."""
 
     def has_silent_reader(self) -> bool:
         """Whether its caller has been silent for the time after which a suspended peer exits."""
@@ -144,10 +148,11 @@ class Runner:
     Attributes:
         context: each call runs in a copy of it.
         slots: how many calls can run at once: `limit`, or 1 if the handler does all its work in the event loop.
-        held: the slots that are kept for calls on their way.
         waiting_size: the bytes of the waiting requests.
         peak_duration: the seconds of the longest recent call.
-        on_vacancy: called when a slot may be free, before a waiting call gets it; None while no reservation waits.
+        peak_step: the longest recent time for which the handler kept the event loop, in seconds.
+        has_waited: whether the handler is known to wait without blocking the event loop.
+        on_vacancy: called when a slot may be free; None while no reservation waits.
     """
 
     def __init__(
@@ -172,9 +177,10 @@ class Runner:
         self._is_concurrent = thread or self._is_lazy
         """False while the handler is assumed to do all its work in the event loop, one call at a time."""
         self.slots = limit if self._is_concurrent else 1
-        self.held = 0
         self.waiting_size = 0
         self.peak_duration = _FIRST_PEAK
+        self.peak_step = 0.0
+        self.has_waited = self._uses_threads and self._is_concurrent
         self.on_vacancy: Callable[[], None] | None = None
         self.may_block = not self._is_concurrent
         """False for a concurrent handler, and after a call in the event loop within `_FAST_HANDLER_TIME`."""
@@ -205,25 +211,19 @@ class Runner:
             self._capacity_changed()
             self.fill_slots()
 
-    def submit(self, execution: Execution, timeout: float, *, is_first: bool = False) -> None:
+    def submit(self, execution: Execution, timeout: float, waited: float = 0.0) -> None:
         """Run a call when a slot is free, and stop it after `timeout` seconds unless that is 0.
 
         Args:
-            is_first: whether it passes the waiting calls, because it has waited as a reservation.
+            waited: the seconds for which it has waited at other providers.
         """
         execution.call.__dict__["_state"] = execution.state
-        can_start = len(self.running) + self.held < self.slots and not self._is_yielding
-        if can_start and (is_first or not self.waiting):
+        if len(self.running) < self.slots and not (self.waiting or self._is_yielding):
             self._start(execution)
         elif boot_time() >= execution.state.deadline:
             execution.finish(_EXPIRED)
         else:
-            self.waiting[execution] = None
-            self.waiting_size += len(execution.call.data)
-            if is_first:
-                self.waiting.move_to_end(execution, last=False)
-            else:
-                execution.waiting_since = self._loop.time()
+            self._enqueue(execution, self._loop.time() - waited)
 
         if not timeout:
             return
@@ -233,6 +233,14 @@ class Runner:
         if is_open:
             execution.has_deadline = True
             self._deadlines.add(execution, self._loop.time() + timeout)
+
+    def _enqueue(self, execution: Execution, since: float) -> None:
+        execution.waiting_since = since
+        younger = list(takewhile(lambda other: other.waiting_since > since, reversed(self.waiting)))
+        self.waiting[execution] = None
+        self.waiting_size += len(execution.call.data)
+        for other in reversed(younger):
+            self.waiting.move_to_end(other)
 
     def stop(self, execution: Execution) -> None:
         """Cancel a call. A thread cannot be cancelled, so such a call keeps its slot until the handler returns."""
@@ -290,16 +298,16 @@ class Runner:
 
     def fill_slots(self) -> None:
         """Give the free slots to those who wait for them."""
+        self._start_waiting()
         if self.on_vacancy is not None:
             self.on_vacancy()
-        self._start_waiting()
 
     def _start_waiting(self) -> None:
         if self._is_starting:  # Calls that end at once would otherwise nest.
             return
         self._is_starting = True
         try:
-            while self.waiting and len(self.running) + self.held < self.slots and not self._is_yielding:
+            while self.waiting and len(self.running) < self.slots and not self._is_yielding:
                 execution, _ = self.waiting.popitem(last=False)
                 self.waiting_size -= len(execution.call.data)
                 self._start(execution)
@@ -350,8 +358,8 @@ class Runner:
             error = raised
         seconds = time.monotonic() - began
         self.may_block = seconds >= _FAST_HANDLER_TIME and not self._is_concurrent
-        if seconds > _MAX_BLOCKING_TIME:
-            self._warn_of_blocking(call, seconds)
+        if seconds > _FAST_HANDLER_TIME:
+            self._note_blocking(call, seconds)
         if type(answer) in _PLAIN_TYPES:
             self._conclude(execution, answer, error)
         else:
@@ -434,8 +442,10 @@ class Runner:
             except StopIteration as end:
                 return end.value
             finally:
-                if (seconds := time.monotonic() - began) > _MAX_BLOCKING_TIME:
-                    self._warn_of_blocking(execution.call, seconds)
+                if (seconds := time.monotonic() - began) > _FAST_HANDLER_TIME:
+                    self._note_blocking(execution.call, seconds)
+            if request is not None:  # `sleep(0)` yields None, and waits for nothing.
+                self.has_waited = True
             try:
                 resume = steps.send
                 argument = yield request
@@ -443,8 +453,9 @@ class Runner:
                 resume = steps.throw
                 argument = error
 
-    def _warn_of_blocking(self, call: Call, seconds: float) -> None:
-        if not self._has_warned:
+    def _note_blocking(self, call: Call, seconds: float) -> None:
+        self.peak_step = max(self.peak_step, seconds)
+        if seconds > _MAX_BLOCKING_TIME and not self._has_warned:
             self._has_warned = True
             _log.warning(
                 "the handler of service %r blocked this node for %.1f s; "
@@ -506,18 +517,18 @@ class Runner:
                 self.peak_duration = duration
             elif self.peak_duration > _MIN_PEAK:
                 self.peak_duration *= _PEAK_DECAY
+            if self.peak_step > _MIN_PEAK:
+                self.peak_step *= _STEP_DECAY
             if duration >= _SHORT_CALL_TIME:
                 self._short_calls = 0
             elif self._short_calls < MAX_PREFETCH * _CALLS_PER_PREFETCH:
                 self._short_calls += 1
         execution.work = None
-        if self.on_vacancy is not None:
-            self.on_vacancy()  # A grant that comes first shares the bundle of the answer.
         execution.finish(outcome)
         if self._drained:
             self._report_drained(execution)
-        if self.waiting:
-            self._start_waiting()
+        if self.waiting or self.on_vacancy is not None:
+            self.fill_slots()
 
 
 def _answer_in_thread(handler: Callable[[Call], object], call: Call) -> object:

@@ -1,49 +1,62 @@
-"""Decides which provider gets a call, a stream or a job, and when.
+"""Decides which provider gets a call, a stream or a job, and when. `admission.py` is the provider's side.
 
-A call is bound to a provider as late as possible, because one that has been sent cannot be taken back from a provider
-that computes or stalls. So calls wait in a `Backlog` at the caller, and only reservations wait at the providers::
+Keeping workers busy comes first, and the order of waiting second:
 
-    backlog ── reserve ──► provider ── no slot: ask others too; the reservation waits
-       │                      │
-       ◄─────── grant ────────┘ a slot is free now, and is held for a few round trips
-       └──────── call ───────►  it starts, or is returned; the other reservations end when the backlog is empty
-
-This is Sparrow's late binding. Only the call itself can start a handler, and it is at one provider at a time, so no
-lost or late reservation can make it run twice. Three cases need no reservation:
-
-- A provider whose calls are very short *prefetches*: its answers allow further ones, as asking would take longer.
-- The only provider gets its calls at once, and they wait there. They are recalled if a second one appears.
-- Providers of earlier releases take no reservations. They get calls in rotation, as far as their capacity goes.
+1. A call goes at once to the least loaded provider that is *open*: one that has not reported that its slots are taken.
+2. If none is open, the call goes to the least loaded of the others, and waits there.
+3. A provider gets at most twice its capacity in calls, or its capacity in jobs, and the rest wait at the caller; only
+   a sole provider gets all calls.
+4. A provider whose handler blocks its event loop could not return a call, so it gets one only after a grant.
+5. While calls wait, the caller leaves reservations at other providers, at more of them for each that has no slot.
+6. A provider grants a free slot to its oldest reservation, and after a few round trips to the next, but gives it to
+   whichever call arrives first.
+7. A grant is used for a call that has not been sent, or else for one that waits elsewhere, which is recalled first.
+8. A provider that is never free offers a turn in its queue to calls that have waited for a second, which they take if
+   they have waited much longer than that turn would take.
+9. A call is sent again only after its provider has returned it, so it runs at most once, and each move makes it wait
+   longer before the next, so it cannot starve.
+10. A provider that keeps failing while others do not gets only an occasional trial.
 """
 
 from __future__ import annotations
 
 import asyncio
-import heapq
 import os
-from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections import OrderedDict, deque
+from collections.abc import Callable
 from math import inf
 from typing import Any, Final, Generic, Protocol, TypeVar
+from uuid import UUID
 
 from covey import timeouts
+from covey.errors import ServiceError
 from covey.timers import EarliestTimer
 
-from ..peer import Peer
-from .directory import Providers
-from .messages import MAX_TIMEOUT, Answer, Grant, Release, Reserve
+from ..peer import Liveness, Peer
+from .directory import Load, Providers
+from .messages import MAX_CAPACITY, MAX_TIMEOUT, Answer, Grant, Release, Reserve
 from .open_call import PATIENCE, Candidate, NotStarted, OpenCall, Returned, describe_limits
-from .sender import Sender
+from .roster import MAY_BE_FREE, Roster
+from .sender import BUNDLE_SIZE, Sender
 
 C = TypeVar("C", bound=Candidate)
 
 REVIEW_INTERVAL: Final = 0.5
-"""Seconds between checks of what no event reports, such as offers that do not arrive. It runs only while calls wait or
-may be recalled, and is half of `PATIENCE`, so that a recall is not much late."""
+"""Seconds between checks of what no event reports, such as offers that do not arrive. Idle callers skip them."""
 _REFUSAL_PAUSE = 0.1
 """Seconds for which a provider that has refused a call gets no other, which it would refuse too."""
-_WIDENING = 3
-"""Providers that are asked for each one that had no slot. A free one among a hundred is found in five round trips."""
+_WIDENING = 2
+"""Further providers that are asked for each one that had no slot. A free one among a hundred is found in five round
+trips."""
+_MOVE_BACKOFF = 4
+"""The factor by which each move of a call prolongs its wait before the next. A call that keeps losing the race for a
+free slot thus stays in one queue after a few moves."""
+_REFRESH_INTERVAL = 1.0
+"""Seconds between questions to providers that were full earlier. Calls would otherwise stay with the few that are known
+to be open."""
+_RESERVATION_LIFE = 30.0
+"""Seconds for which reservations outlast the calls that waited, so that the next ones need not renew them. This is less
+than the silence after which a reservation can cost a stream its slot."""
 
 
 class SchedulerHost(Protocol):
@@ -54,8 +67,8 @@ class SchedulerHost(Protocol):
     schedulers: dict[Scheduler[Any], None]
     may_offer: Callable[[Peer, str], bool]
 
-    def candidates(self, service: str) -> Iterator[Peer]:
-        """Yield the peers that offer a service and are permitted to."""
+    def provider(self, uuid: UUID, service: str) -> Peer | None:
+        """Return a peer if it offers a service and is permitted to."""
 
     def can_send(self, peer: Peer, service: str) -> bool:
         """Connect to a provider if necessary; return whether it has sent its offers and its queue has room."""
@@ -81,7 +94,8 @@ class Backlog(Protocol[C]):
     may_overfill: bool
     longest_timeout: float
 
-    def __len__(self) -> int: ...
+    def __len__(self) -> int:
+        """Return the number of calls that may be sent now."""
 
     def new_candidate(self, peer: Peer, now: float, /) -> C:
         """Return the record of a new provider."""
@@ -92,7 +106,7 @@ class Backlog(Protocol[C]):
     def waiting_since(self) -> float:
         """Return the loop time since which the next call has waited."""
 
-    def has_call_for(self, candidate: C, now: float, /) -> bool:
+    def has_call_for(self, candidate: C, /) -> bool:
         """Whether a provider may get the next call."""
 
     def send_next(self, candidate: C, now: float, /) -> None:
@@ -103,26 +117,46 @@ class Scheduler(Generic[C]):
     """Assigns the calls of one backlog to the providers of a service.
 
     Attributes:
-        candidates: the providers by `UUID.int`; the one that was chosen longest ago comes first.
+        candidates: the providers by `UUID.int`.
         direct: the only provider, while nothing has changed since it got a call at once. Further ones need no decision.
+        waiting: the calls that wait at their providers and may be recalled, oldest first.
     """
 
     def __init__(self, caller: SchedulerHost, service: str, backlog: Backlog[C]) -> None:
         self.service = service
-        self.candidates: OrderedDict[int, C] = OrderedDict()
+        self.roster: Roster[C] = Roster(service, caller.sender.congested, may_overfill=backlog.may_overfill)
+        self.candidates = self.roster.candidates
         self.direct: C | None = None
+        self.waiting: OrderedDict[OpenCall, None] = OrderedDict()
         self._caller = caller
         self._sender = caller.sender
         self._backlog = backlog
         self._loop = asyncio.get_running_loop()
         self._soon: asyncio.Handle | None = None
-        self._timer = EarliestTimer(self.invalidate)
-        self._recall_at = -inf
-        self._only: C | None = None
+        self._timer = EarliestTimer(self.wake)
+        self._stale = dict.fromkeys(caller.providers.of(service))
+        """The peers that must be looked up again."""
+        self._connecting: dict[C, None] = {}
+        """The providers whose offers are awaited."""
+        self._shared = 0
+        """The calls that are kept for them."""
+        self._reserved: dict[C, bool] = {}
+        """The providers that have a reservation, and whether it is marked as overdue."""
+        self._unanswered: OrderedDict[C, float] = OrderedDict()
+        """The providers whose answer to a reservation is due, with the loop time at which it is late."""
+        self._misses = 0
+        """The reservations that have brought no slot since calls began to wait."""
+        self._stated_timeout = 0.0
+        self._granted: dict[C, None] = {}
+        self._targets: deque[C] = deque()
+        """The providers whose grants the next calls use, which have been recalled for them."""
+        self._is_granting = False
+        self._needed_at = -inf
+        """The last loop time at which calls waited."""
+        self._review_at = -inf
+        self._refresh_at = -inf
+        self._renew_at = -inf
         self._has_choice = False
-        self._can_reserve = False
-        """Whether there is a choice of providers, and one of them takes reservations."""
-        self._is_current = False
         self._is_closed = False
         caller.schedulers[self] = None
 
@@ -133,23 +167,28 @@ class Scheduler(Generic[C]):
         self._timer.cancel()
         if self._soon is not None:
             self._soon.cancel()
-        for candidate in self.candidates.values():
-            self._release(candidate)
+        self._release_all()
 
     def wake(self) -> None:
         """Assign calls soon, because the backlog or the providers have changed."""
         if self._soon is None and not self._is_closed:
             self._soon = self._loop.call_soon(self._dispatch)
 
-    def invalidate(self) -> None:
-        """Look up the providers again before the next call."""
-        self._is_current = False
-        self.direct = None
-        self.wake()
+    def invalidate(self, uuid: UUID) -> None:
+        """Look up a peer again before the next call."""
+        if uuid.int in self.candidates or uuid in self._caller.providers.of(self.service):
+            self._stale[uuid] = None
+            self.direct = None
+            self.wake()
 
     def describe_limits(self) -> str:
         """Return the limits of the providers, as the end of an error's text."""
         return describe_limits((one.peer.name, one.offered) for one in self.candidates.values())
+
+    @property
+    def is_saturated(self) -> bool:
+        """Whether providers have reported that calls must wait for their slots."""
+        return bool(self.waiting) or len(self._reserved) > len(self._unanswered)
 
     def is_waiting_for(self, peer_key: int) -> bool:
         """Whether calls wait for a slot of a provider, given as `UUID.int`."""
@@ -159,17 +198,24 @@ class Scheduler(Generic[C]):
     # -- sending
 
     def assign_at_once(self, call: OpenCall, now: float) -> bool:
-        """Bind a call to the next provider in rotation if that has room, which saves an iteration of the loop."""
-        if not self._is_current:
-            self._update(now)
-        candidate = next(iter(self.candidates.values()), None)
-        if candidate is None or candidate.is_evasive or now < candidate.paused_until:
+        """Bind a call to the best provider if that is ready, which saves an iteration of the loop."""
+        self._update(now)
+        if self._granted or self._targets:
             return False
-        if not (self._has_room(candidate, now) and self._caller.may_offer(candidate.peer, self.service)):
+        candidate = self.roster.takers.first() if self._has_choice else self._usable_sole_provider(now)
+        if (
+            candidate is None
+            or not candidate.is_ready
+            or not self._caller.can_send(candidate.peer, self.service)
+        ):
+            return False
+        if self._must_ask(candidate, now) or not self._caller.may_offer(candidate.peer, self.service):
             return False
         self.assign(call, candidate, now)
-        if candidate.has_reported:
-            self.direct = self._only
+        if self._has_choice:
+            self._refresh(now)
+        else:
+            self.direct = candidate
         return True
 
     def assign(self, call: OpenCall, candidate: C, now: float) -> None:
@@ -178,219 +224,338 @@ class Scheduler(Generic[C]):
         call.candidate = candidate
         call.sent_at = now
         candidate.running[call] = None
-        candidate.assigned_at = now
         if not self._has_choice:
             return
-        self.candidates.move_to_end(candidate.peer.uuid.int)
-        if candidate.takes_reservations:
-            call.is_movable = True
-        else:
-            self._timer.set(now + REVIEW_INTERVAL)  # It may have to be recalled.
+        call.has_choice = True
+        call.is_granted = self._is_granting
+        candidate.assigned_at = now
+        candidate.open_at = inf
+        if self.roster.is_restricted(candidate):
+            self.roster.guard.count_trial(candidate)
+        self.roster.note_call(candidate, now)
+        if candidate.load is Load.BLOCKING:
+            # The reservation follows the call, so that the next grant comes with the answer.
+            self._loop.call_soon(self._reserve_again, candidate)
 
-    def _has_room(self, candidate: C, now: float) -> bool:
-        """Whether a provider may get a call without a reservation. Connect to it if necessary."""
-        if not self._caller.can_send(candidate.peer, self.service):
-            return False
-        # No provider could promise an earlier slot, so the call may as well wait at this one.
-        if not self._can_reserve and self._backlog.may_overfill:
-            return True
-        needs_permission = self._can_reserve and candidate.takes_reservations
-        if needs_permission and now >= candidate.prefetch_until:
-            return False
-        return len(candidate.running) < candidate.capacity
+    def _must_ask(self, candidate: C, now: float) -> bool:
+        return self._has_choice and candidate.load is Load.BLOCKING and now < candidate.open_at
 
     def _dispatch(self) -> None:
         self._soon = None
         now = self._loop.time()
-        if not self._is_current:
-            self._update(now)
+        self._update(now)
         self._backlog.prepare(now)
         if self._is_closed:
             return
         self._sender.will_flush = True
         try:
             if self._has_choice:
-                self._choose(now)
-            elif self._only is not None:
-                self._fill(self._only, now)
+                self._use_grants(now)
+                self._distribute(now)
+                self._ask_around(now)
+            else:
+                self._fill(now)
         finally:
             self._sender.flush()
+        self._timer.set(self._next_check(now))
 
-    def _fill(self, only: C, now: float) -> None:
+    def _usable_sole_provider(self, now: float) -> C | None:
+        only = next(iter(self.candidates.values()), None)
+        if only is None or now < only.paused_until:
+            return None
+        if not (self._backlog.may_overfill or (only.spare_capacity and not only.is_evasive)):
+            return None
+        return only if self._caller.can_send(only.peer, self.service) else None
+
+    def _fill(self, now: float) -> None:
         """Send the only provider all calls for which it has room."""
         backlog = self._backlog
-        while backlog.has_call_for(only, now):
-            if now < only.paused_until or not self._has_room(only, now):
-                self._timer.set(only.paused_until if now < only.paused_until else now + REVIEW_INTERVAL)
-                return
+        while (only := self._usable_sole_provider(now)) is not None and backlog.has_call_for(only):
             backlog.send_next(only, now)
 
-    def _choose(self, now: float) -> None:
-        """Assign calls to several providers, and keep the reservations in step with the backlog."""
-        candidates = list(self.candidates.values())
-        for candidate in candidates:
-            self._use_grant(candidate, now)
-            if candidate.reservation and candidate.stated_timeout < self._backlog.longest_timeout:
-                self._release(candidate)  # The reservation that replaces it gets the same place.
-        self._distribute(now)
-        for candidate in candidates:
-            # An unanswered reservation stays, or a provider that computes would be sent one for every call.
-            if candidate.is_full and not self._backlog.has_call_for(candidate, now):
-                self._release(candidate)
-        if now >= self._recall_at:
-            self._recall_at = now + REVIEW_INTERVAL
-            self._recall_waiting(now)
-        self._timer.set(self._next_check(now))
+    def _distribute(self, now: float) -> None:
+        """Send calls to the providers that need no grant, and keep a share for those that are being connected."""
+        backlog = self._backlog
+        takers = self.roster.takers
+        passed_over = []
+        while len(backlog) > self._shared and (candidate := takers.first()) is not None:
+            if self._must_ask(candidate, now) or not candidate.is_ready:
+                if len(backlog) <= self._shared + len(self._unanswered):
+                    break  # Grants are expected for the remaining calls.
+                if candidate.is_ready:
+                    self._ask(candidate, now)
+                else:
+                    self._connect(candidate, now, share=1)
+            elif self._caller.can_send(candidate.peer, self.service) and backlog.has_call_for(candidate):
+                backlog.send_next(candidate, now)
+            else:
+                takers.put(candidate, None)
+                passed_over.append(candidate)
+        for candidate in passed_over:
+            self.roster.place(candidate, now)
+
+    def _next_check(self, now: float) -> float:
+        if not (len(self._backlog) or self.waiting):
+            return self._needed_at + _RESERVATION_LIFE if self._reserved else inf
+        times = [now + REVIEW_INTERVAL, self.roster.next_alarm, next(iter(self._unanswered.values()), inf)]
+        if self._connecting:
+            times.append(self._review_at)
+        return min(times)
+
+    # -- providers
 
     def _update(self, now: float) -> None:
         """Add, refresh and remove candidates."""
-        self._is_current = True
-        providers = self._caller.providers
-        present = {peer.uuid.int: peer for peer in self._caller.candidates(self.service)}
-        for key in self.candidates.keys() - present.keys():
-            self._release(self.candidates.pop(key))  # Its calls end by themselves.
-        new_keys = [key for key in present if key not in self.candidates]
-        if new_keys:
-            self._add([present[key] for key in new_keys], now)
-        self._has_choice = len(present) > 1
-        for key, candidate in self.candidates.items():
-            capacities = providers.capacities.get(key)
-            candidate.update(
-                present[key],
-                None if capacities is None else capacities.get(self.service),
-                has_reported=capacities is not None,
-                takes_reservations=key in providers.reserving,
-            )
-            # A provider that has computed for long is free well before the failure detector hears it again.
-            is_asked_first = self._has_choice and candidate.takes_reservations
-            candidate.is_avoided = candidate.is_evasive and not is_asked_first
-        self._only = None if self._has_choice else next(iter(self.candidates.values()), None)
-        if self._only is not None:
-            self._release(self._only)
-        self._can_reserve = self._has_choice and not providers.reserving.isdisjoint(present)
+        if self._connecting and now >= self._review_at:
+            self._review_connecting(now)
+        if self._stale:
+            stale = self._stale
+            self._stale = {}
+            # Many callers make only one call, and must not all choose the same provider.
+            for uuid in sorted(stale, key=lambda _: os.urandom(4)):
+                self._look_up(uuid, now)
+            had_choice = self._has_choice
+            self._has_choice = len(self.candidates) > 1
+            if had_choice and not self._has_choice:
+                self._release_all()
+            if self._has_choice and not had_choice:
+                for candidate in self.candidates.values():
+                    self.roster.place(candidate, now)
+        self.roster.advance(now)
 
-    def _add(self, peers: list[Peer], now: float) -> None:
-        """Add candidates. Many callers make only one call, and must not all choose the provider they meet first."""
+    def _look_up(self, uuid: UUID, now: float) -> None:
+        providers = self._caller.providers
+        peer = self._caller.provider(uuid, self.service)
+        candidate = self.candidates.get(uuid.int)
+        if peer is None:
+            if candidate is not None:
+                self._release(candidate)
+                self._stop_connecting(candidate)
+                self.roster.remove(candidate)
+            return
+        if candidate is None:
+            candidate = self._add(peer, now)
+        candidate.peer = peer
+        candidate.is_evasive = peer.liveness is not Liveness.ALIVE
+        capacities = providers.capacities.get(uuid.int)
+        had_share = candidate.share > 0
+        if capacities is not None:
+            candidate.is_ready = True
+            self._stop_connecting(candidate)
+            if capacities.get(self.service) != candidate.offered:
+                candidate.offered = capacities.get(self.service)
+                candidate.capacity = candidate.offered or 1
+        self.roster.place(candidate, now)
+        if not (had_share and candidate.is_ready):
+            return
+        # The calls would otherwise wait for one connection after another, until they find an open provider.
+        if candidate.load is Load.BLOCKING:
+            self._ask(candidate, now)
+        elif candidate.load is Load.FULL:
+            self._targets.append(candidate)
+
+    def _add(self, peer: Peer, now: float) -> C:
         providers = self._caller.providers
         if providers.known_at == -inf and self._sender.is_discovering:
             # The answers of farther providers to this node's announcement are still on their way.
-            providers.known_at = now + timeouts.SLOT.at(self._sender.round_trip(peers[0].uuid))
-            if len(peers) == 1:
-                self._sender.connect(peers[0].uuid)  # If it stays the only one, the pause then costs no time.
-        for peer in peers:
-            candidate = self._backlog.new_candidate(peer, now)
-            candidate.paused_until = providers.known_at
-            self.candidates[peer.uuid.int] = candidate
-        for key in sorted(self.candidates, key=lambda _: os.urandom(4)):  # This shuffles them.
-            self.candidates.move_to_end(key)
-        self._recall_at = now
+            providers.known_at = now + timeouts.SLOT.at(self._sender.round_trip(peer.uuid))
+            if len(providers.of(self.service)) == 1:
+                self._sender.connect(peer.uuid)  # If it stays the only one, the pause then costs no time.
+        candidate = self._backlog.new_candidate(peer, now)
+        candidate.paused_until = providers.known_at
+        candidate.load = providers.loads.get((peer.uuid.int, self.service), Load.OPEN)
+        self.candidates[peer.uuid.int] = candidate
+        return candidate
 
-    def _use_grant(self, candidate: C, now: float) -> None:
-        """Fill the slots that a provider holds, and return the rest."""
-        if not candidate.granted:
-            return
-        while candidate.granted and self._backlog.has_call_for(candidate, now):
-            if not self._caller.can_send(candidate.peer, self.service):
-                break
-            candidate.granted -= 1
-            self._backlog.send_next(candidate, now)
-        self._release(candidate)
+    def _connect(self, candidate: C, now: float, *, share: int) -> None:
+        """Connect to a provider, and keep a share of the calls for it until its offers arrive or are late."""
+        if candidate not in self._connecting:
+            self._connecting[candidate] = None
+            candidate.connect_until = now + timeouts.FIRST_SLOT.at(self._round_trip(candidate))
+            self._review_at = min(self._review_at, candidate.connect_until)
+            self._caller.can_send(candidate.peer, self.service)
+        candidate.share += share
+        self._shared += share
+        self.roster.place(candidate, now)
 
-    def _distribute(self, now: float) -> None:
-        """For each call that no slot is expected for, send it to the least loaded provider, or ask that for a slot."""
-        backlog = self._backlog
-        if not len(backlog):
-            return
-        usable = [
-            candidate
-            for candidate in self.candidates.values()
-            if now >= candidate.paused_until and backlog.has_call_for(candidate, now)
-        ]
-        usable.sort(key=lambda candidate: len(candidate.running))
-        expected = sum(candidate.asked for candidate in usable if now < candidate.expected_until)
-        uncovered = len(backlog) - expected
-        shares: dict[C, int] = {}
-        # A sorted list is a heap already. The index keeps the rotation among equally loaded providers.
-        by_load = [(len(candidate.running), index) for index, candidate in enumerate(usable)]
-        while by_load and uncovered > 0:
-            load, index = by_load[0]
-            candidate = usable[index]
-            if backlog.has_call_for(candidate, now) and self._has_room(candidate, now):
-                backlog.send_next(candidate, now)
-            elif self._may_ask(candidate, now, shares.get(candidate, 0)):
-                shares[candidate] = shares.get(candidate, 0) + 1
-            else:
-                heapq.heappop(by_load)
+    def _review_connecting(self, now: float) -> None:
+        self._review_at = now + timeouts.FIRST_SLOT.seconds
+        for candidate in list(self._connecting):
+            if now < candidate.connect_until:
                 continue
-            uncovered -= 1
-            heapq.heapreplace(by_load, (load + 1, index))
-        if shares and len(backlog):
-            self._ask_for(shares, usable, now)
+            self._shared -= candidate.share
+            candidate.share = 0
+            self._misses += 1
+            if self._caller.can_send(candidate.peer, self.service):  # Its offers are no longer waited for.
+                candidate.is_ready = True
+                self._stop_connecting(candidate)
+            self.roster.place(candidate, now)
 
-    def _ask_for(self, shares: dict[C, int], usable: list[C], now: float) -> None:
-        """Ask providers for their shares, and further ones for a slot if some have had none or have not answered."""
-        # These have no slot, or are late with their answer.
-        unserved = sum(1 for one in usable if one.asked and now >= one.expected_until)
-        for candidate in usable:
-            is_wanted = len(shares) < _WIDENING * unserved and candidate not in shares
-            if is_wanted and self._may_ask(candidate, now, 0):
-                shares[candidate] = 1
-        for candidate, slots in shares.items():
-            self._ask(candidate, slots, now)
+    def _stop_connecting(self, candidate: C) -> None:
+        self._connecting.pop(candidate, None)
+        self._shared -= candidate.share
+        candidate.share = 0
 
-    def _next_check(self, now: float) -> float:
-        candidates = self.candidates.values()
-        if not len(self._backlog):
-            may_recall = any(one.running and not one.takes_reservations for one in candidates)
-            return now + REVIEW_INTERVAL if may_recall else inf
-        times = [time for one in candidates for time in (one.expected_until, one.paused_until) if time > now]
-        return min([now + REVIEW_INTERVAL, *times])
+    def _refresh(self, now: float) -> None:
+        """Connect to one more provider, or now and then ask one that was full, so that idle ones share the calls."""
+        candidate = self.roster.unknown.first()
+        if candidate is None:
+            return
+        if not candidate.is_ready:
+            self._connect(candidate, now, share=0)
+        elif now >= self._refresh_at:
+            self._refresh_at = now + _REFRESH_INTERVAL
+            self._reserve(candidate, now)
+
+    def _round_trip(self, candidate: Candidate) -> float:
+        return min(candidate.fastest_reply, self._sender.fastest_round_trip(candidate.peer.uuid))
 
     # -- reservations
 
-    def _may_ask(self, candidate: C, now: float, share: int) -> bool:
-        """Whether a provider may be asked for one more slot than `share`."""
-        if candidate.asked or not self._backlog.has_call_for(candidate, now):
-            return False
-        if not candidate.has_reported:
-            return True
-        if not (self._can_reserve and candidate.takes_reservations) or share >= candidate.capacity:
-            return False
-        if candidate.prefetch_until > -inf and not candidate.spare_capacity:
-            return False  # The answer to one of its calls will say whether it wants more.
-        return self._caller.can_send(candidate.peer, self.service)
-
-    def _ask(self, candidate: C, slots: int, now: float) -> None:
-        """Reserve slots, or connect to a provider and keep its share until its offers arrive."""
-        uuid = candidate.peer.uuid
-        candidate.asked = slots
-        if not candidate.has_reported:
-            candidate.expected_until = now + timeouts.FIRST_SLOT.at(self._round_trip(candidate))
-            self._sender.connect(uuid)
+    def _ask_around(self, now: float) -> None:
+        """Leave reservations for the calls that wait, here or at their providers."""
+        backlog = self._backlog
+        while self._unanswered and now >= next(iter(self._unanswered.values())):
+            self._unanswered.popitem(last=False)
+            self._misses += 1
+        demand = max(0, len(backlog) - self._shared) + len(self.waiting)
+        if not demand:
+            self._misses = 0
+            if now >= self._needed_at + _RESERVATION_LIFE:
+                self._release_all()
             return
-        candidate.expected_until = now + timeouts.SLOT.at(self._round_trip(candidate))
+        self._needed_at = now
+        if self._stated_timeout < backlog.longest_timeout:
+            self._release_all()  # The providers must keep this node as a peer for longer.
+            self._stated_timeout = backlog.longest_timeout
+        if now >= self._renew_at and self._longest_wait(now) >= PATIENCE:
+            self._renew_at = now + REVIEW_INTERVAL
+            self._mark_one_overdue(now)
+        wanted = demand + _WIDENING * self._misses
+        while len(self._unanswered) < wanted:
+            candidate = self.roster.askable.first(None if self.waiting else MAY_BE_FREE)
+            if candidate is not None and (self.waiting or backlog.has_call_for(candidate)):
+                self._ask(candidate, now)
+                continue
+            stranger = self.roster.unknown.first()
+            if stranger is None or stranger.is_ready or len(self._connecting) >= wanted:
+                return
+            self._connect(stranger, now, share=0)
+
+    def _ask(self, candidate: C, now: float) -> None:
+        """Leave a reservation, and count on its grant for a few round trips."""
+        self._reserve(candidate, now)
+        self._unanswered[candidate] = now + timeouts.SLOT.at(self._round_trip(candidate))
+
+    def _longest_wait(self, now: float) -> float:
+        since = self._backlog.waiting_since() if len(self._backlog) else now
+        if self.waiting:
+            since = min(since, next(iter(self.waiting)).sent_at)
+        return min(max(0.0, now - since), MAX_TIMEOUT)
+
+    def _mark_one_overdue(self, now: float) -> None:
+        """Replace a reservation, so that its provider offers a turn even if it is never free."""
+        candidate = next((one for one, is_overdue in self._reserved.items() if not is_overdue), None)
+        if candidate is not None:
+            self._release(candidate)
+            self._reserve(candidate, now)
+
+    def _reserve(self, candidate: C, now: float) -> None:
+        backlog = self._backlog
         candidate.asked_at = now
+        candidate.is_asked_ahead = False
         candidate.reservation = self._caller.open_reservation(self)
-        self.candidates.move_to_end(uuid.int)
-        waited = min(max(0.0, now - self._backlog.waiting_since()), MAX_TIMEOUT)
-        candidate.stated_timeout = self._backlog.longest_timeout
-        timeout = min(candidate.stated_timeout, MAX_TIMEOUT)
-        self._sender.send(uuid, Reserve(candidate.reservation, self.service, slots, waited, timeout))
+        waited = self._longest_wait(now)
+        self._reserved[candidate] = waited >= PATIENCE
+        self._needed_at = now
+        self._timer.set(now + _RESERVATION_LIFE)
+        self.roster.place(candidate, now)
+        message = Reserve(
+            candidate.reservation,
+            self.service,
+            slots=min(max(1, len(backlog) + len(self.waiting)), candidate.capacity, MAX_CAPACITY),
+            waited=waited,
+            timeout=min(backlog.longest_timeout, MAX_TIMEOUT),
+            is_overdue=self._reserved[candidate],
+        )
+        self._sender.send(candidate.peer.uuid, message)
+
+    def _reserve_again(self, candidate: C) -> None:
+        is_wanted = self._has_choice and not self._is_closed and self.roster.has(candidate)
+        if is_wanted and not (candidate.reservation or candidate.granted):
+            self._reserve(candidate, self._loop.time())
+            candidate.is_asked_ahead = True
 
     def _release(self, candidate: C) -> None:
-        """End the reservation at a provider, and return the slots that it holds."""
+        """End the reservation at a provider, and return the slots that it has granted."""
         release = Release(candidate.reservation, self.service, candidate.granted)
         self._stop_asking(candidate)
         candidate.granted = 0
+        self._granted.pop(candidate, None)
         if release.number or release.slots:
             self._sender.send(candidate.peer.uuid, release)
+        self.roster.place(candidate, self._loop.time())
+
+    def _release_all(self) -> None:
+        self._stated_timeout = 0.0
+        self._targets.clear()
+        for candidate in [*self._reserved, *self._granted]:
+            self._release(candidate)
 
     def _stop_asking(self, candidate: C) -> None:
         self._caller.close_reservation(candidate.reservation)
         candidate.reservation = 0
-        candidate.asked = 0
-        candidate.expected_until = -inf
-        candidate.is_full = False
+        self._reserved.pop(candidate, None)
+        self._unanswered.pop(candidate, None)
+
+    # -- grants
+
+    def _use_grants(self, now: float) -> None:
+        while self._targets:
+            target = self._targets.popleft()
+            if self._has_room(target, now) and self._backlog.has_call_for(target):
+                self._send_granted(target, now)
+        for candidate in list(self._granted):
+            slots = candidate.granted
+            while candidate.granted and self._use_slot(candidate, now):
+                candidate.granted -= 1
+            if candidate.granted == slots and not candidate.grant_delay:
+                # If the provider turns to another caller, it says so within that time.
+                candidate.open_at = now + timeouts.SLOT.at(self._round_trip(candidate))
+            self._release(candidate)
+
+    def _use_slot(self, candidate: C, now: float) -> bool:
+        """Send or recall a call for a slot or a turn that a provider has granted; return False if none needs it."""
+        if not self._has_room(candidate, now):
+            return False
+        is_turn = candidate.grant_delay > 0
+        has_unsent = self._backlog.has_call_for(candidate) and (not is_turn or candidate.spare_capacity > 0)
+        if has_unsent and candidate.is_asked_ahead:
+            # A loop of quick calls would otherwise stay with one provider.
+            has_unsent = self._backlog.waiting_since() <= candidate.asked_at
+        oldest = next((call for call in self.waiting if call.candidate is not candidate), None)
+        if oldest is not None:
+            is_overdue = now - oldest.sent_at > PATIENCE * 2**oldest.moves + 2 * candidate.grant_delay
+            if is_overdue or not (has_unsent or is_turn):
+                del self.waiting[oldest]
+                oldest.target = candidate
+                self._caller.recall(oldest)
+                return True
+        if has_unsent:
+            self._send_granted(candidate, now)
+        return has_unsent
+
+    def _has_room(self, candidate: C, now: float) -> bool:
+        if not self.roster.has(candidate) or len(candidate.running) >= self.roster.window(candidate, now):
+            return False
+        return self._caller.can_send(candidate.peer, self.service)
+
+    def _send_granted(self, candidate: C, now: float) -> None:
+        self._is_granting = True
+        try:
+            self._backlog.send_next(candidate, now)
+        finally:
+            self._is_granting = False
 
     # -- what providers say
 
@@ -399,85 +564,116 @@ class Scheduler(Generic[C]):
         candidate = self.candidates.get(peer.uuid.int)
         if candidate is None or candidate.reservation != grant.number:
             return False
-        candidate.fastest_reply = min(candidate.fastest_reply, self._loop.time() - candidate.asked_at)
+        now = self._loop.time()
+        candidate.fastest_reply = min(candidate.fastest_reply, now - candidate.asked_at)
         if grant.slots:
             self._stop_asking(candidate)
             candidate.granted = grant.slots
+            candidate.grant_delay = grant.delay
+            candidate.granted_at = now
+            self._granted[candidate] = None
+            self.roster.place(candidate, now)
         else:
-            candidate.expected_until = -inf
-            candidate.is_full = True
+            candidate.is_asked_ahead = False
+            if self._unanswered.pop(candidate, None) is not None:
+                self._misses += 1
         self.wake()
         return True
+
+    def handle_load(self, peer: Peer, load: Load) -> None:
+        """Rank a provider by what it has reported about its slots."""
+        candidate = self.candidates.get(peer.uuid.int)
+        if candidate is not None:
+            candidate.load = load
+            candidate.open_at = inf
+            self.roster.place(candidate, self._loop.time())
+            if len(self._backlog):
+                self.wake()
 
     def handle_offers(self, peer: Peer) -> None:
         """Ask a provider again, because it may have lost this node or restarted its service."""
         candidate = self.candidates.get(peer.uuid.int)
         if candidate is not None:
             self._release(candidate)
-            candidate.prefetch_until = -inf
 
-    def handle_waiting(self) -> None:
-        """Recall a call that waits at its provider, if there is another one by now."""
-        if self._has_choice:
-            self._recall_at = -inf
-            self.wake()
+    def handle_waiting(self, call: OpenCall) -> None:
+        """Look for another slot for a call that waits at its provider, once it has waited as long as a move costs."""
+        transit = self._loop.time() - call.sent_at
+        factor = _MOVE_BACKOFF ** min(call.moves, 16) - (0 if call.is_large else 1)
+        if factor:
+            self._loop.call_later(factor * transit, self._consider_moving, call)
+        else:
+            self._consider_moving(call)
 
-    def note_outcome(self, call: OpenCall, outcome: Answer | Exception | None) -> None:
-        """Learn from the end of a call whether its provider wants more."""
-        candidate = call.candidate
-        assert candidate is not None
+    def _consider_moving(self, call: OpenCall) -> None:
+        assert call.candidate is not None
+        if call.is_waiting and call in call.candidate.running and not call.is_recalled:
+            self.waiting[call] = None
+            if self._has_choice:
+                self.wake()
+
+    def handle_start(self, call: OpenCall) -> None:
+        """Stop looking for another slot for a call."""
+        self.waiting.pop(call, None)
+        if call.target is not None:
+            self._sender.send(call.target.peer.uuid, Release(0, self.service, 1))
+            call.target = None
+
+    # -- the end of a call
+
+    def vacate(self, call: OpenCall, outcome: Answer | Exception | None = None) -> None:
+        """Free the place of a call at its provider, and learn from its outcome whether the provider wants more."""
+        candidate: Any = call.candidate
+        if candidate.running.pop(call, False) is False:
+            return
+        if call.is_waiting:
+            self.waiting.pop(call, None)
         if type(outcome) is Answer:
             candidate.capacity = outcome.capacity or candidate.offered or 1
-            if call.is_movable:
-                candidate.prefetch_until = self._prefetch_until(candidate) if outcome.capacity else -inf
-        elif isinstance(outcome, NotStarted):
-            candidate.prefetch_until = -inf
-            if call.is_recalled and not candidate.takes_reservations:
-                # A new call would only wait there too.
-                candidate.paused_until = self._loop.time() + PATIENCE
-                call.patience *= 2
-            elif not isinstance(outcome, Returned) and (self._has_choice or not self._backlog.may_overfill):
-                candidate.paused_until = self._loop.time() + _REFUSAL_PAUSE
+            if not self._has_choice:
+                return
+            candidate.has_large_answers = len(outcome.data) > BUNDLE_SIZE
+        now = self._loop.time()
+        candidate.stuck.discard(call)
+        if isinstance(outcome, Returned):
+            self._keep_target(call, now)
+        elif isinstance(outcome, NotStarted) and (self._has_choice or not self._backlog.may_overfill):
+            candidate.paused_until = now + _REFUSAL_PAUSE
+        self.roster.place(candidate, now)
 
-    def _prefetch_until(self, candidate: Candidate) -> float:
-        return self._loop.time() + timeouts.SLOT.at(self._round_trip(candidate))
+    def _keep_target(self, call: OpenCall, now: float) -> None:
+        """Let the next call go to the provider for which a call was recalled, unless the grant is stale by now."""
+        target: Any = call.target
+        if target is None or not self._has_choice:
+            return
+        if target.load is not Load.BLOCKING or now < target.granted_at + timeouts.SLOT.at(
+            self._round_trip(target)
+        ):
+            self._targets.append(target)
+            self.wake()
 
-    def _round_trip(self, candidate: Candidate) -> float:
-        return min(candidate.fastest_reply, self._sender.fastest_round_trip(candidate.peer.uuid))
+    def note_result(self, candidate: Any, error: Exception | None) -> None:
+        """Count an answer, or a failure for which the provider may be to blame."""
+        if not (self._has_choice and self.roster.has(candidate)):
+            return
+        guard = self.roster.guard
+        now = self._loop.time()
+        was_failing = guard.is_failing(candidate)
+        if error is None:
+            due: list[Any] = guard.note_success(candidate)
+        else:
+            is_rejection = isinstance(error, ServiceError) and error.code == "invalid-request"
+            due = guard.note_failure(candidate, now, len(self.candidates), is_rejection=is_rejection)
+        if was_failing or error is not None:
+            due.append(candidate)
+        for changed in due:
+            self.roster.place(changed, now)
 
-    # -- calls that wait at a provider
+    # -- for `map`
 
-    def _recall_waiting(self, now: float) -> None:
-        """Ask for the calls back that their providers would let wait. One that has started stays where it is."""
-        for candidate in list(self.candidates.values()):
-            calls = [
-                call
-                for call in candidate.running
-                if not (call.is_movable or call.has_started or call.is_recalled)
-            ]
-            if calls and not candidate.takes_reservations:
-                calls = self._worth_moving(calls, candidate, now)
-            for call in reversed(calls):  # A provider starts the oldest first, so the newest are the surest.
-                self._caller.recall(call)
-
-    def _worth_moving(self, calls: list[OpenCall], provider: C, now: float) -> list[OpenCall]:
-        """Return the calls that have long been at a provider without reservations, while another had room."""
-        room_at = self.room_elsewhere_at(provider, now)
-        # The earliest releases take a recall for a cancellation, and report the start only of a tracked call.
-        knows_recalls = self._sender.accepts_bundles(provider.peer.uuid)
-        return [
-            call
-            for call in calls
-            if (knows_recalls or call.is_tracked) and call.sent_at + call.patience <= room_at
-        ]
-
-    def room_elsewhere_at(self, candidate: C, now: float) -> float:
-        """Return when another provider last had room. One that is full now had some when it got its last call."""
-        others = [
-            other
-            for other in self.candidates.values()
-            if other is not candidate and not other.is_evasive and now >= other.paused_until
-        ]
-        if any(other.spare_capacity and not other.is_full for other in others):
-            return now
-        return max((other.assigned_at for other in others), default=-inf)
+    def free_capacity(self, now: float) -> tuple[int, int]:
+        """Return the total capacity of the providers that may get calls now, and the part that is spare."""
+        if not self._has_choice:
+            for only in self.candidates.values():
+                self.roster.place(only, now)
+        return self.roster.capacity, self.roster.room

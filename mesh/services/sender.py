@@ -29,7 +29,7 @@ from .messages import (
 )
 from .pieces import Lane, Splitter
 
-_BUNDLE_SIZE = 32 << 10
+BUNDLE_SIZE = 32 << 10
 """Bytes of data at which a bundle is sent. A message with more is sent in pieces, or else by itself. It equals the
 smallest window (`mesh/window.py`), so a bundle delays other calls no longer than pieces in flight do."""
 _MAX_BACKLOG = 1 << 17
@@ -51,13 +51,12 @@ class _Outbox:
         bundle: the newest messages, and `size` the bytes of their data.
         backlog: encoded whispers that wait for room, each with its number of messages.
         waiter: waits for room in the peer's send queue; None while there is some.
-        splitter: holds the large messages; None if the peer does not accept pieces.
+        splitter: holds the large messages; None until a message has needed it.
         is_splitting: whether messages wait in the splitter.
         has_sent_large: whether a large message was sent whole, so that its progress is unknown.
     """
 
     __slots__ = (
-        "accepts_bundles",
         "backlog",
         "backlog_length",
         "bundle",
@@ -73,7 +72,6 @@ class _Outbox:
     def __init__(self, uuid: UUID, now: float) -> None:
         self.uuid = uuid
         self.created_at = now
-        self.accepts_bundles = False
         self.bundle: list[ServiceMessage] = []
         self.size = 0
         self.backlog_length = 0
@@ -89,14 +87,14 @@ class Sender:
 
     Attributes:
         congested: the peers, by `UUID.int`, for which so much is queued that further calls must wait.
-        on_room: called when a peer is no longer congested.
+        on_room: called with a peer that is no longer congested.
         on_loopback: called with the frames that this node has sent to itself.
         will_flush: set by whoever calls `flush` before the event loop continues, which saves an iteration.
     """
 
     def __init__(self, members: Members, tasks: asyncio.TaskGroup) -> None:
         self.congested: set[int] = set()
-        self.on_room: Callable[[], None] = lambda: None
+        self.on_room: Callable[[UUID], None] = lambda _uuid: None
         self.on_loopback: Callable[[list[bytes]], None] = lambda _frames: None
         self.will_flush = False
         self._members = members
@@ -144,23 +142,6 @@ class Sender:
         since = self._loop.time() - within
         return [outbox.uuid for outbox in self._outboxes.values() if outbox.created_at >= since]
 
-    def use_bundles(self, uuid: UUID) -> None:
-        """Record that a peer accepts bundles."""
-        outbox = self._outboxes.get(uuid.int)
-        if outbox is None:
-            outbox = self._outbox(uuid)
-        outbox.accepts_bundles = True
-
-    def accepts_bundles(self, uuid: UUID) -> bool:
-        """Whether a peer accepts bundles, and the other additions that came with them."""
-        return uuid.int in self._outboxes and self._outboxes[uuid.int].accepts_bundles
-
-    def use_pieces(self, uuid: UUID) -> None:
-        """Record that a peer accepts pieces."""
-        outbox = self._outbox(uuid)
-        if outbox.splitter is None:
-            outbox.splitter = Splitter()
-
     def backlog(self, uuid: UUID) -> int:
         """Return the number of messages that wait for room in a peer's send queue, or in its splitter if it is full."""
         outbox = self._outboxes.get(uuid.int)
@@ -180,10 +161,10 @@ class Sender:
         outbox = self._outboxes.get(uuid.int)
         if outbox is None:
             outbox = self._outbox(uuid)
-        is_bundled = size <= _BUNDLE_SIZE and outbox.accepts_bundles and type(message) in BUNDLED_TYPES
+        is_bundled = size <= BUNDLE_SIZE and type(message) in BUNDLED_TYPES
         if not is_bundled:
             if not self._try_split(outbox, message, size):
-                outbox.has_sent_large |= size > _BUNDLE_SIZE
+                outbox.has_sent_large |= size > BUNDLE_SIZE
                 self._send_bundle(outbox)
                 self._post(outbox, encode(message), 1)
             return
@@ -192,7 +173,7 @@ class Sender:
         outbox.bundle.append(message)
         outbox.size += size
         count = len(outbox.bundle)
-        is_full = count >= MAX_BUNDLED or outbox.size > _BUNDLE_SIZE
+        is_full = count >= MAX_BUNDLED or outbox.size > BUNDLE_SIZE
         is_complete = is_last and not self.will_flush
         if is_full or is_complete:
             self._send_bundle(outbox)
@@ -213,15 +194,17 @@ class Sender:
 
     def _try_split(self, outbox: _Outbox, message: ServiceMessage, size: int) -> bool:
         """Send a message in pieces if it is large, or follows a large one of its call; return whether it does."""
-        splitter = outbox.splitter
-        if splitter is None or not isinstance(message, (Request, Answer, Failure, Items)):
+        if not isinstance(message, (Request, Answer, Failure, Items)):
             return False
+        if outbox.splitter is None:
+            outbox.splitter = Splitter()
+        splitter = outbox.splitter
         is_reply = not isinstance(message, Request)
         lane = message.number, is_reply  # Each side numbers its own calls.
         is_about_one_call = not isinstance(message, Failure) or message.code not in (CALLER_LOST, LEAVING)
         must_follow = is_about_one_call and lane in splitter.lanes
         if not must_follow:
-            is_bulk = size > _BUNDLE_SIZE or isinstance(message, Items)
+            is_bulk = size > BUNDLE_SIZE or isinstance(message, Items)
             if not is_bulk:
                 return False  # Small messages pass the large ones of other calls.
             if splitter.try_bypass(size + _WHISPER_OVERHEAD):
@@ -400,4 +383,4 @@ class Sender:
             self.congested.add(key)
         elif key in self.congested:
             self.congested.remove(key)
-            self.on_room()
+            self.on_room(outbox.uuid)

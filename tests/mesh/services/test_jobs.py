@@ -15,8 +15,7 @@ from covey.errors import ProviderGone, ServiceError
 from covey.mesh.peer import Liveness
 from covey.mesh.services import jobs as jobs_module
 from covey.mesh.services import runner, worker_pool
-from covey.mesh.services.messages import Answer, Offers, encode
-from covey.mesh.services.provider import Provider
+from covey.mesh.services.messages import Answer, encode
 from tests.mesh.conftest import remote
 from tests.waiting import until
 
@@ -45,7 +44,7 @@ def silence(boss, worker, monkeypatch):
         return replace(peer_of(uuid), liveness=Liveness.EVASIVE) if uuid == worker.uuid else peer_of(uuid)
 
     monkeypatch.setattr(caller, "_peer_of", evasive)
-    caller.notify()
+    caller.notify(worker.uuid)
 
 
 async def test_every_job_has_one_result_with_the_job_it_belongs_to(enter):
@@ -241,6 +240,7 @@ async def test_a_caller_learns_that_its_provider_had_lost_it(enter):
 
 
 async def test_an_async_handler_that_blocks_gets_one_warning(enter, caplog, monkeypatch):
+    monkeypatch.setattr(runner, "_FAST_HANDLER_TIME", -1)
     monkeypatch.setattr(runner, "_MAX_BLOCKING_TIME", -1)
     caller, provider = await enter("caller"), await enter("provider")
 
@@ -250,14 +250,6 @@ async def test_an_async_handler_that_blocks_gets_one_warning(enter, caplog, monk
     async with provider.serve("work", handler):
         await results(caller.map("work", range(3)))
     assert caplog.text.count("thread=True") == 1
-
-
-async def test_a_worker_that_reports_no_capacity_still_gets_jobs_and_timeouts(enter, monkeypatch):
-    monkeypatch.setattr(Provider, "offers", property(lambda self: Offers(tuple(self._services))))
-    boss, worker = await enter("boss"), await enter("worker")
-    async with worker.serve("work", lambda _: asyncio.Event().wait()):
-        found = await results(boss.map("work", range(2), timeout=0.05))
-    assert [type(result.error) for result in found] == [covey.CallTimeout] * 2
 
 
 async def test_a_job_with_a_timeout_does_not_wait_at_a_silent_worker(enter, monkeypatch):

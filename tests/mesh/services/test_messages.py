@@ -38,7 +38,11 @@ numbers = st.integers(0, 2**64 - 1)
 durations = st.integers(0, 2**32 - 1).map(lambda ms: ms / 1000)
 times = st.floats(allow_nan=False)
 said = st.one_of(
-    st.builds(Offers, st.lists(texts, max_size=5).map(tuple), clock=times, takes_reservations=st.booleans()),
+    st.builds(
+        lambda names, clock: Offers(tuple(names), (3,) * len(names), clock=clock),
+        st.lists(texts, max_size=5),
+        times,
+    ),
     st.builds(
         Request,
         numbers,
@@ -49,13 +53,12 @@ said = st.one_of(
         is_stream=st.booleans(),
         time_limit=durations,
         properties=st.binary(),
-        wants_notice=st.booleans(),
-        is_movable=st.booleans(),
+        is_granted=st.booleans(),
+        waited=durations,
+        has_choice=st.booleans(),
     ),
-    st.builds(Answer, numbers, st.binary()),
+    st.builds(Answer, numbers, st.binary(), is_full=st.booleans()),
     st.builds(Failure, numbers, st.integers(0, 255), texts, texts),
-    st.builds(Forget, numbers),
-    st.builds(Started, numbers),
     st.lists(st.binary(), max_size=3).map(lambda items: Items(1, bytes(len(items)), items)),
     st.builds(Credit, numbers, st.integers(0, 2**32 - 1)),
     st.builds(Clock, times),
@@ -74,8 +77,10 @@ def test_messages_round_trip(message: ServiceMessage) -> None:
 @pytest.mark.parametrize(
     ("message", "array"),
     [
-        (Reserve(1, "a", 2, 0.5, 30), [13, 1, "a", 2, 0.5, 30]),
-        (Grant(1, "a", 0), [14, 1, "a", 0]),
+        (Reserve(1, "a", 2, 0.5, 30), [13, 1, "a", 2, 0.5, 30, True]),
+        (Grant(1, "a", 0), [14, 1, "a", 0, False, 0]),
+        (Forget(1, is_recall=True), [5, 1, True]),
+        (Started(1), [6, 1]),
         (Release(0, "a", 2), [15, 0, "a", 2]),
         (Waiting(1), [16, 1]),
     ],
@@ -109,7 +114,7 @@ def test_truncated_messages_are_refused(message: ServiceMessage, data: st.DataOb
     except ProtocolError:
         return
     assert type(shorter) is type(message)
-    assert isinstance(message, Offers | Request | Answer | Failure)  # Older nodes omit their last fields.
+    assert isinstance(message, Offers | Request | Answer)  # Their last field may be missing.
 
 
 def test_a_piece_carries_the_header_of_its_message() -> None:
@@ -123,17 +128,29 @@ def test_items_must_match_their_encodings() -> None:
         decode([frames[0], frames[1], msgspec.msgpack.encode([b"a"])])
 
 
-def test_messages_from_older_nodes_have_no_value_fields() -> None:
-    ask, answer = encode(Request(1, "echo", 30.0, b"hi")), encode(Answer(1, b"ho"))
-    assert decode([ask[0], ask[1][:-1], ask[2]]) == Request(1, "echo", 30.0, b"hi", None)
-    assert decode([answer[0], answer[1][:-3], answer[2]]) == Answer(1, b"ho")
+def test_the_forms_that_only_e159cee4_sends_are_read() -> None:
+    def read(text):
+        return decode([SERVICE_PREFIX, bytes.fromhex(text)])
+
+    assert read("03 0000000000000001 00 0002") == Answer(1, b"", capacity=2)
+    assert read("05 0000000000000001") == Forget(1)
+    assert read("05 0000000000000001 01") == Forget(1, is_recall=True)
+    assert read("06 0000000000000001") == Started(1)
+    assert decode_bundle([SERVICE_PREFIX, b"\7" + msgspec.msgpack.encode([[14, 1, "a", 2]])]) == [
+        Grant(1, "a", 2)
+    ]
+
+
+def test_a_node_older_than_e159cee4_offers_nothing() -> None:
+    assert decode([SERVICE_PREFIX, bytes.fromhex("01 0001 0161 03 0001")]) == Offers(())
 
 
 def test_the_vectors_of_the_specification() -> None:
-    ask = encode(Request(1, "echo", 30.0, b"hi"))
-    assert [frame.hex() for frame in ask[1:]] == ["02000000000000000100007530046563686f00", "6869"]
-    assert encode(Answer(1, b"ho"))[1:] == [bytes.fromhex("030000000000000001000001"), b"ho"]
-    assert encode(Offers(("a", "b")))[1].hex() == "01000201610162"
+    head = "02 0000000000000001 00007530 04 6563686f 00 04 7ff0000000000000 00000000 0000 00000000"
+    assert encode(Request(1, "echo", 30.0, b"hi"))[1:] == [bytes.fromhex(head), b"hi"]
+    assert encode(Answer(1, b"ho"))[1:] == [bytes.fromhex("03 0000000000000001 00 0001 00"), b"ho"]
+    offers = "01 0002 01 61 01 62 27 0001 0010 0000000000000000"
+    assert encode(Offers(("a", "b"), (1, 16)))[1] == bytes.fromhex(offers)
 
 
 def test_a_long_reason_arrives_whole_and_its_start_in_the_head() -> None:
@@ -164,20 +181,6 @@ def test_the_shortest_timeout_is_a_millisecond() -> None:
     ask = decode(encode(Request(1, "s", 0.0001, b"")))
     assert isinstance(ask, Request)
     assert ask.timeout == 0.001
-
-
-def test_capacities_and_tracking_follow_the_fields_that_older_nodes_read() -> None:
-    offers, question = Offers(("a", "b"), (1, 16)), Request(1, "echo", 30.0, b"hi", is_tracked=True)
-    assert encode(offers)[1] == encode(Offers(("a", "b")))[1] + bytes.fromhex("01 0001 0010")
-    assert encode(question)[1] == encode(Request(1, "echo", 30.0, b"hi"))[1] + b"\1"
-    assert [decode(encode(message)) for message in (offers, question)] == [offers, question]
-
-
-def test_recalls_and_bundles_are_flags_after_the_fields_that_older_nodes_read() -> None:
-    recall, offers = Forget(1, is_recall=True), Offers(("a",), (1,), accepts_bundles=True)
-    assert encode(recall)[1] == encode(Forget(1))[1] + b"\1"
-    assert encode(offers)[1].hex() == "0100010161" + "03" + "0001"
-    assert [decode(encode(message)) for message in (recall, offers)] == [recall, offers]
 
 
 @given(st.lists(said).map(lambda messages: [one for one in messages if type(one) in BUNDLED_TYPES]))

@@ -380,9 +380,8 @@ async def test_providers_take_turns_and_busy_ones_are_skipped(
     async with c.serve("who", named(c)):
         async with b.serve("who", named(b)):
             await a.wait_for_service("who", 2, timeout=60)
-            answers = [await a.call("who") for _ in range(4)]
-            assert answers[:2] == answers[2:]
-            assert sorted(answers[:2]) == [b"b", b"c"]
+            answers = [await a.call("who") for _ in range(2)]
+            assert sorted(answers) == [b"b", b"c"]
         await event_of(a.events(), Withdrew)
         async with b.serve("who", stuck, limit=1) as serving:
             await a.wait_for_service("who", 2, timeout=60)

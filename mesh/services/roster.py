@@ -1,0 +1,219 @@
+"""The providers of one scheduler, in the order in which they get calls and in which they are asked for slots.
+
+An event changes the place of one provider, so its cost does not depend on their number.
+"""
+
+from __future__ import annotations
+
+import heapq
+import os
+from collections.abc import Collection
+from math import inf
+from typing import Final, Generic, TypeVar
+
+from .directory import Load
+from .failure_guard import FailureGuard
+from .open_call import Candidate
+from .ranking import Rank, Ranking
+
+C = TypeVar("C", bound=Candidate)
+
+_OPEN = 0
+_UNCERTAIN = 1
+_OCCUPIED = 2
+"""The first part of a rank: a provider has a free slot as far as the caller knows, may have one, or is occupied by the
+caller's own calls."""
+MAY_BE_FREE: Final = (_OCCUPIED,)
+"""The providers that rank below this are worth asking for a call that has not been sent."""
+MAX_OVERFILL: Final = 2
+"""A provider has at most this many times its capacity in open calls of one scheduler. One waiting call per slot keeps
+it busy. More would only fail with it if it dies, and their answers could pile up in its memory."""
+
+
+class Roster(Generic[C]):
+    """Ranks the candidates. `place` must be called after each change to one.
+
+    Args:
+        may_overfill: whether calls may wait behind those of the same scheduler.
+        congested: the peers that can take no further message, by `UUID.int`.
+
+    Attributes:
+        candidates: by `UUID.int`.
+        takers: the providers that may get a call without a grant, the best first.
+        askable: the providers that may get a reservation, the best first.
+        unknown: the providers that are idle as far as this scheduler's calls go, but are not known to be open.
+        capacity: the total capacity of the providers that may get calls.
+        room: their total spare capacity.
+    """
+
+    def __init__(self, service: str, congested: Collection[int], *, may_overfill: bool) -> None:
+        self.candidates: dict[int, C] = {}
+        self.takers: Ranking[C] = Ranking()
+        self.askable: Ranking[C] = Ranking()
+        self.unknown: Ranking[C] = Ranking()
+        self.guard = FailureGuard(service)
+        self.capacity = 0
+        self.room = 0
+        self._prefers_connected = False
+        self._congested = congested
+        self._may_overfill = may_overfill
+        self._counted: dict[C, tuple[int, int]] = {}
+        """What each provider adds to `capacity` and `room`."""
+        self._responsive: set[C] = set()
+        self._good: set[C] = set()
+        """The providers that can be expected to answer. Without any, the requests are to blame for failures."""
+        self._handicapped: set[C] = set()
+        """The evasive and the failing providers, whose places depend on whether there are better ones."""
+        self._alarms: list[tuple[float, bytes, C]] = []
+        """A heap of the times at which places change by themselves. Equal times come in random order."""
+        self._alarm_at: dict[C, float] = {}
+
+    def remove(self, candidate: C) -> None:
+        """Forget a provider. Its calls end by themselves."""
+        del self.candidates[candidate.peer.uuid.int]
+        self.guard.forget(candidate)
+        self._classify(candidate, is_present=False)
+        self._exclude(candidate)
+        del self._counted[candidate]
+        self._alarm_at.pop(candidate, None)
+        for other in list(self._handicapped) if not (self._good and self._responsive) else ():
+            self._set_alarm(other, -inf)
+
+    def has(self, candidate: Candidate) -> bool:
+        """Whether a record is that of a current provider."""
+        return self.candidates.get(candidate.peer.uuid.int) is candidate
+
+    def is_restricted(self, candidate: C) -> bool:
+        """Whether a provider is failing while others are not, and so gets only trials."""
+        return bool(self._good) and self.guard.is_failing(candidate)
+
+    def window(self, candidate: C, now: float) -> int:
+        """Return how many open calls a provider may have at most; 0 if it gets none now."""
+        if candidate.peer.uuid.int in self._congested:
+            return 0
+        usable_at = candidate.paused_until
+        window = MAX_OVERFILL * candidate.capacity
+        if self.is_restricted(candidate):
+            usable_at = max(usable_at, self.guard.trial_at(candidate))
+            window = len(candidate.stuck) + 1
+        if now < usable_at:
+            self._set_alarm(candidate, usable_at)
+            return 0
+        return window
+
+    def place(self, candidate: C, now: float) -> None:
+        """Rank a provider again."""
+        if not self.has(candidate):
+            return
+        before = bool(self._good), bool(self._responsive)
+        self._classify(candidate, is_present=True)
+        self._rank(candidate, now)
+        if self._handicapped and before != (bool(self._good), bool(self._responsive)):
+            for other in self.candidates.values():  # A set would make the order differ between runs.
+                if other in self._handicapped:
+                    self._rank(other, now)
+
+    def note_call(self, candidate: C, now: float) -> None:
+        """Rank a provider that has got a call.
+
+        From then on, connected providers are preferred. If they were for the first call too, all programs that make
+        only one would choose the provider that they meet first.
+        """
+        if not self._prefers_connected:
+            self._prefers_connected = True
+            for other in self.candidates.values():
+                self.place(other, now)
+        self.place(candidate, now)
+
+    def _classify(self, candidate: C, *, is_present: bool) -> None:
+        is_responsive = is_present and not candidate.is_evasive
+        is_sound = is_responsive and not self.guard.is_failing(candidate)
+        _set_member(self._responsive, candidate, is_member=is_responsive)
+        _set_member(self._good, candidate, is_member=is_sound and len(candidate.stuck) < candidate.capacity)
+        _set_member(self._handicapped, candidate, is_member=is_present and not is_sound)
+
+    def _rank(self, candidate: C, now: float) -> None:
+        window = self.window(candidate, now)
+        if not window:
+            self._exclude(candidate)
+            return
+        # For a call, an evasive provider is better than none, because it may only be computing.
+        is_avoided = candidate.is_evasive and (bool(self._responsive) or not self._may_overfill)
+        if is_avoided:
+            self._count(candidate, 0, 0)
+        else:
+            self._count(candidate, candidate.capacity, candidate.spare_capacity)
+        has_room = len(candidate.running) < window
+        may_take = has_room and not is_avoided
+        may_ask = has_room and candidate.is_ready and not (candidate.reservation or candidate.granted)
+        self.takers.put(candidate, self._rank_as_taker(candidate, now) if may_take else None)
+        self.askable.put(candidate, _rank_for_asking(candidate) if may_ask else None)
+        if not candidate.is_ready:
+            self.unknown.put(candidate, (_OPEN,) if candidate.connect_until == inf else None)
+        else:
+            is_unknown = may_ask and candidate.load is not Load.OPEN and candidate.open_at == inf
+            self.unknown.put(candidate, (_UNCERTAIN,) if is_unknown and not candidate.running else None)
+
+    def _rank_as_taker(self, candidate: C, now: float) -> Rank | None:
+        calls = len(candidate.running)
+        if not candidate.is_ready:
+            return (_OPEN, candidate.share, 1) if now < candidate.connect_until else None
+        if candidate.load is Load.BLOCKING:
+            if not (self._prefers_connected or candidate.reservation or candidate.granted or calls):
+                return (_OPEN, 0, 1)  # For the first call, it is asked as often as others are connected.
+            if now < candidate.open_at < inf:
+                self._set_alarm(candidate, candidate.open_at)
+            return (_OPEN, 0, 0) if now >= candidate.open_at and not calls else None
+        if calls < candidate.capacity and candidate.load is Load.OPEN:
+            is_preferred = self._prefers_connected or candidate.connect_until < inf
+            return (_OPEN, calls, 0 if is_preferred else 1)
+        if calls < candidate.capacity or self._may_overfill:
+            # A provider that has not answered a reservation is certainly full.
+            return (_UNCERTAIN, calls / candidate.capacity, bool(candidate.reservation))
+        return None
+
+    def _exclude(self, candidate: C) -> None:
+        self._count(candidate, 0, 0)
+        for ranking in (self.takers, self.askable, self.unknown):
+            ranking.put(candidate, None)
+
+    def _count(self, candidate: C, capacity: int, room: int) -> None:
+        old_capacity, old_room = self._counted.get(candidate, (0, 0))
+        self._counted[candidate] = capacity, room
+        self.capacity += capacity - old_capacity
+        self.room += room - old_room
+
+    # -- places that change with time
+
+    def _set_alarm(self, candidate: C, time: float) -> None:
+        if time < self._alarm_at.get(candidate, inf):
+            self._alarm_at[candidate] = time
+            heapq.heappush(self._alarms, (time, os.urandom(8), candidate))
+
+    @property
+    def next_alarm(self) -> float:
+        """The loop time at which `advance` may change a place."""
+        return self._alarms[0][0] if self._alarms else inf
+
+    def advance(self, now: float) -> None:
+        """Rank the providers again whose pause has ended."""
+        while self._alarms and self._alarms[0][0] <= now:
+            time, _, candidate = heapq.heappop(self._alarms)
+            if self._alarm_at.get(candidate) == time:
+                del self._alarm_at[candidate]
+                self.place(candidate, now)
+
+
+def _rank_for_asking(candidate: Candidate) -> Rank:
+    calls = len(candidate.running)
+    if calls < candidate.capacity:
+        return (_OPEN if candidate.load is Load.OPEN and not candidate.is_evasive else _UNCERTAIN, calls)
+    # While a large answer travels, its slot is free already.
+    return (_UNCERTAIN if candidate.has_large_answers else _OCCUPIED, calls)
+
+
+def _set_member(members: set[C], candidate: C, *, is_member: bool) -> None:
+    if is_member:
+        members.add(candidate)
+    else:
+        members.discard(candidate)
