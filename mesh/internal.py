@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -67,11 +67,9 @@ def holders_of(node: Node) -> list[Holder]:
     return node._running.topics.confirmations.holders
 
 
-async def confirm_kept(node: Node, topic: str, peers: Collection[UUID], timeout: float) -> list[UUID]:
-    """Return those among some peers whose keeper or broker now holds what this node keeps on a topic."""
-    topics = node._running.topics
-    published = topics.publication.kept_at(topic)
-    return await topics.confirmations.ask(topic, published, peers, timeout)
+async def confirm_kept(node: Node, topic: str, timeout: float) -> list[str]:
+    """Like `Node.retain`, for the value that a node already keeps on a topic."""
+    return await node._running.retainer.confirm_kept(topic, node.peers, timeout)
 
 
 def set_will_nowait(node: Node, topic: str, data: bytes, properties: Mapping[str, str] | None) -> set[UUID]:

@@ -1,35 +1,55 @@
-"""Lets a short-lived publisher make sure that its kept value or deletion outlasts it.
+"""Lets a publisher make sure that its kept value or deletion outlasts it.
 
 The publisher asks its peers whether they hold the message, and each answers once that is so, or at once if it has no
 keeper or broker for it. The question carries no value and grants nothing: the message itself travels like any other,
 so the permission to publish is all that the publisher needs.
+
+A *notice* before the answer says that a peer is storing the message, or has failed to. Earlier releases ignore notices.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+import logging
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
+from math import inf
 from struct import Struct
-from typing import Protocol
+from typing import Any, Protocol
 from uuid import UUID
 
 from covey import timers
-from covey.errors import ResourceError
+from covey.errors import NotStored, ResourceError
+from covey.escaping import printable
 from covey.unexpected import contained
 
+from ..peer import Peer
 from .host import TopicHost
 from .wire import MAX_TIME, Kind
 
+_log = logging.getLogger(__name__)
 _QUESTION = Struct("!BQ")
 """The kind and the message's timestamp. The topic follows."""
 _ANSWER = Struct("!BQ?")
+"""The kind, the timestamp, and whether the message is stored. A notice continues with one of the next three."""
+_STORING = b"\1"
+_BUSY = b"\2"
+_FAILED = b"\3"
+"""The reason follows."""
+_MAX_REASON_BYTES = 200
 _MAX_QUESTIONS = 100
 _MAX_WAIT = 30.0
 """The number of questions that may wait for their messages, and for how many seconds. Each takes a task, and any peer
 can ask about a message that never comes."""
 _STRAGGLER_TIME = 2.0
-"""Seconds for which further answers are awaited after a confirmation. A holder may be stopped or cut off."""
+"""Seconds after a confirmation for which peers are awaited that have not said a word. They may be stopped or cut
+off."""
+_NEWCOMER_TIME = 0.5
+"""Seconds before an inquiry fails for lack of a holder. One that has just started may not have announced itself."""
+_NO_HOLDER = "check that a keeper (`covey keep`) is running for this topic, and may publish on it"
+_REVIEW_INTERVAL = 0.1
+"""Seconds between checks for peers that have come, gone or fallen silent."""
 
 
 class Holder(Protocol):
@@ -42,6 +62,60 @@ class Holder(Protocol):
             ResourceError: it has tried to store the message, and failed.
         """
         ...
+
+
+class _Reply(Protocol):
+    def __call__(self, notice: bytes, *, is_held: bool) -> None:
+        """Send a notice, or the answer if that is empty."""
+
+
+class _Inquiry:
+    """What is known of the holders of one message."""
+
+    def __init__(self) -> None:
+        self.names: dict[UUID, str] = {}
+        """Those that were asked."""
+        self.pending: set[UUID] = set()
+        self.storing: set[UUID] = set()
+        self.busy: set[UUID] = set()
+        """Those that have refused the question, and are to be asked again."""
+        self.confirmed: set[UUID] = set()
+        self.confirmed_at = inf
+        """The event loop's time of the first confirmation."""
+        self.failures: dict[UUID, str] = {}
+        self.changed = asyncio.Event()
+
+    def handle(self, holder: UUID, notice: bytes, *, is_held: bool) -> None:
+        """Handle a notice, or an answer if that is empty."""
+        if holder not in self.pending:
+            return
+        if notice == _STORING:
+            self.storing.add(holder)
+        elif notice == _BUSY:
+            self.busy.add(holder)
+        elif notice.startswith(_FAILED):
+            self.failures[holder] = printable(notice[1:][:_MAX_REASON_BYTES].decode(errors="replace"))
+        elif not notice:
+            self.pending.remove(holder)
+            self.changed.set()
+            if is_held:
+                self.confirmed.add(holder)
+                self.confirmed_at = min(self.confirmed_at, asyncio.get_running_loop().time())
+
+    def result(self, topic: str, holders: str) -> list[str]:
+        """Return the names of those that have confirmed. `holders` says what kinds of node can."""
+        stored_by = sorted(self.names[uuid] for uuid in self.confirmed)
+        failures = {self.names[uuid]: reason for uuid, reason in self.failures.items()}
+        silent = ", ".join(sorted(printable(self.names[uuid]) for uuid in self.pending | self.busy))
+        if failures:
+            causes = [f"{printable(name)} cannot store it: {why}" for name, why in sorted(failures.items())]
+            raise NotStored(topic, "; ".join(causes), stored_by, failures)
+        if not stored_by:
+            advice = f"{silent} did not answer in time" if silent else _NO_HOLDER
+            raise NotStored(topic, f"no {holders} has confirmed that it is stored; {advice}")
+        for uuid in self.pending & self.storing:
+            _log.warning("%r has not confirmed in time that it has stored %r", self.names[uuid], topic)
+        return stored_by
 
 
 class Confirmations:
@@ -58,69 +132,142 @@ class Confirmations:
         self._keepers = keepers
         self._answering: set[asyncio.Task[None]] = set()
         self._is_closed = False
-        self._answers: dict[tuple[UUID, int], asyncio.Future[bool]] = {}
-        """The answers that are awaited, by peer and timestamp."""
+        self._inquiries: dict[int, _Inquiry] = {}
+        """By the timestamp of their messages."""
 
-    async def ask(self, topic: str, published: int, peers: Collection[UUID], timeout: float) -> list[UUID]:
-        """Return the peers that confirm a message of this node within `timeout` seconds."""
+    # -- asking
+
+    async def ask(
+        self,
+        topic: str,
+        published: int,
+        candidates: Callable[[], Iterable[Peer]],
+        deadline: Callable[[], float],
+        holders: str,
+    ) -> list[str]:
+        """Return the names of the nodes that have stored a message of this node, which may be among them.
+
+        Args:
+            topic, published: identify the message.
+            candidates: returns the peers that may hold the topic.
+            deadline: returns the event loop's time at which to give up.
+            holders: the kinds of node that can confirm it, for the error.
+
+        Raises:
+            NotStored: none has confirmed it, or one has failed to store it.
+        """
         loop = asyncio.get_running_loop()
-        answers: dict[UUID, asyncio.Future[bool]] = {uuid: loop.create_future() for uuid in peers}
+        inquiry = _Inquiry()
+        self._inquiries[published] = inquiry
+        question = _QUESTION.pack(Kind.CONFIRM, published) + topic.encode()
+        own = None
         try:
-            for uuid, answer in answers.items():
-                self._answers[uuid, published] = answer
-                self._host.whisper(
-                    uuid, _QUESTION.pack(Kind.CONFIRM, published) + topic.encode(), may_connect=True
-                )
-            deadline = loop.time() + timeout
-            pending = set(answers.values())
-            while pending and (remaining := deadline - loop.time()) > 0:
-                done, pending = await asyncio.wait(
-                    pending, timeout=remaining, return_when=asyncio.FIRST_COMPLETED
-                )
-                if any(answer.result() for answer in done):
-                    deadline = min(
-                        deadline, loop.time() + _STRAGGLER_TIME + max(map(self._host.reply_time, peers))
-                    )
+            if self._keepers:
+                inquiry.names[self._host.uuid] = self._host.as_peer().name
+                inquiry.pending.add(self._host.uuid)
+                reply = partial(inquiry.handle, self._host.uuid)
+                own = self._start(self._answer(self._keepers, self._host.uuid, topic, published, reply))
+            with suppress(TimeoutError):
+                async with timers.timeout_at(deadline()):
+                    await self._host.wait_for_discovery()
+            began = loop.time()
+            next_review = began
+            while loop.time() < deadline() and not self._is_closed:
+                if loop.time() >= next_review:
+                    next_review = loop.time() + _REVIEW_INTERVAL
+                    self._send_questions(inquiry, question, candidates())
+                if self._is_decided(inquiry, began, loop.time()):
+                    break
+                inquiry.changed.clear()
+                await timers.wait_event(inquiry.changed, min(next_review, deadline()) - loop.time())
         finally:
-            for uuid in answers:
-                self._answers.pop((uuid, published), None)
-        return [uuid for uuid, answer in answers.items() if answer.done() and answer.result()]
+            self._inquiries.pop(published, None)
+            if own is not None:
+                own.cancel()
+        return inquiry.result(topic, holders)
+
+    def _send_questions(self, inquiry: _Inquiry, question: bytes, candidates: Iterable[Peer]) -> None:
+        inquiry.pending = {uuid for uuid in inquiry.pending if self._is_present(uuid)}
+        inquiry.busy = {uuid for uuid in inquiry.busy if self._is_present(uuid)}
+        for peer in candidates:
+            is_due_again = peer.uuid in inquiry.busy and peer.uuid not in inquiry.pending
+            if peer.uuid not in inquiry.names or is_due_again:
+                inquiry.names[peer.uuid] = peer.name
+                inquiry.pending.add(peer.uuid)
+                inquiry.busy.discard(peer.uuid)
+                self._host.whisper(peer.uuid, question, may_connect=True)
+
+    def _is_present(self, uuid: UUID) -> bool:
+        return uuid == self._host.uuid or self._host.is_peer(uuid)
+
+    def _is_decided(self, inquiry: _Inquiry, began: float, now: float) -> bool:
+        if inquiry.busy:
+            return False
+        if not inquiry.pending:
+            return bool(inquiry.confirmed or inquiry.failures) or now >= began + _NEWCOMER_TIME
+        for uuid in inquiry.pending & inquiry.storing:
+            if uuid == self._host.uuid or self._host.is_responsive(uuid):
+                return False  # It may still fail.
+        decided_at = began if inquiry.failures else max(began, inquiry.confirmed_at)
+        return now >= decided_at + _STRAGGLER_TIME + max(map(self._host.reply_time, inquiry.pending))
 
     def handle(self, sender: UUID, frame: bytes) -> bool:
-        """Handle a whispered frame, and return whether it was a question or an answer."""
+        """Handle a whispered frame, and return whether it was a question, a notice or an answer."""
         if len(frame) >= _QUESTION.size and frame[0] == Kind.CONFIRM:
             self._handle_question(sender, frame)
             return True
-        if len(frame) == _ANSWER.size and frame[0] == Kind.CONFIRMED:
-            _, published, is_held = _ANSWER.unpack(frame)
-            if (answer := self._answers.pop((sender, published), None)) is not None:
-                answer.set_result(is_held)
+        if len(frame) >= _ANSWER.size and frame[0] == Kind.CONFIRMED:
+            _, published, is_held = _ANSWER.unpack_from(frame)
+            if (inquiry := self._inquiries.get(published)) is not None:
+                inquiry.handle(sender, frame[_ANSWER.size :], is_held=is_held)
             return True
         return False
 
+    # -- answering
+
     def _handle_question(self, sender: UUID, frame: bytes) -> None:
         _, published = _QUESTION.unpack_from(frame)
-        if self._is_closed or len(self._answering) >= _MAX_QUESTIONS or published > MAX_TIME:
-            self._send_answer(sender, published, is_held=False)
-            return
-        topic = frame[_QUESTION.size :].decode(errors="replace")
-        task = self._tasks.create_task(self._answer(sender, topic, published), name="confirmation")
+        reply = partial(self._reply, sender, published)
+        holders = [*self._keepers, *self.holders]
+        if self._is_closed or not holders or published > MAX_TIME:
+            reply(b"", is_held=False)
+        elif len(self._answering) >= _MAX_QUESTIONS:
+            reply(_BUSY, is_held=False)
+            reply(b"", is_held=False)
+        else:
+            topic = frame[_QUESTION.size :].decode(errors="replace")
+            self._start(self._answer(holders, sender, topic, published, reply))
+
+    def _start(self, answer: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._tasks.create_task(answer, name="confirmation")
         self._answering.add(task)
         task.add_done_callback(self._answering.discard)
+        return task
 
-    async def _answer(self, sender: UUID, topic: str, published: int) -> None:
+    async def _answer(
+        self, holders: Sequence[Holder], publisher: UUID, topic: str, published: int, reply: _Reply
+    ) -> None:
+        reply(_STORING, is_held=False)
         is_held = False
-        with contained("a request for a confirmation"), suppress(TimeoutError, ResourceError):
+        has_failed = False
+        with contained("a request for a confirmation"), suppress(TimeoutError):
             async with timers.timeout(_MAX_WAIT):
-                for holder in [*self._keepers, *self.holders]:
-                    is_held |= await holder.confirm(topic, sender, published)
-        self._send_answer(sender, published, is_held=is_held)
+                for holder in [*holders]:
+                    try:
+                        is_held |= await holder.confirm(topic, publisher, published)
+                    except ResourceError as error:
+                        has_failed = True
+                        reply(
+                            _FAILED + error.reason.encode(errors="replace")[:_MAX_REASON_BYTES], is_held=False
+                        )
+        reply(b"", is_held=is_held and not has_failed)
 
-    def _send_answer(self, receiver: UUID, published: int, *, is_held: bool) -> None:
-        self._host.whisper(receiver, _ANSWER.pack(Kind.CONFIRMED, published, is_held), may_connect=True)
+    def _reply(self, receiver: UUID, published: int, notice: bytes, *, is_held: bool) -> None:
+        frame = _ANSWER.pack(Kind.CONFIRMED, published, is_held) + notice
+        self._host.whisper(receiver, frame, may_connect=True)
 
     def close(self) -> None:
-        """Stop answering."""
+        """Stop asking and answering."""
         self._is_closed = True
         for task in self._answering:
             task.cancel()

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
         MultipartMessage as MultipartMessage,
         NoRoute as NoRoute,
         NoService as NoService,
+        NotStored as NotStored,
         NotSupportedByType as NotSupportedByType,
         OptionError as OptionError,
         PeerRefused as PeerRefused,
@@ -135,7 +136,7 @@ else:
             ".errors": """
                 AuthenticationFailed CallFailed CallRefused CallTimeout CoveyError EndpointError
                 HandshakeFailed InterfaceError InvalidValue KeyFileError MessageTooLarge MultipartMessage NoRoute
-                NoService NotSupportedByType OptionError PeerRefused PermissionDenied ProtocolError
+                NoService NotStored NotSupportedByType OptionError PeerRefused PermissionDenied ProtocolError
                 ProviderGone RemoteError ResourceError ServiceError SocketClosed StateError UsageError
                 WouldBlock
             """,

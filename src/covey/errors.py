@@ -15,6 +15,7 @@
     │   └── InterfaceError          an interface that does not exist or cannot be used
     ├── ResourceError               an OS failure: port in use, no permission
     ├── InvalidValue                a received value that is invalid, or not of the requested type
+    ├── NotStored                   no keeper has confirmed a value or deletion, or a holder failed to store it
     ├── WouldBlock                  a *_nowait call that would have to wait
     ├── SocketClosed                the socket was closed before or during the call
     ├── NoRoute                     no peer with that routing id, uuid or name
@@ -40,7 +41,7 @@ escaped, because it may quote a peer; the attributes have the original text.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from errno import EINVAL
 from typing import Any
 
@@ -63,6 +64,7 @@ __all__ = [
     "MultipartMessage",
     "NoRoute",
     "NoService",
+    "NotStored",
     "NotSupportedByType",
     "OptionError",
     "PeerRefused",
@@ -212,6 +214,31 @@ class ResourceError(CoveyError):
 
 class InvalidValue(CoveyError):
     """A received or recorded value is invalid, or not of the requested type."""
+
+
+class NotStored(CoveyError):
+    """A retained value or a deletion may not outlast its publisher. Subscribers may have got it all the same.
+
+    Attributes:
+        topic: its topic.
+        reason: why, and what to do.
+        stored_by: the names of the keepers and brokers that have stored it.
+        failures: the names of those that have tried and failed, each with its reason. If there are none, nobody has
+            confirmed it.
+    """
+
+    def __init__(
+        self,
+        topic: str,
+        reason: str,
+        stored_by: Iterable[str] = (),
+        failures: Mapping[str, str] | None = None,
+    ) -> None:
+        super().__init__(f"topic {topic!r}: {reason}")
+        self.topic = topic
+        self.reason = reason
+        self.stored_by = list(stored_by)
+        self.failures = dict(failures or {})
 
 
 class WouldBlock(CoveyError):

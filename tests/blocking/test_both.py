@@ -169,10 +169,14 @@ async def keeper_and_traffic(covey: Any, folder: Path) -> None:
 
 
 @scenario
-async def typed_deletions(covey: Any, _: Path) -> None:
+async def typed_deletions(covey: Any, folder: Path) -> None:
     options = {"secret": covey.Secret.generate(), "interface": "lo"}
     expected = {Any: [b""], bytes | int: [b""], int | None: [None], int: []}
-    async with covey.Node("a", **options) as a, covey.Node("b", **options) as b:
+    async with (
+        covey.Node("a", **options) as a,
+        covey.Node("b", **options) as b,
+        a.keeper("t", folder / "a.db"),
+    ):
         for number, (kind, deletions) in enumerate(expected.items()):
             topic, heard = f"t{number}/value", []
             async with (
@@ -181,10 +185,10 @@ async def typed_deletions(covey: Any, _: Path) -> None:
                 b.subscribe(f"t{number}/", type=kind, latest=True) as latest,
                 b.subscribe(f"t{number}/", type=kind).on_message(heard.append) as with_callback,
             ):
-                await a.publish(topic, 1, keep=True)
+                assert await a.retain(topic, 1) == ["a"]
                 for subscription in (one_by_one, in_batches, latest):
                     assert not (await anext(subscription)).deleted
-                await a.publish(topic, b"", keep=True, properties={"$covey/deleted": "1"})
+                assert await a.clear(topic) == ["a"]
                 await a.publish(f"t{number}/end", 2)
                 wanted = [*((value, True) for value in deletions), (2, False)]
                 batches = []

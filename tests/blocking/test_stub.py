@@ -148,6 +148,9 @@ def tour_topics(a, b):
     a.last_words("kept", 5, **T)
     assert [message.value for message in b.get("kept", **T)] == [4]
     a.forget("kept", **T)
+    for change in (lambda: a.retain("unkept", 6, **T), lambda: a.clear("unkept", **T)):
+        with pytest.raises(covey.NotStored, match="no keeper"):
+            change()
     assert b.get("kept", **T) == []
     assert a.statistics().published >= 3
 

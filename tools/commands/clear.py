@@ -2,15 +2,27 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from math import inf
+from typing import TYPE_CHECKING
+
 import click
 
+from covey import timers
+from covey.errors import NotStored, PermissionDenied
 from covey.tools.advice import printable
 from covey.tools.nodes import no_peers_text, open_node, require_publish_permission
 from covey.tools.options import MeshCommand, MeshOptions, json_option, mesh_options, wait_option
 from covey.tools.output import write_json, write_line, write_notice
 from covey.tools.signals import run_interruptible
 
-from .pub import confirmed_by, wait_for_subscribers
+from .pub import storing_timeout, wait_for_subscribers
+
+if TYPE_CHECKING:
+    from covey.mesh.node import Node
+
+_LOOKUP_TIME = 1.0
+"""Seconds to look for a value that a running program keeps. That is only a hint, so slow peers are not awaited."""
 
 
 @click.command(cls=MeshCommand, short_help="Delete the current value of a topic.")
@@ -22,20 +34,21 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
     """Delete the value that keepers and MQTT brokers have for TOPIC, which is one topic and not a pattern.
 
     Running subscribers get an empty message. The topic's history stays, and so do the values that running programs
-    keep. The exit status is 1 if no keeper or broker confirms the deletion.
+    keep. The exit status is 1 if no keeper or broker confirms the deletion, or if one fails to store it.
     """
-    from covey.mesh.topics.current import DELETED
-
     node = open_node(options, explains_itself=True)
 
     async def clear() -> int:
+        problem = ""
         async with node:
             require_publish_permission(node, topic)
             await wait_for_subscribers(node, wait)
-            await node.publish(topic, b"", keep=True, wait=True, properties={DELETED: "1"})
-            # A broker subscribes only to what its clients want, so every peer is asked.
-            names = await confirmed_by(node, topic, node.peers(), wait)
-            why = no_peers_text(node)
+            try:
+                names = await node.clear(topic, timeout=storing_timeout(wait))
+            except NotStored as error:
+                names = error.stored_by
+                problem = no_peers_text(node) or str(error)
+            program = await _program_that_keeps(node, topic) if node.peers() else None
         if as_json:
             write_json({"topic": topic, "confirmed_by": names})
         elif names:
@@ -44,8 +57,25 @@ def command(topic: str, options: MeshOptions, wait: float, *, as_json: bool) -> 
             write_notice(
                 "* is no wildcard here, so the values of all other topics stay; clear them one by one"
             )
-        if not names:
-            write_notice(why or f"no keeper or MQTT broker has confirmed that {printable(topic)} is cleared")
-        return 0 if names else 1
+        if program is not None:
+            write_notice(
+                f"{printable(program)} is running and still keeps a value on {printable(topic)}; it goes when that"
+                " program stops or forgets it"
+            )
+        if problem:
+            write_notice(problem)
+        return 1 if problem else 0
 
     return run_interruptible(clear)
+
+
+async def _program_that_keeps(node: Node, topic: str) -> str | None:
+    """Return the name of the running program whose value is current in spite of the deletion, if one is found."""
+    from covey.mesh.internal import current_values
+
+    with suppress(TimeoutError, PermissionDenied):
+        async with timers.timeout(_LOOKUP_TIME):
+            for value in await current_values(node, topic, inf, exact=True):
+                if value.topic == topic and not (value.deleted or value.stored):
+                    return value.publisher.name
+    return None

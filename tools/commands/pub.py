@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
 import msgspec
 
+from covey import timeouts
+from covey.errors import NotStored
 from covey.tools.advice import count_text, printable
 from covey.tools.input import messages_from
 from covey.tools.nodes import (
@@ -27,7 +29,6 @@ from covey.tools.signals import run_daemon, run_interruptible
 
 if TYPE_CHECKING:
     from covey.mesh.node import Node
-    from covey.mesh.peer import Peer
 
 _PROGRESS_INTERVAL = 0.5
 """Seconds between updates of the progress line."""
@@ -55,6 +56,8 @@ class Receipt(msgspec.Struct):
     """Members that may subscribe as well, but have not even answered."""
     keepers: list[str] | None = None
     """With --retain, the names of the nodes that have stored the last message."""
+    storage_problem: str = ""
+    """With --retain, why that message may not outlast the command."""
 
     def note(self, receivers: int) -> None:
         """Count one message."""
@@ -74,7 +77,7 @@ class Receipt(msgspec.Struct):
         if not self.messages:
             return True
         may_lack_messages = self.dropped or self.lost_receivers or self.unreached_count
-        return self.fewest > 0 and not may_lack_messages and self.keepers != []
+        return self.fewest > 0 and not may_lack_messages and not self.storage_problem
 
     def line(self) -> str:
         """Return the receipt as a line of text."""
@@ -110,7 +113,8 @@ def command(
     one message. Without DATA the message is empty. The command first waits up to --wait seconds for a subscriber of
     TOPIC, and longer for nodes that it knows of but that are still connecting, as on a slow link. Lines are sent only
     as fast as the slowest subscriber reads them. The exit status is 1 if a message reached no node, or if a subscriber
-    did not connect or did not confirm every message. With --retain, it is also 1 if no keeper has stored the value.
+    did not connect or did not confirm every message. With --retain, it is also 1 if no keeper has stored the value,
+    or if a keeper or broker has failed to.
     """
     if keep and retain:
         raise click.UsageError("--keep stays running and --retain exits; give only one of them")
@@ -118,7 +122,7 @@ def command(
 
     async def run() -> int:
         receipt, why = await publish(
-            node, topic, messages_from(data, sys.stdin), wait, keep=keep, retain=retain
+            node, topic, messages_from(data, sys.stdin), wait, keep=keep, retain=retain, is_stream=data == "-"
         )
         report(receipt, why, as_json=as_json)
         return 0 if receipt.is_success else 1
@@ -134,6 +138,7 @@ async def publish(
     *,
     keep: bool = False,
     retain: bool = False,
+    is_stream: bool = True,
 ) -> tuple[Receipt, str]:
     """Enter the mesh, publish and leave; return the receipt, and why nodes may lack the messages."""
     async with node:
@@ -149,17 +154,17 @@ async def publish(
                 running.connections, running.discovery, is_reliable=True
             )
         silent = running.discovery.unheard().members
-        receipt = await publish_all(node, topic, messages, keep=keep or retain, wait=True)
-        if retain and receipt.messages:
-            subscribers = [peer for peer in node.peers() if running.topics.may_want(peer.uuid, topic)]
-            receipt.keepers = await confirmed_by(node, topic, subscribers, wait)
+        if retain:
+            receipt = await retain_all(node, topic, messages, storing_timeout(wait), is_stream=is_stream)
+        else:
+            receipt = await publish_all(node, topic, messages, keep=keep, wait=True)
         if keep:
             write_notice("later subscribers get the last value, too; press Ctrl-C to stop")
             await asyncio.Event().wait()
         is_unheard = receipt.messages > 0 and receipt.most == 0
         why = no_receivers_text(node, topic) if is_unheard else incomplete_text(node, includes_overdue=True)
-        if receipt.keepers == [] and node.peers():
-            why = f"no keeper has confirmed that {printable(topic)} is stored; start one with `covey keep`"
+        if receipt.storage_problem and node.peers():
+            why = receipt.storage_problem
         publisher = running.topics.publication
     # Leaving waits for the subscribers, so only now are all losses known.
     receipt.dropped = node.statistics().publish_dropped
@@ -199,12 +204,36 @@ async def wait_for_subscribers(node: Node, wait: float) -> None:
             await node.wait_for_listeners()
 
 
-async def confirmed_by(node: Node, topic: str, peers: Sequence[Peer], wait: float) -> list[str]:
-    """Return the names of the peers whose keeper or broker has stored what this node keeps on a topic."""
-    from covey.mesh.internal import confirm_kept
+def storing_timeout(wait: float) -> float:
+    """Return the seconds that keepers and brokers may take to confirm a change, given --wait."""
+    return timeouts.Default(wait + _CONFIRMATION_TIME)
 
-    names = {peer.uuid: peer.name for peer in peers}
-    return sorted(names[uuid] for uuid in await confirm_kept(node, topic, names, wait + _CONFIRMATION_TIME))
+
+async def retain_all(
+    node: Node, topic: str, messages: AsyncIterator[bytes], timeout: float, *, is_stream: bool
+) -> Receipt:
+    """Publish the messages, leave the last one with the keepers, and return the receipt without its losses."""
+    from covey.mesh.internal import confirm_kept
+    from covey.mesh.values.codec import text_encoding
+
+    receipt = Receipt(topic)
+    try:
+        if is_stream:
+            # A line is known to be the last only after it was sent, and confirming each would slow down the stream.
+            receipt = await publish_all(node, topic, messages, keep=True, wait=True)
+            if receipt.messages:
+                receipt.keepers = await confirm_kept(node, topic, timeout)
+        else:
+            message = await anext(messages)
+            receipt.keepers = await node.retain(
+                topic, message, encoding=text_encoding(message), timeout=timeout
+            )
+    except NotStored as error:
+        receipt.keepers = error.stored_by
+        receipt.storage_problem = str(error)
+    if not is_stream:
+        receipt.note(node.statistics().published_to)
+    return receipt
 
 
 async def wait_for_late_subscriber(node: Node, topic: str, wait: float) -> None:

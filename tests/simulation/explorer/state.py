@@ -15,11 +15,11 @@ import time
 from math import inf
 from pathlib import Path
 
-from covey.mesh.topics.current import DELETED
+from covey.errors import NotStored
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
-from covey.tools.commands.pub import confirmed_by, wait_for_subscribers
+from covey.tools.commands.pub import wait_for_subscribers
 
 from ..mqtt.site import PORT, Device, retained_at
 
@@ -213,13 +213,13 @@ class StateScenario:
         process, topic = await self._visitor.start_node(), self._random.choice(_SHARED)
         node, value = process.node, b"" if self._random.random() < 0.5 else self._new_value()
 
-        async def run():
-            await wait_for_subscribers(node, 2)
-            self._note_published("a command", topic, value)
-            await node.publish(topic, value, keep=True, properties=None if value else {DELETED: "1"})
-            self._timeline.note(f"confirmed by {await confirmed_by(node, topic, node.peers(), 2)}")
-
-        await process.run(run())
+        await process.run(wait_for_subscribers(node, 2))
+        self._note_published("a command", topic, value)
+        try:
+            names = await process.run(node.retain(topic, value) if value else node.clear(topic))
+            self._timeline.note(f"confirmed by {names}")
+        except NotStored as error:
+            self._timeline.note(str(error))
         if not value:
             self._forgotten_at[topic] = self._world.now
         await process.exit()
