@@ -131,6 +131,8 @@ class NearbyNodes:
         self._nodes: dict[str, NearbyNode] = {}
         self.senders: set[tuple[str, str]] = set()
         """Address and interface of each sender."""
+        self.covey_ports: set[tuple[str, int]] = set()
+        """The address and port of each node that sent a datagram of covey, even one that does not identify it."""
         self.heard: Counter[str] = Counter()
         """Datagram counts by source address, for recorded nodes."""
         self.modes: Counter[str] = Counter()
@@ -147,6 +149,8 @@ class NearbyNodes:
         is_covey_beacon = beacon is not None and beacon.port and announces(beacon.uuid)
         if is_covey_beacon or datagram.data.startswith(_COVEY):
             self.modes[datagram.mode.value] += 1
+            if len(self.covey_ports) < _MAX_NODES:
+                self.covey_ports.add((datagram.source, datagram.port))
         found = self._identify(datagram, place.interface)
         if found is None:
             return

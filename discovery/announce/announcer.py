@@ -831,7 +831,7 @@ class Announcer:
                 self._host.topics_listener().received(uuid, frame)
             if notice.wants_reply and self._reply_limit.take(now):
                 self._send_advertisement(uuid, known.place, 0, notice.token, now)
-        elif notice.kind == wire.KIND_DIAL_BACK and notice.echo in (NO_TOKEN, self._raw[: wire.TOKEN_SIZE]):
+        elif notice.kind == wire.KIND_DIAL_BACK and notice.echo == self._raw[: wire.TOKEN_SIZE]:
             listener.dial_back_requested(uuid, wire.DialBack.decode(notice.content))
         elif notice.kind == wire.KIND_CONNECTING:
             recipient, _ = wire.decode_reference(notice.content)

@@ -296,7 +296,7 @@ class BeaconCore:
             self._outgoing.append((route, self._codec.encode(self._announcement, departing=departing)))
 
     def _take_due_beacon(self, now: float) -> bool:
-        """Whether to send a plain beacon with an announcement: with the first, and then with every fourth.
+        """Whether to send a beacon with an announcement: with every fourth, or each in a small protected mesh.
 
         New nodes that send only beacons are always answered by a beacon.
         """
@@ -304,7 +304,9 @@ class BeaconCore:
             return True
         if now < self._beacon_at + _DUE_FRACTION * self._settings.interval:
             return False
-        if self._round % BEACON_PERIOD:
+        # The doctor listens for two seconds, and recognizes a protected node only by its sealed beacon.
+        is_thinned = self._announcer.is_open or self.is_stretched
+        if is_thinned and self._round % BEACON_PERIOD:
             return False
         self._beacon_at = now
         return True

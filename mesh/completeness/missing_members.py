@@ -166,7 +166,7 @@ class MissingMembers:
             elif listing.standing is Standing.RECIPIENT and (trust is None or trust.may_admit(listing.uuid)):
                 recipients[listing.uuid] = listing.name or listing.uuid.hex
         if self._deadlines.now() > self._deadlines.started_at + _SHORT_PROGRAM:
-            self._unmet -= unanswered  # Informants of an earlier release would delay every call for good.
+            self._unmet -= unanswered  # Informants that never answer would delay every call for good.
         return recipients, unnamed + len(unanswered & self._census.missing(peers))
 
     def ask_and_check_dispensable(self, *, spares_evasive: bool) -> bool:

@@ -147,7 +147,7 @@ class Completeness:
         """The loop time until which further members are expected to answer, because others just have."""
         return self._deadlines.answers()
 
-    def timeout(self, seconds: float) -> AbstractAsyncContextManager[object, None]:
+    def timeout(self, seconds: float) -> AbstractAsyncContextManager[object]:
         """Return a timeout for a wait for discovery. A `timeouts.Default` does not expire while answers keep coming."""
         if not isinstance(seconds, timeouts.Default):
             return timers.timeout(seconds)

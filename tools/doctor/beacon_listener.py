@@ -117,6 +117,7 @@ class BeaconListener:
             nodes=self._nearby.nodes,
             senders=frozenset(self._nearby.senders),
             modes=dict(self._nearby.modes),
+            covey_nodes=len(self._nearby.covey_ports),
             listened=seconds,
         )
 

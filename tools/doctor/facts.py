@@ -207,6 +207,8 @@ class LanFacts(Value):
     """Address and interface of all nodes that sent datagrams."""
     modes: Mapping[str, int] = field(default_factory=dict)
     """Datagrams from covey nodes, by mode."""
+    covey_nodes: int = 0
+    """The number of covey nodes that sent them, of any mesh."""
     asymmetric_routes: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     """Asymmetric routes: the incoming and outgoing interface of each address for which they differ."""
     listened: float = 0.0

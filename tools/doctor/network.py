@@ -99,7 +99,7 @@ async def examine_network(
         if has_several_links():  # Probes follow the routes, so they would fail where nodes connect.
             others = tuple(other for other in others if not is_automatic(other.address))
         paths = await probe_neighbours(others, listener, used, host.mtus)
-        return findings + diagnose_neighbour_paths(paths, findings), len(facts.nodes)
+        return findings + diagnose_neighbour_paths(paths, findings), facts.covey_nodes
 
 
 async def _listen(listener: BeaconListener, wait: float, *, has_peer: bool) -> LanFacts:
