@@ -23,6 +23,7 @@ from covey.tools.patterns import max_age_option, pattern_options, timestamps_opt
 from covey.tools.signals import run_interruptible
 
 if TYPE_CHECKING:
+    from covey.mesh.node import Node
     from covey.mesh.topics.message import TopicMessage
 
 _MAX_NOTICES = 10
@@ -69,7 +70,7 @@ def command(
             await wait_for_slow_link(node)
             start = None if since is None else time.time() - since
             # History may be large, so there is no timeout: it streams for as long as its keeper is alive.
-            timeout = timeouts.Default(max(wait, 0.1) + unused) if start is None else None
+            timeout = _timeout(node, wait, unused) if start is None else None
             messages = await node.get(topic, exact=exact, since=start, max_age=max_age, timeout=timeout)
             why = no_peers_text(node)
             incomplete = incomplete_text(node)
@@ -88,6 +89,14 @@ def command(
         return 0 if messages else 1
 
     return run_interruptible(get)
+
+
+def _timeout(node: Node, wait: float, unused: float) -> float:
+    """Return the time for the values. It follows the path, but an explicit --wait is not extended by answers."""
+    seconds = max(wait, 0.1) + unused
+    if isinstance(wait, timeouts.Default):
+        return timeouts.Default(seconds)
+    return seconds + timeouts.GET.round_trips * node._running.members.longest_round_trip()
 
 
 def _report_stored(messages: list[TopicMessage]) -> None:

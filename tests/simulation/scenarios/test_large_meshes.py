@@ -71,6 +71,23 @@ async def test_a_command_reaches_the_member_that_answers_last(world, capsys, mod
     assert not printed.err
 
 
+@pytest.mark.parametrize(("arguments", "is_complete"), [([], True), (["--wait", "2"], False)])
+@simulated
+async def test_get_waits_while_values_keep_coming(world, capsys, arguments, is_complete):
+    members = await members_on(world, lan := world.link())
+    host = world.host("new", lan)
+    delays = {member.host: 0.35 * number for number, member in enumerate(members)}
+    for sender, seconds in delays.items():
+        world.delay(
+            seconds,
+            lambda packet, _, sender=sender: (
+                packet.sender is sender and packet.protocol is TCP and packet.data
+            ),
+        )
+    await run_command(host, get, "state/", *arguments, discover="beacon")
+    assert (len(capsys.readouterr().out.splitlines()) == MEMBERS) is is_complete
+
+
 @pytest.mark.parametrize(("arguments", "seconds"), [([], GAP * (MEMBERS - 1)), (["--wait", "2"], 2)])
 @simulated
 async def test_only_the_default_wait_is_extended(world, arguments, seconds):
