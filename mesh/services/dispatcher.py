@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
@@ -323,4 +324,8 @@ class ServiceDispatcher:
         self._members.set_details(peer.uuid, offers.details)
         permitted = [service for service in offers.services if self._permits(peer, Offers, service)]
         self._members.set_services(peer.uuid, permitted)
+        if offers.clock is not None and peer.last_seen:
+            # The message may have been held since it arrived, and an old reading would shorten every deadline.
+            held_for = max(0.0, time.time() - peer.last_seen)
+            offers = replace(offers, clock=offers.clock + held_for)
         self.caller.handle_offers(peer, offers)

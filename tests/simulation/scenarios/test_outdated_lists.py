@@ -387,6 +387,20 @@ async def test_waiting_for_a_list_does_not_distort_the_age_of_messages(world, tm
 
 
 @simulated
+async def test_waiting_for_a_list_does_not_shorten_the_deadlines_of_calls(world, tmp_path, hold_for_long):
+    lab = await Lab(world, tmp_path).start()
+    hold_for_long()
+    await lab.server.enter(lab.server.node.serve("remaining", lambda call: call.remaining))
+    cron = await lab.start_node("cron")
+    await asyncio.sleep(0.5)
+    await lab.server.run(
+        lab.server.node.whisper("cron", b"")
+    )  # It connects, and sends a reading of its clock.
+    await cron.run(cron.node.wait_for_service("remaining"))
+    assert await cron.run(cron.node.call("remaining", timeout=10)) == pytest.approx(10, abs=0.1)
+
+
+@simulated
 async def test_a_short_publisher_reaches_its_subscribers_after_a_long_hold(world, tmp_path, hold_for_long):
     lab = await Lab(world, tmp_path).start()
     hold_for_long()
