@@ -46,14 +46,14 @@ class PeerHold:
         """Whether any peer is being held."""
         return len(self._events) > 0
 
-    def add(self, event: AnyEvent) -> bool:
-        """Queue an event; return False for a message that exceeds the limit."""
-        size = _size_of(event)
-        if size and self._bytes + size > _MAX_BYTES:
-            return False
-        self._bytes += size
+    def has_room_for(self, message: Whisper | Shout) -> bool:
+        """Return whether a message fits within the limit."""
+        return self._bytes + _size_of(message) <= _MAX_BYTES
+
+    def add(self, event: AnyEvent) -> None:
+        """Queue an event."""
+        self._bytes += _size_of(event)
         self._events.append(event)
-        return True
 
     def guard(self, security: Security) -> Security:
         """Return server security that decides about a client only when the hold has ended."""

@@ -199,7 +199,9 @@ class Authorization:
 
     def permits_held(self, event: AnyEvent) -> bool:
         """Return whether the current revocation list permits an event that was held."""
-        peer = event.peer
+        peer: Peer | None = getattr(event, "peer", None)
+        if peer is None:
+            return True
         if self.trust.certificate_of(peer.public_key) is None and self._members.has_exited(peer.uuid):
             return False
         if isinstance(event, Shout):  # Unlike other messages, it was checked when it arrived.
