@@ -57,6 +57,11 @@ def has_keepers(node: Node) -> bool:
     return node._running.topics.has_keepers
 
 
+def restore(node: Node, topic: str, data: bytes, sent: float, properties: Mapping[str, str]) -> None:
+    """Like `Node.keep` with `encoding="any"`, but with any date; see `Topics.restore`."""
+    node._authorize("publish", topic).topics.restore(topic, encode_message(data, "any", properties), sent)
+
+
 def release(node: Node, topic: str) -> None:
     """Stop keeping the value of a topic; see `Topics.release`."""
     node._running.topics.release(topic)

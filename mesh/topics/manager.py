@@ -22,7 +22,7 @@ from covey.values import Value
 
 from ..peer import Peer
 from .confirmations import Confirmations
-from .current import SAME_TIME, rank, restored_mark, with_marks
+from .current import SAME_TIME, future_begins, restored_mark, with_marks
 from .host import AccessPolicy, NodeCounters, TopicHost
 from .interest import read_answer, read_interest
 from .message import TopicMessage
@@ -159,10 +159,14 @@ class Topics:
         """Implement `Node.keep`; the message is given as encoding and content."""
         if sent is not None and not 0 < sent < inf:
             raise OptionError("sent", f"must be a Unix time in seconds; got {sent}")
+        self.restore(topic, message, sent)
+
+    def restore(self, topic: str, message: tuple[int, bytes], sent: float | None) -> None:
+        """Like `keep`, but with any date. On a machine that has booted in 1970, older values have negative ones."""
         batcher = self.start_publishing()
         now = time.time_ns()
         timestamp = None if sent is None else int(sent * 1e9)
-        is_future = timestamp is not None and rank(timestamp) < 0
+        is_future = timestamp is not None and timestamp > future_begins()
         if is_future and self.publication.kept_at(topic):
             return
         kind, content = with_marks(*message, restored_mark(timestamp, now))

@@ -71,7 +71,8 @@ class Heads:
     """The current value and the newest message of each topic. Changes need a transaction.
 
     Attributes:
-        redated: the topics whose current value has got a later date, which subscribers have yet to learn.
+        unannounced: the topics whose current value is from another keeper, or has got a later date. Subscribers have
+            yet to learn of that.
     """
 
     CURRENT_VALUES = f"""SELECT topic, state AS id, newest
@@ -81,7 +82,7 @@ class Heads:
     """A query for the messages without `keep` that are the newest of their topics."""
 
     def __init__(self, database: sqlite3.Connection, dates: Dates) -> None:
-        self.redated: set[str] = set()
+        self.unannounced: set[str] = set()
         self._execute = database.execute
         self._dates = dates
         self._cache: dict[str, _Head] = {}
@@ -111,7 +112,8 @@ class Heads:
 
     def current(self, topic: str) -> Candidate | None:
         """Return the current value of a topic."""
-        return self._candidate("state", self._head(topic).value)
+        where = "series.id = (SELECT value_series FROM heads WHERE heads.topic = ?)"
+        return next(iter(self._candidates("state", where, topic)), None)
 
     def state_of(self, topic: str, publisher: UUID) -> Candidate | None:
         """Return a publisher's last kept value, last words or deletion on a topic."""
@@ -215,10 +217,11 @@ class Heads:
 
     def is_news(self, copy: StoredMessage) -> bool:
         """Return whether another keeper's value replaces the current one. What was stored here before never does."""
-        if self._has_seen(copy):
-            self.defend(copy)
+        current = self.current(copy.topic)
+        if (current is not None and _is_copy(copy, current)) or self._has_seen(copy):
+            self._defend(copy, current)
             return False
-        return self._wins(copy.topic, self._outline_of(copy), self.current(copy.topic))
+        return self._wins(copy.topic, self._outline_of(copy), current)
 
     def _has_seen(self, copy: StoredMessage) -> bool:
         select = """SELECT kept_until, state, silent_since, (SELECT published FROM messages WHERE id = state)
@@ -237,12 +240,14 @@ class Heads:
 
         The current value is known to be newer, so the other date is a lower bound for its own.
         """
-        current = self.current(known.topic)
+        self._defend(known, self.current(known.topic))
+
+    def _defend(self, known: StoredMessage, current: Candidate | None) -> None:
         if current is None:
             return
         ours = current.outline
         theirs = self._outline_of(known)
-        if (ours.publisher.uuid, ours.published, ours.keep) == (known.uuid, known.published, theirs.keep):
+        if _is_copy(known, current):
             if is_undated(sent_of(ours)) and not is_undated(sent_of(theirs)):
                 self._postpone(known.topic, current, sent_of(theirs))
             return
@@ -259,7 +264,7 @@ class Heads:
             self._postponements[current.id] = count + 1
             now = time.time_ns()
             self._dates.set_earliest(current.id, min(max(date, now - _LONG_AGO), now))
-            self.redated.add(topic)
+            self.unannounced.add(topic)
 
     def _outline_of(self, message: StoredMessage) -> TopicMessage[Any]:
         date = self._dates.of_arrival(message.published, message.sent)
@@ -295,6 +300,12 @@ class Heads:
             self._cache = {}
         else:
             self._cache.pop(topic, None)
+
+
+def _is_copy(message: StoredMessage, candidate: Candidate) -> bool:
+    ours = candidate.outline
+    keep = bool(message.encoding & KEEP)
+    return (ours.publisher.uuid, ours.published, ours.keep) == (message.uuid, message.published, keep)
 
 
 def _choose(candidates: Sequence[Candidate]) -> Candidate | None:

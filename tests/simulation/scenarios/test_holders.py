@@ -328,6 +328,30 @@ async def test_a_retained_message_has_its_true_age_after_the_brokers_clock_was_s
     assert await museum.ages() == [(b"open", about(world.now - retained_at))]
 
 
+@pytest.mark.parametrize("rival", ["running program", "keeper"])
+@simulated
+async def test_a_broker_that_boots_in_1970_does_not_yield_to_a_value_that_it_has_replaced(
+    world, tmp_path, rival
+):
+    museum = Museum(world, tmp_path)
+    broker = await museum.broker()
+    if rival == "keeper":
+        keeper = await museum.keeper()
+        await museum.leave(b"open")
+        await keeper.exit()
+    else:
+        await museum.publish(await museum.node("panel"), b"open", keep=True)
+    await museum.device(broker, b"closed")
+    broker.host.crash()
+    if rival == "keeper":
+        await museum.keeper()
+    broker = await museum.restart("broker", IN_1970)
+    for _ in range(2):
+        assert (await museum.get())[-1] == (await museum.retained(broker))[-1] == b"closed"
+        museum.set_clock("broker", 0)
+        await asyncio.sleep(3)
+
+
 @pytest.mark.parametrize("end", ["exits", "forgets", "returns"])
 @simulated
 async def test_a_retained_message_returns_only_if_what_replaced_it_is_withdrawn(world, tmp_path, end):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.errors import CoveyError
-from covey.mesh.internal import release, set_will_nowait, wait_for_will
+from covey.mesh.internal import release, restore, set_will_nowait, wait_for_will
 from covey.mesh.topics.current import DELETED, MQTT_RETAIN
 from covey.mesh.values.codec import EncodingName
 
@@ -96,11 +96,12 @@ class MeshLink:
     def keep(self, batch: Batch, sent: float, marks: Mapping[str, str]) -> None:
         """Keep a retained message that was published earlier, without sending it to current subscribers."""
         properties = {**(to_mesh(batch) or {}), **marks, MQTT_RETAIN: "1"}
+
+        async def work() -> None:
+            restore(self._node, batch.topic, batch.payloads[0], sent, properties)
+
         self.release(batch.topic)  # Otherwise a newer value would stay.
-        work = self._node.keep(
-            batch.topic, batch.payloads[0], sent=sent, encoding="any", properties=properties
-        )
-        self.outbox.submit(work, messages=1)
+        self.outbox.submit(work(), messages=1)
 
     def keep_deletion(self, topic: str, sent: float, marks: Mapping[str, str]) -> None:
         """Keep an earlier deletion, for keepers and brokers that were away."""

@@ -15,6 +15,8 @@ from .retained import UNKNOWN_DATE, RetainedMessages, moved
 _TOLERANCE = 1.0
 """Seconds by which a clock may be off without counting as wrong."""
 _END_OF_1970 = 365 * 86_400
+_MAX_LEAD = 10 * 365 * 86_400
+"""Two dates that are more seconds apart come from clocks of which one was never set."""
 
 
 class RetainedDates:
@@ -28,15 +30,34 @@ class RetainedDates:
         self._started_at = time.time()
         self._recorded: dict[str, float] = {}
         """The dates from the file. A topic with another date has changed since."""
+        self._estimates: dict[str, float] = {}
 
     def note_recorded(self, topic: str, sent: float) -> None:
         """Note that a topic's date is from the file."""
         self._recorded[topic] = sent
 
-    def is_unknown(self, topic: str, sent: float) -> bool:
-        """Return whether a date is from the file while the clock is behind, or from another broker that lacks it."""
+    def date_of(self, topic: str, sent: float) -> float:
+        """Return what a topic's date is by the present clock. That is `UNKNOWN_DATE` while the clock is behind."""
         is_behind = self._started_at < max(sent - _TOLERANCE, _END_OF_1970)
-        return sent == UNKNOWN_DATE or (is_behind and self._recorded.get(topic) == sent)
+        if is_behind and self._recorded.get(topic) == sent:
+            return self._estimates.get(topic, UNKNOWN_DATE)
+        return sent
+
+    def estimate(self, topic: str, sent: float, other_sent: float, other_published: float) -> bool:
+        """After a boot in 1970, infer a date from the file from another value; return whether that has succeeded.
+
+        Only this clock is known to be wrong. The recorded date is still comparable with the other value's timestamp.
+
+        Args:
+            topic, sent: the topic and its date.
+            other_sent, other_published: the date of the other value by this clock, and by that of its publisher.
+        """
+        lead = sent - other_published
+        is_comparable = self._started_at < _END_OF_1970 < sent and abs(lead) < _MAX_LEAD
+        if not is_comparable or self._recorded.get(topic) != sent or topic in self._estimates:
+            return False
+        self._estimates[topic] = min(other_sent + lead, self._started_at)
+        return True
 
     def follow_clock(self) -> float:
         """Move the dates of this run if the clock was set, and return the seconds of that step; 0 if it was not."""
@@ -46,6 +67,7 @@ class RetainedDates:
             return 0.0
         self._followed = total
         self._started_at += step
+        self._estimates = {}
         for message in [*self._messages.all()]:
             if self._recorded.get(message.batch.topic) != message.dating.sent:
                 self._messages.redate(message, message.dating.moved(step))

@@ -217,20 +217,35 @@ class Retention:
 
     def _date_in_mesh(self, topic: str, sent: float) -> tuple[float, dict[str, str]]:
         """Return the date with which to keep a message or deletion, and its mark if that date is unknown."""
-        if sent < UNKNOWN_DATE or self._dates.is_unknown(topic, sent):
-            return UNKNOWN_DATE, current.age_unknown_mark(sent)
-        return sent, {}
+        date = self._dates.date_of(topic, sent)
+        return date, current.age_unknown_mark(sent) if date == UNKNOWN_DATE else {}
 
     def _repeating(self, message: RetainedMessage) -> Retained:
-        if self._dates.is_unknown(message.batch.topic, message.dating.sent):
-            silent_since = UNKNOWN_DATE if message.dating.silent_since else 0.0
-            message = message._replace(dating=Dating(UNKNOWN_DATE, silent_since, is_restored=True))
-        return Retained.repeating(message)
+        dating = self._present_dating(message.batch.topic, message.dating)
+        return Retained.repeating(message._replace(dating=dating))
 
     def _tombstone(self, topic: str, at: float) -> Retained:
         deleted_at = self.messages.deleted.get(topic, 0.0)
-        is_unknown = deleted_at and self._dates.is_unknown(topic, deleted_at)
-        return Retained.tombstone(topic, at, UNKNOWN_DATE if is_unknown else deleted_at)
+        return Retained.tombstone(topic, at, deleted_at and self._dates.date_of(topic, deleted_at))
+
+    def _present_dating(self, topic: str, dating: Dating) -> Dating:
+        date = self._dates.date_of(topic, dating.sent)
+        return dating.moved(date - dating.sent)._replace(sent=date)
+
+    def _estimate_date(self, value: TopicMessage[Any]) -> None:
+        """Date a topic's message or deletion by another value, so that it does not lose for its unknown age alone."""
+        topic = value.topic
+        known = self.messages.get(topic)
+        sent = self.messages.deleted.get(topic) if known is None else known.dating.sent
+        # The timestamp of last words shows only when they were set.
+        if sent is None or not value.sent or current.is_last_words(value):
+            return
+        if not self._dates.estimate(topic, sent, value.sent, value.published / 1e9):
+            return
+        if known is None:
+            self._keep_deletion(topic)
+        elif known.keeper == self._uuid:
+            self._keep_in_mesh(known)
 
     def _follow_clock(self) -> None:
         step = self._dates.follow_clock()
@@ -633,6 +648,7 @@ class Retention:
         if value.sender.uuid in self._brokers and not value.stored:
             return
         self._follow_clock()
+        self._estimate_date(value)
         if current.is_deletion(value):
             self._learn_deletion(value)
         elif value.stored and current.is_last_words(value):
@@ -760,10 +776,10 @@ class Retention:
         if dating.is_restored:
             marks = {**marks, current.RESTORED: "0"}
         properties = encode_properties({**marks, current.MQTT_RETAIN: "1"})
-        value = TopicMessage[Any](
-            "", b"", _ANY_BROKER, int(dating.sent * 1e9), keep=True, _properties=properties
-        )
-        return current.as_undated(value) if self._dates.is_unknown(topic, dating.sent) else value
+        date = self._dates.date_of(topic, dating.sent)
+        timestamp = int(1e9 * (dating.sent if date == UNKNOWN_DATE else date))
+        value = TopicMessage[Any]("", b"", _ANY_BROKER, timestamp, keep=True, _properties=properties)
+        return current.as_undated(value) if date == UNKNOWN_DATE else value
 
     def offer_kept(self, batch: Batch, value: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> None:
         """Deliver the current value of a topic, which `batch` holds in MQTT's form, to those who need it."""
