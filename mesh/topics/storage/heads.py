@@ -17,6 +17,8 @@ from covey.bounded import BoundedTable
 from ..current import (
     SAME_TIME_NS,
     current_of,
+    is_backdated,
+    is_same,
     is_undated,
     may_have_died_later,
     outline,
@@ -142,7 +144,7 @@ class Heads:
         """Return the messages that a column names, in the order of storing."""
         found = []
         for row in self._execute(f"{_SELECT} {column} WHERE {where}", values).fetchall():
-            series, message_id, uuid, published, sent, stored, encoding, silent, is_backdated = row
+            series, message_id, uuid, published, sent, stored, encoding, silent, has_earlier_date = row
             date = self._dates.of_value(message_id, published, sent, stored)
             message = outline(
                 UUID(bytes=uuid),
@@ -150,7 +152,7 @@ class Heads:
                 date,
                 None if silent is None else date - (sent - silent),
                 keep=bool(encoding & KEEP),
-                is_backdated=bool(is_backdated),
+                is_backdated=bool(has_earlier_date),
             )
             found.append(Candidate(series, message_id, message))
         return sorted(found, key=lambda candidate: candidate.id)
@@ -204,6 +206,9 @@ class Heads:
     def _wins(self, topic: str, message: TopicMessage[Any], current: Candidate | None) -> bool:
         if current is None:
             return True
+        if is_backdated(message) and self._restores_replaced(topic, message, current):
+            self._defend(topic, message, current)
+            return False
         rivals = [current.outline]
         if (silence := silent_since(message)) is not None and silent_since(current.outline) is not None:
             # The successor of their author may have died too.
@@ -213,24 +218,36 @@ class Heads:
             rivals += [one.outline for one in self._candidates("state", where, topic, silence)]
         return current_of([*rivals, message]) is message
 
+    def _restores_replaced(self, topic: str, restored: TopicMessage[Any], current: Candidate) -> bool:
+        """Return whether a value is one that was replaced here. Its publisher is new, but not its timestamp."""
+        if abs(restored.published - current.outline.published) < SAME_TIME_NS:
+            return False
+        where = (
+            f"topic = ? AND uuid != ? AND encoding & {KEEP} AND abs(published - ?) < {SAME_TIME_NS} LIMIT 1"
+        )
+        return bool(
+            self._candidates("state", where, topic, restored.publisher.uuid.bytes, restored.published)
+        )
+
     # -- messages that others still hold
 
     def is_news(self, copy: StoredMessage) -> bool:
         """Return whether another keeper's value replaces the current one. What was stored here before never does."""
         current = self.current(copy.topic)
-        if (current is not None and _is_copy(copy, current)) or self._has_seen(copy):
-            self._defend(copy, current)
+        message = self._outline_of(copy)
+        if (current is not None and _is_copy(message, current)) or self._has_seen(copy):
+            self._defend(copy.topic, message, current)
             return False
-        return self._wins(copy.topic, self._outline_of(copy), current)
+        return self._wins(copy.topic, message, current)
 
     def _has_seen(self, copy: StoredMessage) -> bool:
-        select = """SELECT kept_until, state, silent_since, (SELECT published FROM messages WHERE id = state)
+        select = """SELECT kept_until, silent_since, (SELECT published FROM messages WHERE id = coalesce(state, newest))
             FROM series WHERE topic = ? AND publisher IN (SELECT id FROM publishers WHERE uuid = ?)"""
-        for kept_until, state, silent, published in self._execute(select, (copy.topic, copy.uuid.bytes)):
+        for kept_until, silent, published in self._execute(select, (copy.topic, copy.uuid.bytes)):
             if copy.encoding & KEEP:
                 is_seen = copy.published <= kept_until
             else:  # The timestamp of last words shows only when they were set, so it does not rank them among values.
-                is_seen = state is None or (silent is not None and copy.published <= published)
+                is_seen = silent is not None and copy.published <= published
             if is_seen:
                 return True
         return False
@@ -240,23 +257,22 @@ class Heads:
 
         The current value is known to be newer, so the other date is a lower bound for its own.
         """
-        self._defend(known, self.current(known.topic))
+        self._defend(known.topic, self._outline_of(known), self.current(known.topic))
 
-    def _defend(self, known: StoredMessage, current: Candidate | None) -> None:
+    def _defend(self, topic: str, theirs: TopicMessage[Any], current: Candidate | None) -> None:
         if current is None:
             return
         ours = current.outline
-        theirs = self._outline_of(known)
-        if _is_copy(known, current):
+        if _is_copy(theirs, current):
             if is_undated(sent_of(ours)) and not is_undated(sent_of(theirs)):
-                self._postpone(known.topic, current, sent_of(theirs))
+                self._postpone(topic, current, sent_of(theirs))
             return
         # Each keeper dates last words itself, so that it may have another order for nodes that died together.
         is_disputed = may_have_died_later(theirs, ours) and may_have_died_later(ours, theirs)
         if is_disputed or current_of([ours, theirs]) is ours:
             return
         silence = sent_of(ours) - (silent_since(ours) or sent_of(ours))
-        self._postpone(known.topic, current, sent_of(theirs) + SAME_TIME_NS + silence)
+        self._postpone(topic, current, sent_of(theirs) + SAME_TIME_NS + silence)
 
     def _postpone(self, topic: str, current: Candidate, date: int) -> None:
         count = self._postponements.get(current.id, 0)
@@ -302,10 +318,8 @@ class Heads:
             self._cache.pop(topic, None)
 
 
-def _is_copy(message: StoredMessage, candidate: Candidate) -> bool:
-    ours = candidate.outline
-    keep = bool(message.encoding & KEEP)
-    return (ours.publisher.uuid, ours.published, ours.keep) == (message.uuid, message.published, keep)
+def _is_copy(message: TopicMessage[Any], candidate: Candidate) -> bool:
+    return message.publisher.uuid == candidate.outline.publisher.uuid and is_same(message, candidate.outline)
 
 
 def _choose(candidates: Sequence[Candidate]) -> Candidate | None:

@@ -138,6 +138,22 @@ async def test_a_running_programs_older_value_stays_replaced(world, tmp_path, er
     assert (await museum.get())[-1] == (await museum.follow())[-1].data == b"closed"
 
 
+@pytest.mark.parametrize("errors", [(IN_1970, 0), (3600, 0), (0, -30)])
+@simulated
+async def test_a_replaced_value_stays_replaced_when_a_broker_restores_it(world, tmp_path, errors):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    broker = await museum.broker()
+    await museum.device(broker, b"open")
+    await broker.exit()
+    await museum.leave(b"closed")
+    museum.host("keeper").crash()
+    await asyncio.sleep(60)
+    broker = await museum.restart("broker", errors[1])
+    await museum.restart("keeper", errors[0])
+    assert await museum.get() == await museum.retained(broker) == [b"closed"]
+
+
 # -- several keepers
 
 
@@ -264,6 +280,23 @@ async def test_the_last_words_of_a_keepers_own_node_do_not_follow_a_normal_exit(
     await keeper.exit()
     await museum.restart("keeper")
     assert await museum.get() == [b"online"]
+
+
+@simulated
+async def test_a_keeper_learns_last_words_that_had_once_proved_false(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, witness = await museum.keeper(), await museum.keeper("witness")
+    exhibit = await museum.node("exhibit")
+    await exhibit.run(exhibit.node.last_words(TOPIC, b"offline"))
+    with world.cut(keeper.host, [exhibit.host, witness.host]):
+        await asyncio.sleep(15)
+    await asyncio.sleep(20)
+    await keeper.exit()
+    exhibit.kill()
+    await asyncio.sleep(5)
+    await museum.restart("keeper")
+    await witness.exit()
+    assert await museum.get() == [b"offline"]
 
 
 # -- brokers
