@@ -138,6 +138,8 @@ async def hostile(tmp_path: Path) -> AsyncIterator[None]:
         await stack.enter_async_context(node.keeper("t", tmp_path / "hostile.db", exact=True))
         await stack.enter_async_context(node.serve("answers", lambda _: WILD.encode()))
         await stack.enter_async_context(node.serve("fails", fail))
+        # Only a node with a real offer states the addresses at which the forged ports are listed.
+        await stack.enter_async_context(node.offer("other", 82, check="none"))
         for service in (WILD, f"port://web 80 up mark={MARK}", f"port://web 81 up {quote(WILD)}"):
             await stack.enter_async_context(node.serve(service, fail))
         await stack.enter_async_context(
