@@ -62,6 +62,14 @@ class Recent:
         if self._index is not None and self.floor > self._index.expires_at:
             self._index = None
 
+    def rewind(self, position: int, size: int) -> int:
+        """Return a position that precedes another by batches of about this many bytes, as far as there are any."""
+        index = bisect_right(self._flushes, position, key=lambda parts: parts[0].until)
+        while index and size > 0:
+            index -= 1
+            size -= sum(part.size for part in self._flushes[index])
+        return self._flushes[index - 1][0].until if index else 0
+
     def names(self, since: int = 0) -> Collection[str]:
         """Return the topics of the batches after a position, and possibly some more. They may have been evicted."""
         return self._indexed(since).batches.keys()

@@ -303,7 +303,7 @@ class Session(Recipient):
         past = None
         if follows and (held := self._held.get((pattern.text, pattern.is_exact))) is not None:
             held_cursor, undivided = held
-            earlier = log.narrow(self, undivided, start.since)
+            earlier = log.narrow(self, undivided, log.earliest_needed(start, log.matching(self, pattern)))
             past = replace(earlier, batches=[*earlier.batches, *held_cursor.unsent])
         cursor = log.add_cursor(
             self, request.id, position=request.position, latest=request.latest, max_age=request.max_age

@@ -922,7 +922,7 @@ async def test_a_large_message_arrives_although_its_subscriber_computes_right_af
 
 @pytest.mark.parametrize("small_mesh", [0, 16], ids=["solicited", "connected"])
 @simulated
-async def test_new_subscriptions_decode_none_of_the_earlier_traffic(world, monkeypatch, small_mesh):
+async def test_new_subscriptions_decode_little_of_the_earlier_traffic(world, monkeypatch, small_mesh):
     lan = world.link()
     gateway = await start(world.host("gateway", lan), small_mesh=small_mesh)
     dashboard = await start(world.host("dashboard", lan), small_mesh=small_mesh)
@@ -941,8 +941,8 @@ async def test_new_subscriptions_decode_none_of_the_earlier_traffic(world, monke
     began = time.time_ns()
     listeners = [await listen(dashboard, f"plant/{tag}", exact=True) for tag in range(1, 6)]
     await asyncio.sleep(3)
-    assert min(decoded) > began - 10**9
+    assert min(decoded) > began - 5 * 10**9
     for subscription, values in listeners:
         assert subscription.missed == 0
-        assert values[0] < began / 1e9 + 0.1
+        assert values[0] <= began / 1e9
         assert all(0.04 < later - earlier < 0.06 for earlier, later in pairwise(values))
