@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import logging
 import re
+import sys
 from base64 import b64encode, urlsafe_b64encode
 from collections import deque
 from collections.abc import Callable, Collection, Iterator
@@ -21,7 +22,6 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
-from importlib import import_module
 from itertools import count
 from math import isfinite
 from typing import Any, NamedTuple
@@ -75,7 +75,7 @@ class Mask:
     """
 
     def __init__(self, model: Any, dumped: Any, serializers: Serializers, rewind: Callable[[], None]) -> None:
-        self._kind = type(model)
+        self._kind: type = type(model)
         self._dumped = dumped
         self._serializers = serializers
         self._rewind = rewind
@@ -295,7 +295,7 @@ class Mask:
     def _to_json(self, part: Any) -> Any:
         """Return the JSON form that a part has without a serializer, or an object that equals no JSON."""
         try:
-            return import_module("pydantic_core").to_jsonable_python(part, by_alias=False, round_trip=True)
+            return sys.modules["pydantic_core"].to_jsonable_python(part, by_alias=False, round_trip=True)
         except (TypeError, ValueError):
             return object()
 
@@ -316,7 +316,7 @@ def _standard_forms(part: Any) -> list[Any]:
         forms: list[Any] = [str(part)]
         for unit in ("seconds", "milliseconds"):
             with suppress(TypeError):  # The option is new in pydantic 2.12.
-                forms.append(import_module("pydantic_core").to_jsonable_python(part, temporal_mode=unit))
+                forms.append(sys.modules["pydantic_core"].to_jsonable_python(part, temporal_mode=unit))
         if isinstance(part, datetime):
             with suppress(ValueError, OverflowError, OSError):  # The platform's clock has a limited range.
                 forms += [part.timestamp(), part.timestamp() * 1000]

@@ -25,13 +25,14 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from .models import SCALAR_TYPES, derived_fields, is_binary
-from .parts import all_parts, is_pure_json, parts_of
+from .parts import all_parts, fits_json, parts_of
 from .schemas import (
     ANY,
     RECORDS,
     Schema,
     Validator,
     alias_of,
+    all_fields,
     decodes_text,
     fields_in,
     inner_schema,
@@ -108,6 +109,7 @@ class ModelReader:
             is_renamed or is_trimmed or may_take_text_for_bytes
         )
         """Whether a value that is pure JSON is best read as JSON, and needs no change."""
+        self._time_keys = frozenset() if self._parses_input else _time_keys(schemas)
         has_choices = any(schema["type"] in ("union", "dataclass", "json-or-python") for schema in schemas)
         self._may_need_json = self._parses_input or has_choices
         """Whether a simple model may accept as JSON what it has refused as Python objects."""
@@ -151,7 +153,7 @@ class ModelReader:
             yield partial(validate_python, value)
             if not self._may_need_json:
                 return
-        needs_no_walk = self._takes_pure_json and not has_base64 and is_pure_json(value)
+        needs_no_walk = self._takes_pure_json and not has_base64 and fits_json(value, self._time_keys)
         adapted = _Adapted(value) if needs_no_walk else adapter.adapt(self._schema, value)
         as_json = partial(self._validate_json, adapted)
         validators: list[Callable[..., Any]] = [validate_python, self._validator.validate_in_json_mode]
@@ -198,6 +200,23 @@ def _is_sequence(schema: Schema) -> bool:
     """Return whether a schema is that of `Sequence[...]`, whose two halves read a list alike."""
     steps = schema.get("python_schema", {}).get("steps", [{}])
     return steps[0].get("cls") in (Sequence, typing.Sequence)
+
+
+def _time_keys(schemas: list[Schema]) -> frozenset[str]:
+    """Return the keys under which the text of a `datetime` certainly becomes a `datetime` again."""
+    has_extras = any(
+        "allow" in (schema.get("extra_behavior"), schema.get("config", {}).get("extra_fields_behavior"))
+        for schema in schemas
+    )
+    if has_extras or any(schema["type"] in ("any", "dict") for schema in schemas):
+        return frozenset()  # Such a part may have any key.
+    times: set[str] = set()
+    others: set[str] = set()
+    for name, field in all_fields(schemas):
+        kinds = {part["type"] for part in schemas_in(field["schema"], enters_records=False)}
+        is_time = kinds - {"default", "nullable"} == {"datetime"}
+        (times if is_time else others).update((name, alias_of(field) or name))
+    return frozenset(times - others)
 
 
 def _asks_for_mode(schema: Schema) -> bool:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import gc
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
+from datetime import datetime
 from functools import lru_cache
 from itertools import chain
 from operator import is_
@@ -54,14 +55,23 @@ def types_in(value: Any) -> frozenset[type]:
     return frozenset(map(type, all_parts(value)))
 
 
-def is_pure_json(value: Any) -> bool:
-    """Return whether a decoded value has only the types of JSON. It is searched like in `may_hold_dataclass`."""
+def fits_json(value: Any, time_keys: Collection[str]) -> bool:
+    """Return whether a decoded value has only the types of JSON, apart from a `datetime` under one of these keys.
+
+    The search is breadth-first, for the reasons that `may_hold_dataclass` gives.
+    """
+    allowed = {dict, list, datetime} if time_keys else {dict, list}
     level = [value]
-    while containers := set(map(type, level)) - SCALAR_TYPES:
-        if not containers <= {dict, list}:
+    dicts: list[dict[Any, Any]] = []
+    while kinds := set(map(type, level)) - SCALAR_TYPES:
+        if not kinds <= allowed:
             return False
-        keys = chain.from_iterable([part for part in level if type(part) is dict])
-        if not {str}.issuperset(map(type, keys)):
+        if datetime in kinds:
+            under_keys = [type(items[key]) for items in dicts for key in time_keys if key in items]
+            if under_keys.count(datetime) < list(map(type, level)).count(datetime):
+                return False
+        dicts = [part for part in level if type(part) is dict]
+        if not {str}.issuperset(map(type, chain.from_iterable(dicts))):
             return False
         level = gc.get_referents(*level)
     return True

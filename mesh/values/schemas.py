@@ -136,7 +136,7 @@ def all_fields(schemas: Iterable[Schema]) -> list[tuple[str, Schema]]:
 
 def is_required(field: Schema) -> bool:
     """Return whether a field must be in the input."""
-    return field.get("required", True) and field["schema"]["type"] != "default"
+    return bool(field.get("required", True) and field["schema"]["type"] != "default")
 
 
 def alias_of(field: Schema) -> str | None:

@@ -5,7 +5,7 @@ import datetime
 import decimal
 import uuid
 from collections.abc import Sequence
-from typing import Annotated, Literal, Union
+from typing import Annotated, Any, Literal, Union
 
 import pytest
 
@@ -92,9 +92,31 @@ def test_classes_with_different_required_fields_are_read_without_a_walk(walked):
 @pytest.mark.parametrize("has_discriminator", [True, False])
 def test_a_walk_tries_only_the_alternative_with_the_right_tag(has_discriminator, walked):
     key = uuid.UUID | str, uuid.UUID(int=5)
-    value = chat(has_discriminator=has_discriminator, key=key, at=(datetime.datetime, NOW))
+    value = chat(has_discriminator=has_discriminator, key=key, at=(list[datetime.datetime], [NOW]))
     assert round_trip(value, type(value)) == value
     assert len(walked) == 3
+
+
+def test_times_in_their_own_fields_need_no_walk_beside_an_ambiguous_union(walked):
+    key = uuid.UUID | str, uuid.UUID(int=5)
+    value = chat(has_discriminator=True, key=key, at=(datetime.datetime | None, NOW))
+    assert round_trip(value, type(value)) == value
+    assert not walked
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        lambda: (Any, {"at": NOW}),
+        lambda: (dict[str, str | datetime.datetime], {"at": NOW}),
+        lambda: (list[str | datetime.datetime], [NOW]),
+        lambda: (kind_with(at=str | datetime.datetime), {"at": NOW}),
+        lambda: (kind_with({"extra": "allow"}), {"at": NOW}),
+    ],
+)
+def test_a_time_does_not_become_text_because_another_has_its_own_field(other):
+    value = model(price=(float | decimal.Decimal, 1.5), at=(datetime.datetime, NOW), other=other())
+    assert round_trip(value, type(value)) == value
 
 
 def test_classes_with_the_same_fields_are_told_apart_as_in_json():
