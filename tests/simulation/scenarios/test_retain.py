@@ -98,6 +98,19 @@ async def test_many_changes_at_once_are_all_confirmed(world, tmp_path):
     assert await asyncio.gather(*changes) == [["keeper"]] * len(changes)
 
 
+@simulated
+async def test_a_confirmation_waits_for_no_timer(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    await house.broker()
+    panel = await house.node("panel")
+    await panel.run(panel.node.retain(TOPIC, 0))
+    began = world.now
+    for number in range(20):
+        await panel.run(panel.node.retain(TOPIC, number))
+    assert world.now < began + 1
+
+
 @pytest.mark.parametrize(("holder", "delay"), [("spare", 0), ("spare", 3), ("broker", 0)])
 @simulated
 async def test_a_holder_that_fails_to_store_a_deletion_is_named(
