@@ -143,7 +143,7 @@ async def test_a_subscription_can_look_back(reader: SubscriptionManager, publish
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("held", "lost"), [(10, 0), (5, 3)])
+@pytest.mark.parametrize(("held", "lost"), [(10, 0), (5, 1)])
 async def test_a_reconnect_replays_queued_messages_and_counts_the_rest(
     reader: SubscriptionManager, publisher: Publisher, monkeypatch: pytest.MonkeyPatch, held: int, lost: int
 ) -> None:
