@@ -395,6 +395,9 @@ class BeaconService:
         """Announce again soon, because a partition seems to have healed."""
         self._core.healed(now)
 
+    def met_off_ring(self, now: float) -> None:
+        """Do nothing. Programs written for commit e159cee4 may call this, but all supported nodes are on the ring."""
+
     def transmit(self) -> None:
         """Send the queued datagrams, and set the timer."""
         core = self._core
