@@ -6,11 +6,11 @@ Such a listener never uses the wildcard address, not even while its interfaces h
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.system.interface import Flag, Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import zone_number
@@ -21,7 +21,7 @@ LOOPBACK = "127.0.0.1"
 _RETRY_DELAY = 2.0
 """Seconds before a failure is retried. No change of the interfaces reports that a port or descriptor is free."""
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 def node_addresses(pins: Sequence[str]) -> list[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import socket
 from binascii import crc32
@@ -14,6 +13,7 @@ from uuid import UUID
 from covey.discovery.sighting import new_uuid
 from covey.durations import check_duration
 from covey.errors import MessageTooLarge, OptionError
+from covey.logs import get_logger
 from covey.values import Value
 from covey.version import __version__
 
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from .medium import Medium
     from .trust_mode import Trust
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _SEED_PORT = "5670"
 MediumName: TypeAlias = Literal["beacon", "mdns", "tipc"]
 MEDIA: tuple[MediumName, ...] = get_args(MediumName)

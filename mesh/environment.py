@@ -7,7 +7,6 @@ or if none of the three sources has credentials for it.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from covey.errors import InterfaceError, OptionError
+from covey.logs import get_logger
 from covey.security.member_files import (
     SYSTEM_VARIABLE,
     member_folder,
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
     from .trust_mode import Trust
 
-_node_log = logging.getLogger("covey.mesh.node")
+_node_log = get_logger("covey.mesh.node")
 
 VARIABLES: Final = {
     "mesh": "COVEY_MESH",

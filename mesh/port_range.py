@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import errno
-import logging
 import os
 import re
 from collections.abc import Callable
 from typing import Final, TypeAlias, TypeVar
 
 from covey.errors import OptionError
+from covey.logs import get_logger
 from covey.values import Value
 
 T = TypeVar("T")
@@ -17,7 +17,7 @@ PortsOption: TypeAlias = "str | range | tuple[int, int]"
 """The values of the option `ports`: "26700-26799", a `range`, the first and the last port, or "any"."""
 
 VARIABLE: Final = "COVEY_PORTS"
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _TEXT: Final = r"\s*([0-9]{1,5})(?:\s*[-:]\s*([0-9]{1,5}))?\s*"
 _MAX_PORT: Final = 65535
 _ANY_PORT_ATTEMPTS: Final = 16

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Protocol, Self
@@ -13,6 +12,7 @@ from uuid import UUID
 from covey import timers
 from covey.durations import check_duration
 from covey.errors import CoveyError, NoRoute, StateError
+from covey.logs import get_logger
 from covey.marks import asynchronous
 from covey.security.group import group_of
 from covey.security.group.messages import Key
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from .streams import EventBus
     from .trust.authorization import Authorization
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _INITIAL_KEYS_TIMEOUT = 2.0
 """Maximum seconds to wait for the current members' keys when joining. Without them, their first messages could not be
 read, but one stopped member must not block the join."""

@@ -10,13 +10,13 @@ that failed several times in the last few seconds are refused on accept.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import Counter
 from collections.abc import Iterator
 from typing import Generic, TypeVar
 
 import msgspec
 
+from covey.logs import get_logger
 from covey.transports.authentication import without_port
 from covey.transports.stream import StreamLink
 from covey.values import Value
@@ -195,7 +195,7 @@ class HalfOpen(Generic[P, L]):
         return next(pipe for pipe, (_, source) in self._links.items() if source == largest)
 
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _REFUSAL_REASON = "too many failed handshakes from this address"
 
 

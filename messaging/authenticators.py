@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-import logging
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from inspect import isawaitable
 from pathlib import Path
 
 from covey.errors import KeyFileError
+from covey.logs import get_logger
 from covey.marks import built_in
 from covey.security.curve.certificate import load_public_key
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest
 from covey.security.z85 import encode_z85
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_CERTIFICATES = 100_000
 _Verdict = bool | str | AuthenticationReply | None
 

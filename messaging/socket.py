@@ -7,7 +7,6 @@ that a message reaches the socket type directly; the socket passes the state of 
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket as system
 from collections.abc import Callable
 from types import TracebackType
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Self
 
 from covey.durations import check_duration
 from covey.errors import MessageTooLarge, SocketClosed, StateError
+from covey.logs import get_logger
 from covey.marks import asynchronous, role
 from covey.security.mechanism import Security
 from covey.system.loops import check_loop_to_close, warn_from_finalizer
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from .option_types import Options
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _PUBLIC_NAMES = frozenset(
     """
     bind close closed connect connect_peer disconnect events groups join leave recv recv_from recv_from_nowait recv_many

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 from importlib.util import find_spec
 from typing import Any
 
 from covey.errors import KeyFileError, OptionError
+from covey.logs import get_logger
 
 IN_KEY_STORE = "operating system"
 """Placeholder in a key file for a secret that is in the key store."""
 _SERVICE = "covey"
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 def is_available() -> bool:

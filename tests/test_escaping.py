@@ -6,21 +6,18 @@ import pytest
 
 import covey
 from covey import errors
-from covey.escaping import escape_logs, escape_traceback
+from covey.logs import get_logger
 
 FORGED = "\x1b[2J\nCRITICAL forged"
 
 
 @pytest.mark.parametrize("wrap", [lambda error: error, lambda error: ExceptionGroup("several", [error])])
-def test_a_traceback_keeps_its_lines_but_the_texts_of_its_exceptions_add_none(wrap):
+def test_a_traceback_keeps_its_lines_but_the_texts_of_its_exceptions_add_none(wrap, caplog):
     try:
         raise wrap(ValueError(FORGED)) from TypeError(FORGED)
-    except Exception as error:
-        record = logging.makeLogRecord(
-            {"msg": "failed", "exc_info": (type(error), error, error.__traceback__)}
-        )
-    assert escape_traceback(record)
-    lines = logging.Formatter().format(record).split("\n")
+    except Exception:
+        get_logger("covey.mesh.node").exception("failed")
+    lines = logging.Formatter().format(caplog.records[0]).split("\n")
     assert r"TypeError: \x1b[2J\nCRITICAL forged" in lines
     assert any("File " in line for line in lines)
     assert all(line.isprintable() and not line.startswith("CRITICAL") for line in lines)
@@ -44,12 +41,8 @@ def test_the_message_of_an_error_is_escaped(error):
     assert r"\x1b[2J\nCRITICAL forged" in str(error)
 
 
-def test_only_coveys_records_are_escaped_and_only_once(caplog):
-    escape_logs()
-    factory = logging.getLogRecordFactory()
-    escape_logs()
-    assert logging.getLogRecordFactory() is factory
-    logging.getLogger("covey.mesh").warning("%s has 100%%", FORGED)
+def test_only_coveys_records_are_escaped(caplog):
+    get_logger("covey.mesh.node").warning("%s has 100%%", FORGED)
     logging.getLogger("application").warning("%s", FORGED)
     assert caplog.messages == [r"\x1b[2J\nCRITICAL forged has 100%", FORGED]
 
@@ -59,6 +52,7 @@ async def test_a_peer_keeps_its_name_but_errors_and_logs_escape_it(loopback, cap
         raise covey.ServiceError(FORGED)
 
     caplog.set_level(logging.DEBUG, "covey")
+    factory = logging.getLogRecordFactory()
     async with (
         covey.Node(FORGED, interface=loopback) as provider,
         provider.serve("store", fail),
@@ -71,3 +65,4 @@ async def test_a_peer_keeps_its_name_but_errors_and_logs_escape_it(loopback, cap
     assert str(raised.value).isprintable()
     assert any("CRITICAL forged" in message for message in caplog.messages)
     assert all(message.isprintable() for message in caplog.messages)
+    assert logging.getLogRecordFactory() is factory

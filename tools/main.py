@@ -12,6 +12,7 @@ from contextlib import ExitStack
 import click
 
 from covey.errors import CoveyError
+from covey.logs import get_logger
 
 from .advice import REMEDIES, one_line, printable
 from .output import prepare_streams, settle_streams, write_log, write_notice
@@ -247,7 +248,7 @@ def status_of(error: BaseException) -> int:
         return USAGE_ERROR
     if isinstance(error, (CoveyError, click.ClickException)) or _is_correctable(error):
         write_notice(f"{one_line(error)}")
-        logging.getLogger(__name__).debug("traceback", exc_info=error)
+        get_logger(__name__).debug("traceback", exc_info=error)
         return USAGE_ERROR
     raise error
 

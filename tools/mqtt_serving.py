@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import ssl
 from collections.abc import AsyncIterator, Sequence
@@ -14,6 +13,7 @@ from uuid import UUID
 
 from covey.discovery.mdns import advertise
 from covey.errors import CoveyError, KeyFileError, OptionError, ResourceError
+from covey.logs import get_logger
 from covey.mesh.peer import Peer
 from covey.mqtt.sessions.access import OLD_PASSWORD_GRACE, CertifiedGuests, OpenAccess, SecretPasswords
 from covey.security.key_file import STATE_VARIABLE, state_path
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from covey.security.trust.permissions import Permissions
     from covey.tools.options import MeshOptions
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _SERVICE_TYPE = "_mqtt._tcp"
 _NOBODY = UUID(int=0)
 _MAX_WARNED_CLIENTS = 1000

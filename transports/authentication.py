@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, cast
 
 from msgspec.structs import replace
 
 from covey import timers
+from covey.logs import get_logger
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Authenticator, Security
 
 from .link import LinkSettings
@@ -17,7 +17,7 @@ from .link import LinkSettings
 Spawner = Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]
 """Runs a coroutine as a named task, which is cancelled when its owner closes."""
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 def with_authenticator(security: Security, authenticator: Authenticator) -> Security:

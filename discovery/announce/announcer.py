@@ -10,7 +10,6 @@ reports it to the `AnnouncementListener` once it is verified. `_handle_known` ha
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
@@ -20,6 +19,7 @@ from msgspec.structs import replace
 
 from covey.bounded import MAX_NODES, BoundedTable
 from covey.errors import ProtocolError
+from covey.logs import get_logger
 from covey.rate_limits import TokenBucket
 from covey.rtt import RttEstimator
 
@@ -33,7 +33,7 @@ from .retry_schedule import RetrySchedule
 from .round_trips import RoundTripTimer
 from .wire import NO_TOKEN, WANTS_REPLY, Advertisement, AnnouncementSealing, Notice, PathFlag, Suspicion
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _MAX_CHALLENGES = MAX_NODES
 """The nodes that are being queried at once. Anybody can announce nodes, so this needs a limit."""

@@ -5,7 +5,6 @@ Ancillary data also selects the interface and source address for sending. A filt
 
 from __future__ import annotations
 
-import logging
 import select
 import socket
 import struct
@@ -14,6 +13,7 @@ from array import array
 from collections.abc import Sequence
 from contextlib import suppress
 
+from covey.logs import get_logger
 from covey.system.datagrams import receive_only_joined
 
 from .codec import MAX_DATAGRAM_SIZE
@@ -39,7 +39,7 @@ _ANCILLARY = socket.CMSG_SPACE(_PKTINFO6.size) + socket.CMSG_SPACE(_OVERRUN.size
 _FIRST_GROUP = 224
 _LAST_GROUP = 239
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 def attach_filter(udp: socket.socket, program: bytes) -> None:

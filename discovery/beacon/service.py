@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Self
 from msgspec.structs import replace
 
 from covey.errors import InterfaceError, ResourceError
+from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 from covey.system.interface import Flag, Interface
 from covey.system.interface_watch import InterfaceWatch
@@ -76,7 +77,7 @@ _CHANGE_DEBOUNCE = 0.01
 """Seconds after an announcement for which further changes to the advertisement are collected. A program often joins
 several groups in a row, and every node has to decode each announcement."""
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class BeaconService:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from covey.bounded import BoundedTable
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.rate_limits import TokenBucket
 from covey.system.datagrams import UNSUPPORTED
 from covey.system.interface import Interface
@@ -44,7 +45,7 @@ _MAX_HOSTS = 4096
 _IPV6_HEAD_START = 3.0
 """Seconds in which a neighbour that has IPv6 is met by it. That covers a beacon in each of the three modes."""
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class BeaconSockets:

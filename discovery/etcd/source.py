@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import random
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -12,6 +11,7 @@ from typing import Self
 
 from covey import timeouts, timers
 from covey.errors import CoveyError, PeerRefused
+from covey.logs import get_logger
 from covey.system.interface_watch import InterfaceWatch
 from covey.unexpected import contained, keep_running, run_until_one_ends, stop_task
 
@@ -54,7 +54,7 @@ _REPEAT_CHECK_INTERVAL = 5.0
 _LOOKUP_TIMEOUT = 1.0
 """Timeout in seconds for resolving the store's name to determine our address. The lease must not expire meanwhile."""
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class EtcdSource:

@@ -8,7 +8,6 @@ part of the list.
 from __future__ import annotations
 
 import asyncio
-import logging
 import random
 import socket
 from collections import deque
@@ -24,6 +23,7 @@ from msgspec.structs import replace
 from covey import timeouts
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError
+from covey.logs import get_logger
 from covey.messaging.dealer_router import Dealer, extend_maxrt
 from covey.messaging.events import Disconnected, HandshakeSucceeded, Retried
 from covey.system.descriptors import closing_on_error
@@ -106,7 +106,7 @@ _RETRY_DELAYS = (1.0, 60.0)
 balancer may later route it to another machine. The backoff keeps an address that never works from costing a connection
 every second."""
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class HubChoice:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import socket
 from collections.abc import Callable
@@ -15,6 +14,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import CoveyError, ResourceError
+from covey.logs import get_logger
 from covey.messaging.dealer_router import Router, extend_maxrt, queue_length, unanswered_for
 from covey.messaging.events import Disconnected, EventStream, HandshakeSucceeded
 from covey.system.interface_watch import InterfaceWatch
@@ -56,7 +56,7 @@ _MAX_ADDRESSES = 64
 """Maximum number of client addresses stored; they determine which of our addresses to announce."""
 _NOTIFY_DISCONNECT = 2
 """The `router_notify` value that reports each disconnect as an empty message."""
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class GossipNetwork(Value):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import base64
 import binascii
-import logging
 import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -14,6 +13,7 @@ from uuid import UUID
 
 from covey.endpoint import TcpAddress
 from covey.errors import CoveyError, InterfaceError
+from covey.logs import get_logger
 from covey.rate_limits import TokenBucket
 from covey.system.interface import Interface
 from covey.unexpected import contained, keep_running, stop_task
@@ -109,7 +109,7 @@ suffix."""
 _UUID_DIGITS = 6
 _RANDOM_NAME_BYTES = 6
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class MdnsSource:

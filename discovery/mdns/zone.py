@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from covey.errors import InterfaceError, OptionError, ResourceError
 from covey.forked import import_between_forks
+from covey.logs import get_logger
 from covey.marks import asynchronous
 from covey.system.interface import Flag, Interface
 from covey.system.interface_watch import InterfaceWatch
@@ -51,7 +52,7 @@ recover from that."""
 _LINK_DOWN = frozenset((errno.ENETDOWN, errno.ENETUNREACH, errno.ENODEV, errno.ENXIO, errno.EADDRNOTAVAIL))
 """The errors of sending on an interface that is down, has been removed, or has lost its address."""
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _zeroconf_log = logging.getLogger("zeroconf")
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -14,6 +13,7 @@ from msgspec import Struct
 
 from covey import timeouts, timers
 from covey.errors import ProtocolError
+from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 from covey.transports.lookup import SocketAddress, lookup
 
@@ -26,7 +26,7 @@ from .sequences import ReplayWindow
 from .sockets import abandon, connect, first_connected, read_exactly, send_request
 from .wire import Notification, Seen
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _NEXT_HUB_DELAY = 0.25
 """Seconds before the next hub is tried as well, unless the previous one fails sooner. As between addresses in RFC 8305,
 a dead hub then costs little time, and a healthy one no second connection."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
@@ -11,13 +10,14 @@ from typing import Any, TypeVar
 
 from covey import timers
 from covey.errors import CoveyError
+from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 from covey.system.sockets import open_socket, use_interface
 from covey.transports.lookup import SocketAddress
 
 from .framing import HEAD_SIZE, NONCE_SIZE, UNKNOWN_NONCE, CallAnswer, content_size
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_UNREAD = 64
 _READ_TIMEOUT = 5.0
 """The most new connections whose first message is awaited, and the seconds that each gets. Any host can open them, so

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections.abc import Callable
 from math import inf
 from typing import Self
 
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.transports.tipc.address import SocketAddress, format_node, from_tuple
 from covey.transports.tipc.sockets import open_socket, own_node
 from covey.transports.tipc.topology import (
@@ -36,7 +36,7 @@ _TOPOLOGY_TIME = 0.05
 _MAX_FIRST_ROUND = 3.0
 """Seconds allowed for all introductions."""
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class TipcSource:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial
@@ -13,6 +12,7 @@ from uuid import UUID
 
 from covey import timers
 from covey.errors import StateError
+from covey.logs import get_logger
 from covey.marks import asynchronous
 from covey.security.trust.permissions import UNRESTRICTED, Permissions
 from covey.system.loops import check_loop, running_loop
@@ -34,7 +34,7 @@ from .instance import Instance, checked_tags, healthy, shared_names
 from .machine import Networks, OwnMachine
 from .paths import Paths
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _PATIENCE = 10.0
 """Seconds after which `find` without a timeout stops waiting for a seed or etcd, and the log says why. A slow server
 answers sooner, and one that is down must not hide the offers on the link for ever."""

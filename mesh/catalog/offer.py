@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Self
@@ -12,6 +11,7 @@ from msgspec.structs import asdict, replace
 
 from covey.durations import check_duration
 from covey.errors import OptionError, PermissionDenied, ServiceError, StateError
+from covey.logs import get_logger
 from covey.marks import asynchronous
 from covey.rate_limits import TokenBucket
 from covey.security.trust.permissions import Action, Permissions
@@ -26,7 +26,7 @@ from .checks import Check, Checker, CheckFailed, checked_check
 from .instance import checked_tags
 from .machine import OwnMachine
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MIN_INTERVAL = 0.1
 """The shortest `check_interval`, in seconds. Each check takes a connection or a process."""
 _THRESHOLD = 2

@@ -18,13 +18,13 @@ count as found yet.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from math import inf
 from typing import TYPE_CHECKING
 
 from covey import timeouts, timers
+from covey.logs import get_logger
 from covey.system.readers import poll_sockets
 from covey.values import Value
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from ..connections.manager import Connections
     from ..media.manager import Sources
 
-_log = logging.getLogger("covey.mesh.diagnosis")  # Commands that print the reasons themselves disable it.
+_log = get_logger("covey.mesh.diagnosis")  # Commands that print the reasons themselves disable it.
 
 _ESTABLISHED_WITH_SERVER = 1.0
 """Replaces `ESTABLISHED_AFTER` once a server has sent its list. It can be shorter, because the list names most nodes

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING
 from covey.discovery.interfaces import explain_loopback_only, usable_interfaces
 from covey.discovery.link_local import explain_filtered_links, filtered_links, has_several_links
 from covey.errors import InterfaceError
+from covey.logs import get_logger
 from covey.system.descriptors import descriptor_shortage
 from covey.system.interface import Flag
 from covey.system.neighbours import larger_table_remedy, neighbour_tables
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from ..trust_mode import Trust
 
-_log = logging.getLogger("covey.mesh.diagnosis")  # Programs configure it by this name.
+_log = get_logger("covey.mesh.diagnosis")  # Programs configure it by this name.
 REFUSED = "refuses connections; its program has ended, or a firewall blocks its port"
 """The result of `why_unreached` for a closed port."""
 _LISTEN_AFTER = 0.5

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -16,6 +15,7 @@ from msgspec.structs import replace
 
 from covey import timeouts, timers
 from covey.discovery.sighting import announces
+from covey.logs import get_logger
 from covey.messaging import Dealer
 from covey.messaging.events import SocketEvent
 from covey.messaging.pipe import Pipe
@@ -73,7 +73,7 @@ _LINGER = 0.25
 """Seconds that closing may take to send the last messages to a peer that exited. It may still be reading, but is
 probably gone, so this is short."""
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class _PeerDealer(Dealer):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -14,6 +13,7 @@ from covey.discovery.interfaces import check_pins
 from covey.discovery.listening import LOOPBACK, AddressFollower, node_addresses
 from covey.errors import ResourceError
 from covey.forked import close_in_children
+from covey.logs import get_logger
 from covey.system.acceptor import Acceptor
 from covey.system.descriptors import closing_on_error
 from covey.system.interfaces import interface_addresses, zone_number
@@ -22,7 +22,7 @@ from covey.system.sockets import bind_listener, bind_port, open_socket, use_inte
 
 from ..port_range import ANY_PORT, PortRange, read_ports
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 BACKLOG = 4096
 """Connections that the kernel queues until they are accepted. Every member may probe a stopped process."""
 _HANDOVER_DELAY = 1.0

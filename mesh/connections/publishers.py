@@ -6,12 +6,12 @@ because every node reports its counters.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.errors import EndpointError
+from covey.logs import get_logger
 
 from ..headers import HEADER_TOPICS
 from ..peer import Peer
@@ -20,7 +20,7 @@ from ..peers.table import PeerTable
 if TYPE_CHECKING:
     from ..topics.manager import Topics
 
-_log = logging.getLogger("covey.mesh.publishers")  # Programs configure it by this name.
+_log = get_logger("covey.mesh.publishers")  # Programs configure it by this name.
 
 
 class Publishers:

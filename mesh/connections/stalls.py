@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 from collections import deque
 from math import inf
 from typing import TYPE_CHECKING
@@ -17,12 +16,13 @@ from covey import timeouts
 from covey.bounded import BoundedTable
 from covey.discovery.relay.port_owner import loses_full_packets
 from covey.endpoint import parse_tcp
+from covey.logs import get_logger
 
 if TYPE_CHECKING:
     from ..peers.record import PeerRecord
     from .driver import PeerDriver
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _DELAY = 1.0
 """Seconds before a path is examined. Most connections break because their peer has died, which is known by then."""
 _PAUSE = 4.0

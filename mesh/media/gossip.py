@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -19,6 +18,7 @@ from covey.discovery.medium import Announcement, SightingSink
 from covey.discovery.seeds import SEED_PORT, seed_endpoint
 from covey.endpoint import parse_tcp
 from covey.errors import CoveyError, EndpointError
+from covey.logs import get_logger
 from covey.timers import EarliestTimer
 from covey.unexpected import contained
 
@@ -29,7 +29,7 @@ from ..peer import Peer
 from ..peers.member_queries import MemberQueries
 from ..peers.table import PeerTable
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _TAG_SIZE = 8
 """Number of random bytes that replace the UUID in sealed tuples."""
 _REGISTRATION_GRACE = 1.0

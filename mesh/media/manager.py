@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -15,6 +14,7 @@ from covey import timers
 from covey.discovery.beacon.service import BeaconService
 from covey.discovery.medium import Announcement, SightingSink
 from covey.errors import InterfaceError, ResourceError
+from covey.logs import get_logger
 from covey.system.sockets import knows_tipc
 from covey.unexpected import contained, stop_task
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from ..peers.table import PeerTable
     from .gossip import PeerExchange
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MDNS_DELAY = 5.0
 """Seconds after startup before mDNS is imported and started; the other backends go first."""
 _MDNS_ROUND = 1.4

@@ -21,7 +21,6 @@ The names are those of `covey.timeouts`. A cancelled or interrupted program gets
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -29,6 +28,7 @@ from math import inf
 from uuid import UUID
 
 from covey import timeouts, timers
+from covey.logs import get_logger
 
 from ..completeness.tracker import Completeness
 from ..connections.manager import Connections
@@ -36,7 +36,7 @@ from ..peers.path import Datagrams
 from ..peers.record import ConnectionState
 from ..topics.publishing.pauses import Pauses
 
-_log = logging.getLogger("covey.mesh.shutdown")  # Programs configure it by this name.
+_log = get_logger("covey.mesh.shutdown")  # Programs configure it by this name.
 _QUIET_PERIOD = 0.1
 """Seconds without a new peer after which a leaving node stops waiting for further subscribers. Running nodes answer a
 newcomer at about the same time, and a short program's exit waits this long."""

@@ -7,7 +7,6 @@ TIPC's report that a service was withdrawn cannot be refuted. It is only delayed
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable, Mapping
 from math import inf
@@ -18,6 +17,7 @@ from covey import timeouts
 from covey.bounded import BoundedTable
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.sighting import Sighting
+from covey.logs import get_logger
 
 from ..peer import ExitReason, ExpulsionReason, Timings
 from .actions import Action, Evidence, Probe, SendPing
@@ -25,7 +25,7 @@ from .host import MembershipHost
 from .ping_schedule import PingSchedule
 from .record import ConnectionState, PeerRecord
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _PING_TIMEOUT = 1.0
 """Seconds in which a connected peer can refute its goodbye; at most `evasive`. That allows TCP to retransmit the PING
 or its reply. A peer that has really left closes the connection, which ends the wait sooner."""

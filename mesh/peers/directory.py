@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from uuid import UUID
 
 from covey.discovery.directory import Change, ChangeKind, Directory, NodeRecord
 from covey.discovery.sighting import Sighting
+from covey.logs import get_logger
 from covey.timers import EarliestTimer
 from covey.unexpected import contained
 from covey.values import Value
@@ -19,7 +19,7 @@ from ..peer import Liveness, Peer
 from ..streams import DropQueue
 from .departures import FINAL_REASONS
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_CHANGES = 10_000
 """Maximum changes queued per reader; beyond that, the oldest are dropped."""
 _NAMESAKE_AFTER = 4.0

@@ -27,7 +27,6 @@ cable that is unplugged for 2 s removes nobody. `_advance` takes each step, and 
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable, Iterable
 from math import inf
@@ -37,6 +36,7 @@ from uuid import UUID
 from covey import timeouts
 from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.announce.wire import Advertisement, Suspicion
+from covey.logs import get_logger
 from covey.rate_limits import TokenBucket
 from covey.rtt import RttEstimator
 from covey.unexpected import note
@@ -64,7 +64,7 @@ from .ring import Ring
 from .suspicion import Silence, Stage, Step, Verdict
 from .timer_heap import TimerHeap
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _SUSPECT_PINGS = 10
 """Unanswered pings before a peer is evasive. Even a lossy link rarely drops so many in a row. They fit between
 `PING_AFTER` and `SUSPECT_AFTER`, so they delay the step only if this process was too busy to ping."""

@@ -9,7 +9,6 @@ one hub independently of it.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -21,6 +20,7 @@ from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import Suspicion
 from covey.discovery.relay.datagrams import DatagramClient, DatagramListener
 from covey.discovery.sighting import Place
+from covey.logs import get_logger
 
 from ..peer import ExitReason
 from .host import MembershipHost
@@ -29,7 +29,7 @@ from .path import TOPICS
 from .record import PeerRecord, PeerState
 from .table import PeerTable
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _RECONNECT_TIME = 5.0
 """Seconds that an evasive peer, or this node, gets to reconnect to a hub. With less, a router that drops connections
 would make live peers exit. A dead peer that no hub reports stays this much longer."""

@@ -5,20 +5,20 @@
 
 from __future__ import annotations
 
-import logging
 from math import inf
 from typing import Protocol
 from uuid import UUID
 
 from covey.discovery.announce.announcer import Announcer
 from covey.discovery.sighting import Place, Sighting
+from covey.logs import get_logger
 
 from .meeting import MeetingStep
 from .path import Path
 from .record import PeerRecord
 from .table import PeerTable
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 URGENT_RETRY = 6.0
 """The most seconds between attempts to find a node that may well be alive. That leaves time to connect within the 10 s
 after an outage that `docs/liveness.md` promises."""

@@ -6,7 +6,6 @@ and tells those about the sender, because NAT may let only one side make contact
 
 from __future__ import annotations
 
-import logging
 from ipaddress import IPv6Address, ip_address
 from itertools import count, islice
 from uuid import UUID
@@ -17,13 +16,14 @@ from covey.discovery.medium import SightingSink
 from covey.discovery.reach import is_reachable
 from covey.discovery.sighting import Sighting, udp_place
 from covey.fields import Fields
+from covey.logs import get_logger
 from covey.rate_limits import TokenBucket
 
 from .record import PeerRecord
 from .suspicion import Stage
 from .table import PeerTable
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _BITS_PER_NODE = 32
 """Bits of the filter for each known node. A node sets one of them, so a query overlooks about 3% of the missing nodes,
 or more once the filter has reached `_MAX_BITS`."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from itertools import islice
 from math import inf
@@ -16,6 +15,7 @@ from covey.discovery.announce.census import CensusRequest
 from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.announce.wire import Advertisement, DialBack, Notice, PathFlag, Suspicion
 from covey.discovery.sighting import Place, Sighting
+from covey.logs import get_logger
 from covey.rate_limits import TokenBucket
 from covey.timeouts import SLOW_RTT
 from covey.unexpected import contained
@@ -38,7 +38,7 @@ from .table import PeerTable
 if TYPE_CHECKING:
     from .forwarding import Forwarding
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_NOTIFIED = 256
 """Maximum peers notified of a new address; the rest notice it within a minute. The pings leave in one burst, and each
 may need an ARP entry, of which Linux has 1024 by default."""

@@ -7,19 +7,19 @@ debug level.
 from __future__ import annotations
 
 import enum
-import logging
 from collections.abc import Mapping
 from math import inf
 from types import MappingProxyType
 from uuid import UUID
 
 from covey.discovery.sighting import Place, Sighting
+from covey.logs import get_logger
 from covey.values import Value
 
 from .meeting import Meeting, MeetingStep, after
 from .path_timing import PathTiming
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 MAILBOX = 0
 TOPICS = 1
 """The relay protocol's numbers for the two connections to a node."""

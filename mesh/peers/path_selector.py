@@ -13,7 +13,6 @@ packets never falls silent, so it counts as the worst. Probes are no sign of lif
 
 from __future__ import annotations
 
-import logging
 from collections import defaultdict
 from functools import partial
 from math import inf
@@ -26,6 +25,7 @@ from covey.discovery.announce.announcer import Announcer
 from covey.discovery.announce.wire import PathFlag
 from covey.discovery.link_kinds import LinkKind
 from covey.discovery.sighting import Place, udp_place
+from covey.logs import get_logger
 from covey.unexpected import contained
 
 from ..headers import HEADER_WIFI
@@ -33,7 +33,7 @@ from .host import MembershipHost
 from .record import PeerRecord
 from .table import PeerTable
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _HOLD_TIMES = (8.0, 11.0, 11.0, 11.0, 11.0, 11.0, 30.0, 60.0, 120.0)
 """Seconds for which a path must work before traffic moves, by how many moves in a row have failed soon afterwards.
 Up to five failures let it move within 15 s, because somebody who tries a cable pulls it a few times."""

@@ -9,15 +9,15 @@ Changes of stage, except to PINGED, are logged at debug level.
 from __future__ import annotations
 
 import enum
-import logging
 from math import inf
 from uuid import UUID
 
 from msgspec import Struct
 
 from covey.discovery.announce.wire import Suspicion
+from covey.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class Stage(enum.StrEnum):

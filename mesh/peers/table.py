@@ -5,7 +5,6 @@ A peer that announces itself is only connected when there is something to send; 
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from math import inf
@@ -16,6 +15,7 @@ from covey.bounded import MAX_NODES, BoundedTable
 from covey.discovery.announce.retry_schedule import RetrySchedule
 from covey.discovery.announce.wire import Advertisement
 from covey.discovery.sighting import Place, Sighting
+from covey.logs import get_logger
 from covey.rtt import RttEstimator
 
 from ..events import (
@@ -53,7 +53,7 @@ from .path import Datagrams, Path
 from .ping_schedule import OwnIntervals
 from .record import ConnectionState, PeerRecord, PeerState
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_PATHS = 20_000
 """The paths that are remembered, as many as `RetrySchedule` has room for. They outlive their peers."""
 _MAX_FORMER = MAX_NODES

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 from dataclasses import dataclass
 from math import inf
 
+from covey.logs import get_logger
+
 from .open_call import Candidate
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 MIN_STREAK = 3
 """Calls that a provider must fail in a row to count as failing. One or two may be bad requests."""
 _BY_CHANCE = 0.01

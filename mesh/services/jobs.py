@@ -17,7 +17,6 @@ attempt.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import AsyncIterable, Callable, Iterable
 from functools import cached_property, partial
@@ -26,6 +25,7 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from covey.errors import CallTimeout, ProviderGone, StateError
+from covey.logs import get_logger
 from covey.marks import asynchronous
 from covey.system.loops import check_loop, check_loop_to_close
 from covey.timers import EarliestTimer
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 else:
     R = TypeVar("R")
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 DEFAULT_ATTEMPTS: Final = 3
 """With this many attempts, a job survives the loss of two workers, and a job that kills its workers kills at most
 three."""

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 import time
 import types
 from abc import abstractmethod
@@ -31,7 +30,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from covey.errors import InvalidValue, ServiceError
-from covey.escaping import escape_traceback
+from covey.logs import get_logger
 from covey.system.clock import boot_time
 from covey.system.loops import application_loop
 from covey.system.threads import ThreadCache
@@ -44,8 +43,7 @@ from .messages import BUSY, EXPIRED, FAILED, MAX_CAPACITY, NOT_PERMITTED, Failur
 from .stream_writer import LoopItems, NoThread, StreamWriter, ThreadItems
 from .values import encode_answer
 
-_log = logging.getLogger(__name__)
-_log.addFilter(escape_traceback)
+_log = get_logger(__name__)
 _FAST_HANDLER_TIME = 0.002
 """A plain handler that takes fewer seconds than this runs several times without yielding to the event loop. Yielding
 after each call would be a large part of its cost, whereas several slow calls in a row would delay pings and

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import logging
-
 from covey.errors import ServiceError
+from covey.logs import get_logger
 
 from ..config import content
 from ..headers import MAX_FRAME_SIZE
 from ..values.codec import EncodingName, encode_value
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 def encode_content(value: object, encoding: EncodingName | None) -> tuple[int, bytes]:

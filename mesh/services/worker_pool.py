@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, ValuesView
 from math import inf
 from typing import TYPE_CHECKING
+
+from covey.logs import get_logger
 
 from ..peer import Peer
 from ..trust_mode import Trust
@@ -17,7 +18,7 @@ from .targets import name_of
 if TYPE_CHECKING:
     from .dispatcher import ServiceDispatcher
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _WARN_AFTER = 5.0
 """Seconds without any worker before a warning is logged. Workers that start together with the caller have appeared by
 then."""

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 from collections.abc import AsyncIterator, Callable
 from contextvars import ContextVar
 from typing import Any, Protocol
 
 from covey.draining import drain
 from covey.durations import check_duration
-from covey.escaping import escape_traceback
+from covey.logs import get_logger
 
 from .message import TopicMessage
 
-_log = logging.getLogger(__name__)
-_log.addFilter(escape_traceback)
+_log = get_logger(__name__)
 _LAST_CALLBACKS_TIME = 0.1
 """Seconds for which a callback still gets queued messages when its node leaves, such as the node's own last ones. The
 program's exit waits for it, so it is too short for a long backlog."""

@@ -10,7 +10,6 @@ A *notice* before the answer says that a peer is storing the message, or has fai
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,13 +21,14 @@ from uuid import UUID
 from covey import timers
 from covey.errors import NotStored, ResourceError
 from covey.escaping import printable
+from covey.logs import get_logger
 from covey.unexpected import contained
 
 from ..peer import Peer
 from .host import TopicHost
 from .wire import MAX_TIME, Kind
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _QUESTION = Struct("!BQ")
 """The kind and the message's timestamp. The topic follows."""
 _ANSWER = Struct("!BQ?")

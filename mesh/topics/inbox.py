@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,6 +17,7 @@ import msgspec
 from covey.durations import check_duration
 from covey.errors import StateError
 from covey.escaping import printable
+from covey.logs import get_logger
 from covey.marks import asynchronous
 from covey.messaging.waiting import ResumingQueue
 from covey.system.clock import ClockSteps
@@ -35,7 +35,7 @@ from .message_queue import MESSAGES_LIMIT, MessageQueue
 from .pattern import PrefixWarnings, TopicPattern
 from .wire import WANTS_HISTORY, WANTS_KEPT
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 MAX_DELAY = 5.0
 """Seconds by which a subscription may fall behind before that causes a warning. A passing stall is shorter."""
 _TIME_SLICE = 0.01

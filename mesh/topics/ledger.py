@@ -11,7 +11,6 @@ old value. Any other delivers it, because a program may want the value of each s
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, NamedTuple
@@ -20,6 +19,7 @@ from uuid import UUID
 import msgspec
 
 from covey.bounded import BoundedTable
+from covey.logs import get_logger
 
 from ..peer import Peer
 from .current import (
@@ -47,7 +47,7 @@ from .current import (
 )
 from .message import TopicMessage, all_properties
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_TOPICS = 100_000
 """Maximum number of topics in a ledger, as in a publisher's log. Beyond it, the least recently updated are evicted."""
 _MAX_BYTES = 64 << 20

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -17,6 +16,7 @@ from msgspec.structs import replace
 
 from covey import timeouts, timers
 from covey.errors import OptionError, ProtocolError
+from covey.logs import get_logger
 from covey.security.mechanism import Security
 from covey.values import Value
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from .subscribing.traffic import TrafficWatch
     from .subscription import Subscription
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _ANSWER = bytes((Kind.ANSWER,))
 _INTEREST = bytes((Kind.INTEREST,))
 _LOOKBACK = 2.0

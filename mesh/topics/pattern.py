@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from itertools import accumulate
@@ -10,8 +9,9 @@ from typing import Generic, TypeVar
 
 from covey.bounded import BoundedTable
 from covey.errors import OptionError
+from covey.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 MAX_TOPIC_BYTES = 0xFFFF
 """The limit for a topic or a prefix."""
 MAX_PATTERN_BYTES = 4096

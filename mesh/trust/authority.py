@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import time
 from collections.abc import Callable, Mapping
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.errors import KeyFileError, OptionError, ProtocolError
+from covey.logs import get_logger
 from covey.marks import built_in
 from covey.security.member_files import is_folder_name, system_store
 from covey.security.secret import Secret
@@ -38,7 +38,7 @@ from .node_keys import KeyTrust
 if TYPE_CHECKING:
     from covey.security.trust.signed_seal import SealingKeys
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _NO_PERMISSIONS = Permissions(*[NOTHING] * 6)
 _LIST_TIMEOUT = 1.5
 """Seconds allowed for members to send their revocation list to a node that has an older one. That is ample on a LAN. A

@@ -18,6 +18,7 @@ from covey.discovery.announce.wire import Advertisement
 from covey.discovery.relay.framing import MAGIC as RELAY_MAGIC
 from covey.discovery.sighting import Sighting
 from covey.errors import HandshakeTimeout, MechanismMismatch, PeerRefused, RemoteError, Tampered
+from covey.logs import get_logger
 from covey.messaging.events import Disconnected, HandshakeFailure, SocketEvent
 from covey.messaging.events import EventStream as SocketEvents
 from covey.messaging.events import Refused as TurnedAway
@@ -43,7 +44,7 @@ if TYPE_CHECKING:
     from .permissions import PermissionChecks
     from .renewals import Renewals
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _FORWARD_DELAY = 1.0
 """Seconds to wait before forwarding a whispered revocation list to peers that still lack it. Most get it from the same
 sender meanwhile, and forwarding at once would have quadratic cost."""

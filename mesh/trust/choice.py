@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from covey.errors import EndpointError, KeyFileError, OptionError
+from covey.logs import get_logger
 from covey.security import member_files
 from covey.values import Value
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 Credentials: TypeAlias = "Secret | Pinned | Authority"
 MODES: Final = ("open", "secret", "pinned", "authority")
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class TrustOptions(Value):

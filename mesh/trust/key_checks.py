@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Sequence
+
+from covey.logs import get_logger
 
 from ..peer import Liveness, Peer
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 HEADER_MACHINE = "X-COVEY-MACHINE"
 """Header in HELLO and announcements: `machine_mark` of the sender."""
 _COPY_THRESHOLD = 3

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Mapping
 from hashlib import blake2s
 from uuid import UUID
 
 from covey.errors import OptionError
+from covey.logs import get_logger
 from covey.marks import built_in
 from covey.security.trust.node_ids import belongs_to
 from covey.security.trust.pinned import Pin, PinKeys, Pinned, pinned_psk
@@ -19,7 +19,7 @@ from ..trust_mode import TrustListener
 from .directory_watch import DirectoryWatch
 from .node_keys import KeyTrust
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 @built_in

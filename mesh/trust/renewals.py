@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 from zlib import crc32
 
 from covey.errors import PermissionDenied
+from covey.logs import get_logger
 from covey.security.trust.permissions import Action
 
 from ..peer import Peer
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..services.dispatcher import ServiceDispatcher
     from .permissions import PermissionChecks
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 HEADER_CERTIFICATE = "X-COVEY-CERTIFICATE"
 """Header in announcements and HELLO: a checksum of the certificate, once it was renewed."""

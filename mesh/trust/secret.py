@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import os
 import time
 from collections.abc import Callable
@@ -18,6 +17,7 @@ from covey.discovery.announce.listener import AnnouncementListener
 from covey.discovery.beacon.codec import BeaconCodec
 from covey.discovery.beacon.sealed import SealedBeacons
 from covey.errors import KeyFileError
+from covey.logs import get_logger
 from covey.marks import built_in
 from covey.security.member_files import SECRET_FILE, is_folder_name, system_store
 from covey.security.mesh_seals import AnnouncementSealer, BeaconSealer
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from covey.security.noise.security import NoiseServer
 
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _TAG_SIZE = 16
 _NAME_SIZE = 16
 

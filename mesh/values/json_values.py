@@ -10,7 +10,6 @@ Values come from other nodes, so the conversion is bounded, and `to_json` and `t
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
@@ -19,11 +18,12 @@ from typing import Any, Final
 import msgspec
 
 from covey.errors import InvalidValue
+from covey.logs import get_logger
 
 from .arrays import array_items
 from .codec import Encoding, decode_value, without_bom
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 MAX_SIZE: Final = 32 << 20
 """Maximum bytes of JSON that a MessagePack value may expand to, or that escaping may add to text. A small message could

@@ -11,7 +11,6 @@ a format from a partial mask. They are therefore sent as values, unless their JS
 from __future__ import annotations
 
 import json
-import logging
 import re
 import sys
 from base64 import b64encode, urlsafe_b64encode
@@ -29,12 +28,14 @@ from uuid import UUID, uuid4
 
 import msgspec
 
+from covey.logs import get_logger
+
 from .iterators import replayed
 from .models import is_binary, is_root_model, pydantic_fields
 from .parts import replace_parts, types_in
 from .serializers import Serializers, dump_with_hook, has_own_json, serializers_of
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _STAND_IN = uuid4().hex
 """The start of the text that stands for a part without a JSON form. No value contains it by chance."""

@@ -11,7 +11,6 @@ they read both kinds of input alike, or because their value is JSON already.
 from __future__ import annotations
 
 import json
-import logging
 import re
 import typing
 from base64 import b64decode, b64encode
@@ -23,6 +22,8 @@ from importlib import import_module
 from itertools import chain, repeat
 from operator import attrgetter
 from typing import Any, NamedTuple
+
+from covey.logs import get_logger
 
 from .models import SCALAR_TYPES, derived_fields, is_binary
 from .parts import all_parts, fits_json, parts_of
@@ -44,7 +45,7 @@ from .schemas import (
 )
 from .unions import UNIONS, Alternatives
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _CACHE_SIZE = 256
 """A program uses few types, but one that creates them at run time must not keep them all alive."""

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
 
-_log = logging.getLogger(__name__)
+from covey.logs import get_logger
+
+_log = get_logger(__name__)
 _REMEDIES = {
     "pandas": "send `.to_dict()` to keep them, or `.to_numpy()` if you do not need them",
     "polars": "send a dict of lists to keep them, or `.to_numpy()` if you do not need them",

@@ -12,11 +12,11 @@ A peer has at most one such check outstanding, and a more urgent one replaces it
 
 from __future__ import annotations
 
-import logging
 from math import inf
 from uuid import UUID
 
 from covey import timeouts
+from covey.logs import get_logger
 from covey.unexpected import note
 
 from ..peer import Timings
@@ -26,7 +26,7 @@ from ..peers.record import ConnectionState, PeerRecord, PeerState
 from ..peers.session import PeerSession
 from .outbound import Outbound
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _IDLE_CHECK = 15.0
 """Idle seconds after which a connection is checked. Datagrams show that the peer is alive, so this only finds a dead
 connection before a message does, and can be rare."""

@@ -7,12 +7,13 @@ pass on or drop what has not started, and give what is running to `drain`.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Collection
 from math import inf
 from typing import Any
 
-_log = logging.getLogger(__name__)
+from .logs import get_logger
+
+_log = get_logger(__name__)
 DEFAULT_DRAIN = 5.0
 """Seconds for which running calls may finish."""
 

@@ -13,18 +13,16 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from types import TracebackType
 from typing import Any, TypeVar
 
-from .escaping import escape_traceback
+from .logs import get_logger
 
 T = TypeVar("T")
-_log = logging.getLogger(__name__)
-_log.addFilter(escape_traceback)
+_log = get_logger(__name__)
 _LOG_INTERVAL = 60.0
 """Minimum interval in seconds between log entries about errors of the same type and location."""
 _MAX_KINDS = 256

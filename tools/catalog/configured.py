@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 
 from covey.errors import CoveyError, OptionError, PermissionDenied, ResourceError
+from covey.logs import get_logger
 from covey.mesh.catalog.offer import Offer, OfferSettings
 from covey.mesh.headers import MAX_GROUPS
 from covey.mesh.services import DEFAULT_DRAIN
@@ -22,7 +22,7 @@ from .config_file import MAX_FILE_SIZE, AgentConfig, parse_config
 if TYPE_CHECKING:
     from covey.mesh.node import Node
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 POLL_INTERVAL = 0.5
 """Seconds between reads of the file. A change is applied once two reads agree, as an editor may still be writing."""
 _READS_PER_RETRY = 4

@@ -7,7 +7,6 @@ the forged address of a load balancer cannot lock it out.
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 import time
 from collections.abc import AsyncIterator, Sequence
@@ -17,6 +16,7 @@ from typing import Any
 from covey import timers
 from covey.endpoint import TcpAddress
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.wire import is_loopback
 from covey.messaging.admission import GLOBAL_BURST, Admission, HalfOpen
@@ -29,7 +29,7 @@ from covey.unexpected import contained
 
 from .dns_zone import MAX_QUERY, Zone
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 QUERY_TIMEOUT = 10.0
 """Timeout in seconds for a TCP client to send its next query and read the response."""
 RATE = 100.0

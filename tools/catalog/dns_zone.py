@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from struct import pack
 
@@ -21,6 +20,7 @@ import dns.reversename
 from dns import rcode, rdataclass, rdatatype
 
 from covey.bounded import BoundedTable
+from covey.logs import get_logger
 from covey.mesh.catalog.catalog import Catalog
 from covey.mesh.catalog.choice import CHECKING
 from covey.mesh.catalog.instance import Instance, healthy, shared_names
@@ -33,7 +33,7 @@ from .dns_views import View, Views
 from .dns_wire import HEADER_SIZE, TTL, Result, address_data, address_kind, address_label, name_data
 from .domain import SELF
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 MAX_QUERY = 1024
 """Maximum bytes in a query. A real one has a single name of at most 255 bytes, and parsing is the costly step."""
 MAX_CACHE = 4 << 20

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import re
 import shlex
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from covey.errors import OptionError
+from covey.logs import get_logger
 from covey.mesh.catalog.offer import OfferSettings, offer_settings
 from covey.mesh.config import checked_group
 from covey.mesh.headers import HEADER_MQTT
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from covey.tools.mqtt_serving import Tls
     from covey.tools.web.server import StatusPage
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 @click.command(cls=MeshCommand, short_help="Run a node and report what happens in its mesh.")

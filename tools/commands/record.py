@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import signal
 import sys
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 import click
 
+from covey.logs import get_logger
 from covey.tools.advice import count_text, one_line, printable
 from covey.tools.durations import Duration
 from covey.tools.nodes import open_node
@@ -170,7 +170,7 @@ def _kept_topics(node: Node, patterns: _Patterns) -> Callable[[], set[tuple[str,
 
 def _report_error(error: BaseException, what: str) -> int:
     """Print what failed and why, and return the exit status."""
-    logging.getLogger(__name__).debug("traceback", exc_info=error)
+    get_logger(__name__).debug("traceback", exc_info=error)
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     reason = "there is not enough memory" if isinstance(error, MemoryError) else one_line(error)

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.system.interface import Flag, Interface
 from covey.system.interface_watch import InterfaceWatch
 from covey.system.interfaces import interface_addresses
 
 from .endpoint import MulticastEndpoint, matching_interfaces
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class InterfaceTracker:

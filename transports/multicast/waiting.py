@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from collections import deque
 from collections.abc import Callable
 
 from covey.errors import EndpointError, ResourceError
+from covey.logs import get_logger
 from covey.system.interface_watch import InterfaceWatch
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import Link, LinkOwner, Message
 from covey.transports.transport import GroupLink
 from covey.transports.zmtp.events import PeerProperties
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class WaitingLink(BaseGroupLink):

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 import os
 import socket
 import sys
@@ -27,6 +26,7 @@ from collections.abc import Callable
 from struct import Struct
 
 from covey.errors import EndpointError, OptionError, ProtocolError, ResourceError
+from covey.logs import get_logger
 from covey.transports.group_link import BaseGroupLink
 from covey.transports.link import (
     AppearedReport,
@@ -77,7 +77,7 @@ MAX_SENDS_PER_ITERATION = 256
 
 _GROUP_REQUEST = Struct("=4I")  # type, instance, scope, flags
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class MulticastStatistics(Value):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable
 from contextlib import suppress
@@ -13,6 +12,7 @@ from math import inf
 from typing import NamedTuple
 
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.system.interface import Interface
 from covey.system.interfaces import is_wireless, list_interfaces
 from covey.transports.stream import StreamLink
@@ -28,7 +28,7 @@ from . import network, tuning
 from .feed import Feed, Seat
 from .remote_receiver import FallbackReason
 
-_log = logging.getLogger("covey.mesh.topics.multicast")
+_log = get_logger("covey.mesh.topics.multicast")
 
 _Audience = tuple[Cursor, ...]
 

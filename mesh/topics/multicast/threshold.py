@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import logging
+from covey.logs import get_logger
 
 from ..host import TopicHost
 from ..log.log import Log
@@ -10,7 +10,7 @@ from ..publishing.batching import CountedTopic
 from ..publishing.xpub import Multicast
 from . import tuning
 
-_log = logging.getLogger("covey.mesh.topics.multicast")
+_log = get_logger("covey.mesh.topics.multicast")
 
 
 class Threshold:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Collection, Iterable
 
+from covey.logs import get_logger
 from covey.messaging.pipe import Pipe
 from covey.messaging.waiting import WaitQueue
 from covey.transports.stream import StreamLink
@@ -18,7 +18,7 @@ from .recipient import Recipient
 from .recipients import Recipients
 from .session import Session
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _STABLE_AFTER = 1.0
 """Seconds for which a new connection must last before its traffic counts as progress. A subscriber that keeps

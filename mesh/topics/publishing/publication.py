@@ -17,7 +17,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any
@@ -25,6 +24,7 @@ from uuid import UUID
 
 from covey import timeouts
 from covey.errors import ProtocolError
+from covey.logs import get_logger
 
 from ..host import AccessPolicy, NodeCounters, TopicHost
 from ..interest import Interest, InterestAnswer
@@ -39,7 +39,7 @@ from .session import Session
 from .will_confirmation import WillConfirmation
 from .xpub import PublisherSocket
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 STALL_TIMEOUT = 10.0
 """Seconds without progress after which a leaving node gives up on a subscriber that lacks `wait=True` messages.

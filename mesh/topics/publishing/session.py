@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from time import monotonic
@@ -12,6 +11,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.errors import ProtocolError
+from covey.logs import get_logger
 from covey.messaging.pipe import Pipe
 from covey.transports.link import Message
 from covey.transports.shared_memory import MemoryPool, MemoryWriter
@@ -43,7 +43,7 @@ from .recipient import Recipient
 if TYPE_CHECKING:
     from covey.security.trust.patterns import Patterns
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _MAX_TOMBSTONES = 1000
 """The number of tombstones that a solicited node is asked to hold. They wait in memory until it has connected."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Collection
 from contextlib import suppress
@@ -10,6 +9,7 @@ from uuid import UUID
 from weakref import WeakKeyDictionary
 
 from covey import timeouts, timers
+from covey.logs import get_logger
 from covey.system.sockets import COUNTS_UNACKNOWLEDGED
 
 from ..host import TopicHost
@@ -19,7 +19,7 @@ from .recipients import recipients_of
 from .session import Session
 from .xpub import PublisherSocket
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _NEIGHBOURS_TIMEOUT = 0.25
 """Seconds after entering during which last words wait for discovery. On a LAN, that takes a few milliseconds."""

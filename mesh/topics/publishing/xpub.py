@@ -7,7 +7,6 @@ protected mesh.
 from __future__ import annotations
 
 import asyncio
-import logging
 import struct
 from collections import Counter
 from collections.abc import Callable
@@ -18,6 +17,7 @@ from uuid import UUID
 from covey import timeouts
 from covey.bounded import MAX_NODES
 from covey.errors import OptionError, ProtocolError, SocketClosed
+from covey.logs import get_logger
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
 from covey.messaging.waiting import WaitQueue
@@ -45,7 +45,7 @@ from .session import Session
 if TYPE_CHECKING:
     from .reporter import CounterReporter
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _CHECK_INTERVAL = 2.0
 _MAX_SILENT_CHECKS = 3

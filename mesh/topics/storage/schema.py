@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import sqlite3
 import sys
@@ -11,13 +10,14 @@ from contextlib import contextmanager
 from itertools import count
 
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 
 from ...values.codec import Encoding
 from ..current import DELETED, LAST_WORDS, MQTT_RETAIN, with_marks
 from ..properties import KEEP, read_properties, split
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _APPLICATION = 0x636F7679
 """Marks the files as covey's (SQLite's application_id)."""
 _VERSION = 4

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import sqlite3
 import time
 from collections.abc import Sequence
 from uuid import UUID
+
+from covey.logs import get_logger
 
 from ...peer import Peer
 from ..current import SAME_TIME_NS, as_last_words, is_backdated, is_deletion_content, sent_of, silent_since
@@ -14,7 +15,7 @@ from ..message import Role, StoredMessage, content_of, message_of
 from .ages import Dates
 from .heads import Heads
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _OVERHEAD = 60
 """Approximate bytes that last words occupy in the file in addition to their topic, which is there twice, and data."""
 

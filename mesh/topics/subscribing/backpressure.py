@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from functools import partial
 from math import inf
 from time import monotonic
 from typing import Any, Protocol
 
+from covey.logs import get_logger
 from covey.transports.stream import StreamLink
 
 from ..inbox import Inbox
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _IDLE_TIMEOUT = 0.5
 """Seconds without a read after which a subscription above its high-water mark counts as idle. Its program may be
 waiting for the publisher, so both would otherwise wait for ever."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import struct
 from enum import Enum, auto
 from math import inf
@@ -13,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from covey.errors import ProtocolError, SocketClosed
+from covey.logs import get_logger
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
 from covey.system.unix_sockets import HAS_ABSTRACT_NAMES
@@ -43,7 +43,7 @@ from .protocol import Protocol
 from .sinks import Subscriptions
 from .state import StreamState
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _FLOW_TIME = 1.0
 """Seconds without a message after which a dead peer is taken to have no more on their way. Its kernel may be

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Collection
 from itertools import groupby
@@ -10,6 +9,8 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
+
+from covey.logs import get_logger
 
 from ...peer import Peer
 from ..current import as_undated
@@ -29,7 +30,7 @@ from .wills import WillFilter
 if TYPE_CHECKING:
     from .traffic import TrafficWatch
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 _MAX_CHECKED_TOPICS = 100_000
 _MAX_CHECKED_LENGTH = 200

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import socket
 from collections import deque
 from collections.abc import Callable
 
 from covey.errors import ProtocolError, ResourceError
+from covey.logs import get_logger
 from covey.messaging.pipe import Pipe
 from covey.system.interfaces import interface_addresses
 from covey.transports.link import Message
@@ -22,7 +22,7 @@ from ..multicast import network, tuning
 from ..multicast.receiver import FeedReceiver
 from ..multicast.wire import DATAGRAM, MAX_WINDOW
 
-_log = logging.getLogger("covey.mesh.topics.multicast")
+_log = get_logger("covey.mesh.topics.multicast")
 _MAX_FOREIGN = 512
 """The datagrams from other addresses that are remembered. A few are enough to report a forger."""
 _LAST_READS = 5

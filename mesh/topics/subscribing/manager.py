@@ -11,7 +11,6 @@ progress of each known peer is in one of three tables:
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Iterator
 from itertools import chain
 from math import inf
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Any, cast
 from uuid import UUID
 
 from covey.bounded import MAX_NODES, BoundedTable
+from covey.logs import get_logger
 from covey.messaging.waiting import WaitQueue
 from covey.timers import EarliestTimer
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from .progress import Progress
     from .traffic import TrafficWatch
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _ESTABLISHED = StreamState.LIVE, StreamState.INTERRUPTED
 _MAX_DEPARTED = MAX_NODES
 """Maximum number of departed peers whose progress is kept. It covers a partition of the largest mesh."""

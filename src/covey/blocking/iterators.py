@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,15 +13,14 @@ from typing import Any
 
 from covey import timers
 from covey.durations import check_duration
-from covey.escaping import escape_traceback
+from covey.logs import get_logger
 from covey.system.threads import run_in_thread
 
 from .bursts import MAX_GAP
 from .logs import log_thread
 from .program import Program
 
-_log = logging.getLogger(__name__)
-_log.addFilter(escape_traceback)
+_log = get_logger(__name__)
 _BATCH_LINGER = 0.001
 """Seconds that `read_many` waits for further messages if it already has some. That spares the reader a wake-up for each
 message of a burst, and delays a single one by as much."""

@@ -20,6 +20,7 @@ from queue import Empty
 from typing import Any, Final
 
 from covey.forked import hold_during_fork
+from covey.logs import get_logger
 from covey.native import native
 from covey.system import greenlets
 
@@ -32,7 +33,7 @@ _CATCH_UP_TIMEOUT: Final = 0.2
 _EXIT_TIMEOUT: Final = 2.0
 _MAX_HOOKS: Final = 8
 """An application that also keeps restoring its own hook must not build an endless chain with this one."""
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class _RecordFactory:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import gc
 import inspect
-import logging
 import re
 import sys
 from collections.abc import Callable, Iterator
@@ -18,8 +17,9 @@ from typing import Any
 from weakref import WeakSet, ref
 
 from covey.internals import assigned_variable, innermost_frames
+from covey.logs import get_logger
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_LEFT_OPEN = 2
 """Nodes of earlier runs that may be open without a warning. The newest is about to close, and others may be garbage."""
 _MAX_DEPTH = 6

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import time
 from collections import deque
@@ -14,6 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from covey.logs import get_logger
 from covey.unexpected import contained, note
 
 from .broker import Broker
@@ -74,7 +74,7 @@ from .protocol.requests import (
 from .sessions.access import Guest
 from .sessions.session import ClientSession, Subscription
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 CONNECT_TIMEOUT = 10.0
 """Seconds from the start of a connection until CONNECT must be complete. That allows for TLS on a slow device, and an
 unauthenticated host cannot hold its place for longer."""

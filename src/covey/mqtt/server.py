@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import ssl
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -13,6 +12,7 @@ from uuid import UUID
 
 from covey import timers
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.mesh.internal import holders_of, refusal_reporter
 from covey.system.servers import start_server
 from covey.transports.memory import keep_freed_memory
@@ -28,7 +28,7 @@ from .tls_layer import TlsLayer
 if TYPE_CHECKING:
     from covey.mesh.node import Node
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _LINGER = 0.1
 """Seconds that clients are given to read the reason for the disconnect. A connection that is closed at once may be
 reset, which discards it."""

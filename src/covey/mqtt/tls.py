@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 import socket
@@ -23,12 +22,13 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from covey.discovery.interfaces import routable_addresses
 from covey.errors import KeyFileError
+from covey.logs import get_logger
 from covey.security.key_file import write_key_file
 from covey.system.entries import make_folders
 from covey.system.interfaces import interface_addresses
 
 CERTIFICATE_FILE = "mqtt-certificate.pem"
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _VALIDITY = timedelta(days=3650)
 _RSA_BITS = 2048
 """Many devices, such as those with Tasmota, support RSA only."""

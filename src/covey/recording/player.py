@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, cast
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 from covey import timers
 from covey.errors import InvalidValue, MessageTooLarge
 from covey.escaping import printable
+from covey.logs import get_logger
 from covey.mesh.topics.message import attributes_of
 from covey.mesh.values.codec import Encoding, EncodingName
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from .recording import Recorded, Recording
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class PlaybackClock:

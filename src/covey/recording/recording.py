@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -15,6 +14,7 @@ import msgspec
 
 from covey.errors import CoveyError, InvalidValue
 from covey.escaping import printable
+from covey.logs import get_logger
 from covey.mesh.peer import Peer
 from covey.mesh.topics.message import TopicMessage, fields_for
 from covey.mesh.topics.pattern import PatternIndex, PrefixWarnings, TopicPattern
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from .mcap_reader import McapReader
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _BATCH_MESSAGES = 1000
 _BATCH_BYTES = 8 << 20
 """Maximum number of messages, and of bytes, read at a time. They share one switch of threads, and are held in memory

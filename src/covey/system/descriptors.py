@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 import socket
 import sys
 from collections.abc import Callable, Iterator
@@ -17,6 +16,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol, TypeVar
 
 from covey.internals import uses_select
+from covey.logs import get_logger
 
 from .limits import FILE_LIMIT_REMEDY, file_limit, raise_file_limit
 
@@ -35,7 +35,7 @@ _HIGH_WATER: Final = 0.75
 """The fraction of a limit that covey's sockets may use before covey raises the limit or moves them up. The rest is left
 to the program, whose own files would otherwise fail to open."""
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _reported: set[int | None] = set()
 
 

@@ -8,7 +8,6 @@ systems are polled. Without a subscriber, no descriptor stays open, and each cal
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import socket
 import sys
@@ -22,6 +21,7 @@ from typing import Protocol
 from msgspec.structs import astuple
 
 from covey.forked import close_in_children
+from covey.logs import get_logger
 from covey.native import native
 
 from .interface import Interface
@@ -42,7 +42,7 @@ _LARGE_BURST = 32
 """Changes after which readers get the rows of the last report. A new container causes about ten. Otherwise, each
 reader would build the rows again, which takes milliseconds for 500 interfaces."""
 
-_logger = logging.getLogger(__name__)
+_logger = get_logger(__name__)
 
 
 class InterfaceTable(Protocol):

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import stat
 import sys
 
 from covey.errors import KeyFileError
+from covey.logs import get_logger
 
 from .accounts import invoking_uid, user_name
 from .shell import shell_command
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _GROUP_AND_OTHERS = 0o077
 _EXECUTABLE = 0o111
 GROUP_SECRET_MODE = 0o440

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from urllib.parse import unquote, urlsplit
 
 from covey.errors import OptionError
+from covey.logs import get_logger
 from covey.values import Value
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class BrokerAddress(Value):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import ssl
 import time
 from contextlib import AsyncExitStack
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from covey.errors import CoveyError, OptionError
+from covey.logs import get_logger
 from covey.mesh.topics.current import is_deletion, is_last_words
 from covey.mesh.topics.subscription import inbox_of
 from covey.timers import wait_event
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from covey.mesh.topics.inbox import Inbox
     from covey.mesh.topics.message import TopicMessage
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _RETRY_DELAY = 1.0
 _POLL_INTERVAL = 0.2
 """Seconds between checks of the mesh's members. A standby takes over this much later, which is little next to the

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections import Counter
 
-_log = logging.getLogger(__name__)
+from covey.logs import get_logger
+
+_log = get_logger(__name__)
 _REPORT_INTERVAL = 10.0
 
 

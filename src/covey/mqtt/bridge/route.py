@@ -7,7 +7,6 @@ those that also have the same filters only one is active.
 from __future__ import annotations
 
 import hashlib
-import logging
 import os
 import socket
 from collections.abc import Iterable
@@ -20,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from covey.errors import OptionError
+from covey.logs import get_logger
 from covey.mesh.topics.pattern import TopicPattern, without_mqtt
 from covey.system.interfaces import interface_addresses
 from covey.values import Value
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from .address import BrokerAddress
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 HEADER = "X-COVEY-BRIDGE"
 """The broker of a bridge, as `HOST:PORT`."""
 _ROUTE_HEADER = "X-COVEY-BRIDGE-ROUTE"

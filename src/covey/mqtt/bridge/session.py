@@ -7,7 +7,6 @@ shows it with this mesh's mark, and only a live message may replace what one of 
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, OptionError, PermissionDenied
+from covey.logs import get_logger
 from covey.mesh.internal import release
 from covey.mesh.topics.current import DELETED, SAME_TIME_NS, sent_of
 from covey.mesh.values.json_values import to_payload
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from .losses import LossLog
     from .route import BridgeRoute
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _QUIET_TIME = 0.2
 """Seconds of quiet after which all retained messages are assumed to have arrived. MQTT has no end marker."""
 _MAX_SETTLE_TIME = 30.0

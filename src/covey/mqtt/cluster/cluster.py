@@ -12,7 +12,6 @@ members that may publish and subscribe to everything anyway. A broker with a nar
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import time
 from collections.abc import Iterable
@@ -24,6 +23,7 @@ from msgspec.msgpack import encode
 
 from covey.bounded import BoundedTable
 from covey.errors import CoveyError, ServiceError
+from covey.logs import get_logger
 from covey.mesh.events import Exited, Offered
 from covey.unexpected import contained, keep_running, run_until_one_ends
 
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from covey.mesh.services.server import Call
     from covey.security.trust.certificate import Certificate
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _STATEMENTS_PER_STEP = 500
 """Maximum number of statements applied before yielding to clients. A whole state may have 100,000, which would stall
 the clients and the node's pings."""

@@ -15,7 +15,6 @@ those messages, and the new one logs a warning.
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -25,6 +24,7 @@ import msgspec
 from msgspec.msgpack import encode
 
 from covey.errors import CoveyError
+from covey.logs import get_logger
 from covey.unexpected import run_until_one_ends
 
 from ..exchange.exchange import Exchange
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from covey.mesh.node import Node
     from covey.mesh.services.server import Call
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _ANSWER_TIMEOUT = 1.0
 """Seconds for which a connecting client waits for a broker that may be dead. A live one answers far sooner, and waiting
 for the verdict would delay every new client by seconds."""

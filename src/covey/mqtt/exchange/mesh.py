@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 from uuid import UUID
 
 from covey.errors import CoveyError
+from covey.logs import get_logger
 from covey.mesh.internal import release, restore, set_will_nowait, wait_for_will
 from covey.mesh.topics.current import DELETED, MQTT_RETAIN
 from covey.mesh.values.codec import EncodingName
@@ -22,7 +22,7 @@ from .outbox import Outbox, continue_in_task
 if TYPE_CHECKING:
     from covey.mesh.node import Node
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 
 
 class MeshLink:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import sqlite3
 import time
@@ -11,13 +10,14 @@ from contextlib import ExitStack, closing
 from uuid import UUID
 
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.system.descriptors import closing_on_error
 from covey.system.file_thread import FileThread
 
 from ..protocol.messages import Batch
 from .retained import TOMBSTONE_LIFETIME, Dating, RestoredMessage, RetainedMessages
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _APPLICATION = 0x636F766D
 """Identifies the file as a covey broker's store (SQLite's application_id)."""
 _PAUSE = 0.3

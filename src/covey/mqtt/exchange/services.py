@@ -8,7 +8,6 @@ its MQTT 5 response topic. A provider subscribes to `$serve/upper/+`, gets `$ser
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 from covey import timers
 from covey.draining import drain
 from covey.errors import CallFailed, CoveyError, InvalidValue, ProviderGone, ServiceError
+from covey.logs import get_logger
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.values.codec import EncodingName, decode_value, encode_value
 from covey.mesh.values.json_values import exact_payload, value_payload
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from covey.mesh.services.server import Call
     from covey.mesh.services.stream_reader import AnswerStream
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 MAX_CALLS = 1000
 MAX_CALL_BYTES = 64 << 20
 """Maximum number of pending calls across all clients, and the memory limit for their requests. MQTT has no backpressure

@@ -7,7 +7,6 @@ further requests with `HttpConnection.admit`; the header size limit applies to e
 from __future__ import annotations
 
 import asyncio
-import logging
 import ssl
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -16,6 +15,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from covey.errors import ResourceError
+from covey.logs import get_logger
 from covey.messaging.admission import HalfOpen
 from covey.system.servers import Server, start_server
 
@@ -32,7 +32,7 @@ _IDLE_TIMEOUT = 75.0
 _SHUTDOWN_TIMEOUT = 0.2
 MAX_HEADER_SIZE = 32 << 10
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 # aiohttp logs a traceback for each malformed request, which would let anybody fill the log.
 _log.addFilter(
     lambda record: not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError | OSError))

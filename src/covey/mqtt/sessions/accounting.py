@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 
+from covey.logs import get_logger
+
 from ..protocol.packets import QUOTA, PacketRefused
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 MAX_STATE_BYTES = 768 << 20
 """Memory limit for the sessions, subscriptions and wills of all clients."""
 MAX_SESSIONS = 100_000

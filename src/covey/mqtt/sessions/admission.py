@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable
 from typing import Protocol
 
 from msgspec.structs import replace
 
+from covey.logs import get_logger
 from covey.mesh.events import Offence, Refused
 from covey.mesh.trust.audit import Audit
 from covey.messaging.admission import MAX_HALF_OPEN, Admission, HalfOpen
@@ -16,7 +16,7 @@ from covey.messaging.admission import MAX_HALF_OPEN, Admission, HalfOpen
 from ..protocol.packets import BAD_PASSWORD, QUOTA, PacketRefused
 from .access import Access, Guest
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_HALF_OPEN_UNPROTECTED = 8 * MAX_HALF_OPEN
 """Anybody may connect to an open mesh, so a low limit would only hurt devices that all reconnect at the same time."""
 _FREE_BYTES = 4096
