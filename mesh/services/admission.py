@@ -97,7 +97,7 @@ class Admission:
 
     def introduce(self, uuid: UUID) -> None:
         """Tell a newly connected peer if its calls would have to wait."""
-        if self._free_slots() <= 0 or self._blocks(uuid):
+        if self._free_slots() <= 0 or self.blocks(uuid):
             self._report_full(uuid)
         else:
             self._hopeful[uuid.int] = uuid
@@ -146,7 +146,7 @@ class Admission:
         takes_last_slot = len(runner.running) + len(runner.waiting) + 1 >= runner.slots
         if not takes_last_slot and runner.peak_step <= self._patience(uuid):
             return
-        if self._blocks(uuid):
+        if self.blocks(uuid):
             self._silent_until = self._loop.time() + _FIRST_STEP
             self._warn_hopeful()
         elif self._depth(uuid) == runner.slots:
@@ -156,7 +156,8 @@ class Admission:
         """Offer the slot of a call that took `duration` seconds; return `capacity` and `is_full` for its answer."""
         runner = self._runner
         # Callers of e159cee4 cannot move a call, so theirs must not pass the reservations.
-        must_ask = self._blocks(uuid) or (request.is_granted and not request.has_choice and len(self) > 0)
+        is_immovable = request.is_granted and not request.has_choice
+        must_ask = self.blocks(uuid) or (is_immovable and len(self) > 0)
         # A tracked call queued behind a hung handler would never start, and so never time out.
         capacity = runner.capacity(allow_queue=not request.is_tracked)
         depth = self._depth(uuid) if request.has_choice else runner.slots
@@ -183,6 +184,8 @@ class Admission:
     def handle_failure(self, duration: float) -> None:
         """Count a call whose handler has failed after `duration` seconds."""
         self._failures += 1
+        if self._failures == MIN_STREAK:
+            self._reassure_wary()
         if self._runner.waiting:
             self._grant_turn(duration)
 
@@ -208,7 +211,7 @@ class Admission:
         seconds = timeouts.QUEUED_WORK.at(self._sender.fastest_round_trip(uuid))
         return self._runner.slots * (1 + int(seconds / self._runner.peak_duration))
 
-    def _blocks(self, uuid: UUID) -> bool:
+    def blocks(self, uuid: UUID) -> bool:
         """Whether the handler may keep the event loop for longer than it takes to move a peer's call."""
         runner = self._runner
         if runner.peak_step > timeouts.SLOT.seconds and runner.peak_step > self._patience(uuid):
@@ -216,7 +219,8 @@ class Admission:
         # A handler that never waits for anything blocks for the whole of each call, so only short ones may queue.
         if runner.has_waited or runner.peak_duration < timeouts.QUEUED_WORK.seconds:
             return False
-        return self._depth(uuid) == runner.slots
+        # One that keeps failing has usually not got far enough to wait.
+        return self._failures < MIN_STREAK and self._depth(uuid) == runner.slots
 
     def _warn_hopeful(self, but: UUID | None = None) -> None:
         others = [uuid for uuid in self._hopeful.values() if uuid != but]
@@ -231,11 +235,11 @@ class Admission:
 
     def _reassure_wary(self) -> None:
         """Let callers queue again if the handler has stopped blocking. They would lose against those that do."""
-        for uuid in [uuid for uuid in self._wary.values() if not self._blocks(uuid)]:
+        for uuid in [uuid for uuid in self._wary.values() if not self.blocks(uuid)]:
             self._report_full(uuid)
 
     def _send(self, uuid: UUID, reservation: int, slots: int, delay: float = 0.0) -> None:
-        blocks = self._blocks(uuid)
+        blocks = self.blocks(uuid)
         if blocks:
             self._wary[uuid.int] = uuid
         else:
@@ -256,13 +260,13 @@ class Admission:
             if free <= 0:
                 return
             reservation = next(iter(self._reservations.values()))
-            if self._failures >= MIN_STREAK and not self._blocks(reservation.uuid):
+            if self._failures >= MIN_STREAK and not self.blocks(reservation.uuid):
                 # This provider may only be free because it is broken, which a new caller cannot know.
                 if not self._overdue:
                     return
                 reservation = next(iter(self._overdue.values()))
             uuid = reservation.uuid
-            if self._blocks(uuid):
+            if self.blocks(uuid):
                 # A second call would wait behind the first, however many slots there are.
                 if self._promises:
                     return
@@ -283,7 +287,7 @@ class Admission:
         reservation = next(iter(self._overdue.values()), None)
         if reservation is None or self._loop.time() < reservation.made_at + _TURN_DELAY:
             return
-        if self._blocks(reservation.uuid) and not runner.waiting:
+        if self.blocks(reservation.uuid) and not runner.waiting:
             return  # Its slots go to the reservations in their order.
         since = reservation.made_at - reservation.message.waited
         ahead = sum(1 for _ in takewhile(lambda call: call.waiting_since <= since, runner.waiting))

@@ -453,7 +453,7 @@ def _decode_offers(head: Fields) -> Offers:
     flags = _flags(head)
     if not flags & _TAKES_RESERVATIONS:
         return Offers(())  # The sender is older than e159cee4, so its services cannot be called.
-    capacities = tuple([head.number(2) for _ in services]) if flags & _HAS_CAPACITIES else ()
+    capacities = tuple([head.number(2) for _ in services])
     details = head.text(2, MAX_DETAILS) if flags & _HAS_DETAILS else ""
     return Offers(services, capacities, details, _time(head))
 

@@ -131,6 +131,11 @@ class Candidate:
         self.has_large_answers = False
 
     @property
+    def is_asked(self) -> bool:
+        """Whether it has a reservation, or has answered one with a grant that has yet to be used."""
+        return bool(self.reservation or self.granted)
+
+    @property
     def spare_capacity(self) -> int:
         """The calls that it could take if it had no other callers."""
         return max(0, self.capacity - len(self.running))

@@ -129,9 +129,9 @@ class _Incoming(Execution):
 
     def handle_delay(self) -> None:
         request = self.request
-        runner = self.serving._runner
+        admission = self.provider._admission(self.serving)
         # A recall would not be read while the handler computes. A granted call stays, or it might never get its turn.
-        if request.has_choice and not request.is_granted and runner.may_block:
+        if request.has_choice and not request.is_granted and admission.blocks(self.client.uuid):
             self.provider.abort(self, NO_SLOT, "it has no free slot")
             return
         self.is_tracked = True

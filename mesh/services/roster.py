@@ -59,25 +59,23 @@ class Roster(Generic[C]):
         self._may_overfill = may_overfill
         self._counted: dict[C, tuple[int, int]] = {}
         """What each provider adds to `capacity` and `room`."""
-        self._responsive: set[C] = set()
-        self._good: set[C] = set()
+        self._responsive: dict[C, None] = {}
+        self._good: dict[C, None] = {}
         """The providers that can be expected to answer. Without any, the requests are to blame for failures."""
-        self._handicapped: set[C] = set()
+        self._handicapped: dict[C, None] = {}
         """The evasive and the failing providers, whose places depend on whether there are better ones."""
         self._alarms: list[tuple[float, bytes, C]] = []
         """A heap of the times at which places change by themselves. Equal times come in random order."""
         self._alarm_at: dict[C, float] = {}
 
-    def remove(self, candidate: C) -> None:
+    def remove(self, candidate: C, now: float) -> None:
         """Forget a provider. Its calls end by themselves."""
         del self.candidates[candidate.peer.uuid.int]
         self.guard.forget(candidate)
-        self._classify(candidate, is_present=False)
+        self._classify(candidate, now, is_present=False)
         self._exclude(candidate)
         del self._counted[candidate]
         self._alarm_at.pop(candidate, None)
-        for other in list(self._handicapped) if not (self._good and self._responsive) else ():
-            self._set_alarm(other, -inf)
 
     def has(self, candidate: Candidate) -> bool:
         """Whether a record is that of a current provider."""
@@ -105,13 +103,8 @@ class Roster(Generic[C]):
         """Rank a provider again."""
         if not self.has(candidate):
             return
-        before = bool(self._good), bool(self._responsive)
-        self._classify(candidate, is_present=True)
+        self._classify(candidate, now, is_present=True)
         self._rank(candidate, now)
-        if self._handicapped and before != (bool(self._good), bool(self._responsive)):
-            for other in self.candidates.values():  # A set would make the order differ between runs.
-                if other in self._handicapped:
-                    self._rank(other, now)
 
     def note_call(self, candidate: C, now: float) -> None:
         """Rank a provider that has got a call.
@@ -125,12 +118,16 @@ class Roster(Generic[C]):
                 self.place(other, now)
         self.place(candidate, now)
 
-    def _classify(self, candidate: C, *, is_present: bool) -> None:
+    def _classify(self, candidate: C, now: float, *, is_present: bool) -> None:
+        before = bool(self._good), bool(self._responsive)
         is_responsive = is_present and not candidate.is_evasive
         is_sound = is_responsive and not self.guard.is_failing(candidate)
         _set_member(self._responsive, candidate, is_member=is_responsive)
         _set_member(self._good, candidate, is_member=is_sound and len(candidate.stuck) < candidate.capacity)
         _set_member(self._handicapped, candidate, is_member=is_present and not is_sound)
+        if before != (bool(self._good), bool(self._responsive)):
+            for other in self._handicapped:
+                self._rank(other, now)
 
     def _rank(self, candidate: C, now: float) -> None:
         window = self.window(candidate, now)
@@ -145,7 +142,7 @@ class Roster(Generic[C]):
             self._count(candidate, candidate.capacity, candidate.spare_capacity)
         has_room = len(candidate.running) < window
         may_take = has_room and not is_avoided
-        may_ask = has_room and candidate.is_ready and not (candidate.reservation or candidate.granted)
+        may_ask = has_room and candidate.is_ready and not candidate.is_asked
         self.takers.put(candidate, self._rank_as_taker(candidate, now) if may_take else None)
         self.askable.put(candidate, _rank_for_asking(candidate) if may_ask else None)
         if not candidate.is_ready:
@@ -159,7 +156,7 @@ class Roster(Generic[C]):
         if not candidate.is_ready:
             return (_OPEN, candidate.share, 1) if now < candidate.connect_until else None
         if candidate.load is Load.BLOCKING:
-            if not (self._prefers_connected or candidate.reservation or candidate.granted or calls):
+            if not (self._prefers_connected or candidate.is_asked or calls):
                 return (_OPEN, 0, 1)  # For the first call, it is asked as often as others are connected.
             if now < candidate.open_at < inf:
                 self._set_alarm(candidate, candidate.open_at)
@@ -212,8 +209,8 @@ def _rank_for_asking(candidate: Candidate) -> Rank:
     return (_UNCERTAIN if candidate.has_large_answers else _OCCUPIED, calls)
 
 
-def _set_member(members: set[C], candidate: C, *, is_member: bool) -> None:
+def _set_member(members: dict[C, None], candidate: C, *, is_member: bool) -> None:
     if is_member:
-        members.add(candidate)
+        members[candidate] = None
     else:
-        members.discard(candidate)
+        members.pop(candidate, None)

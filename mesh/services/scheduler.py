@@ -331,7 +331,7 @@ class Scheduler(Generic[C]):
             if candidate is not None:
                 self._release(candidate)
                 self._stop_connecting(candidate)
-                self.roster.remove(candidate)
+                self.roster.remove(candidate, now)
             return
         if candidate is None:
             candidate = self._add(peer, now)
@@ -482,7 +482,7 @@ class Scheduler(Generic[C]):
 
     def _reserve_again(self, candidate: C) -> None:
         is_wanted = self._has_choice and not self._is_closed and self.roster.has(candidate)
-        if is_wanted and not (candidate.reservation or candidate.granted):
+        if is_wanted and not candidate.is_asked:
             self._reserve(candidate, self._loop.time())
             candidate.is_asked_ahead = True
 

@@ -693,7 +693,7 @@ async def start_judges(world, broken, callers):
             await asyncio.sleep(0.2)
             return number
 
-        worker = await world.host(f"worker{number}", lan).start_node()
+        worker = await world.host(f"worker{number}", lan).start_node(f"worker{number}")
         await worker.enter(worker.node.serve("work", work, limit=1))
     started = [await world.host(f"caller{number}", lan).start_node() for number in range(callers)]
     for caller in started:
@@ -752,6 +752,30 @@ async def test_idle_providers_share_a_loop_of_calls_evenly(world, handler, secon
 
     shares = await caller.run(loop())
     assert min(shares[name] for name in "abc") >= 12, shares
+
+
+@simulated
+async def test_programs_that_make_one_call_do_not_move_to_a_broken_provider(world):
+    (regular,) = await start_judges(world, 1, 1)
+    lan = regular.host.interface.link
+    await call_in_turn([regular], [1] * 20)
+
+    async def occupy(name):
+        while not calling.done():
+            await regular.node.call("work", 1, peer=name)
+
+    async def call_once():
+        caller = await world.host(f"once{len(lan.interfaces)}", lan).start_node()
+        (answer,) = await call_in_turn([caller], [1])
+        await caller.exit()
+        return answer
+
+    async def call_all_once():
+        return [await call_once() for _ in range(10)]
+
+    calling = asyncio.ensure_future(call_all_once())
+    await asyncio.gather(*[regular.run(occupy(f"worker{number}")) for number in range(1, 5)])
+    assert calling.result().count(None) <= 5
 
 
 @pytest.mark.parametrize("bad", ["half", "first"])
