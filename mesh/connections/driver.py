@@ -226,7 +226,7 @@ class PeerDriver(MembershipHost, ABC):
     def _stalls(self) -> StallMonitor:
         from .stalls import StallMonitor
 
-        return StallMonitor(self)
+        return StallMonitor(self.membership)
 
     def connection_failed(self, uuid: UUID, *, has_stalled: bool) -> None:
         """Examine the path to a live peer after a connection has broken, or its data has stayed unacknowledged."""

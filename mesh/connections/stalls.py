@@ -19,8 +19,8 @@ from covey.endpoint import parse_tcp
 from covey.logs import get_logger
 
 if TYPE_CHECKING:
+    from ..peers.membership import Membership
     from ..peers.record import PeerRecord
-    from .driver import PeerDriver
 
 _log = get_logger(__name__)
 _DELAY = 1.0
@@ -37,8 +37,9 @@ _MAX_ENTRIES = 1024
 class StallMonitor:
     """Tests paths with full packets, and tells the membership of those in use that lose them."""
 
-    def __init__(self, driver: PeerDriver) -> None:
-        self._driver = driver
+    def __init__(self, membership: Membership) -> None:
+        self._membership = membership
+        self._clock = asyncio.get_running_loop().time
         self._stalls: BoundedTable[UUID, deque[float]] = BoundedTable(_MAX_ENTRIES)
         self._warned_at: BoundedTable[tuple[str, str], float] = BoundedTable(_MAX_ENTRIES)
 
@@ -46,7 +47,7 @@ class StallMonitor:
         """Record that a peer's machine has not acknowledged data, although its datagrams arrive."""
         if uuid not in self._stalls:
             self._stalls[uuid] = deque(maxlen=_STALLS)
-        self._stalls[uuid].append(self._driver.clock())
+        self._stalls[uuid].append(self._clock())
 
     async def examine(self, record: PeerRecord) -> None:
         """Test the paths in use to a peer, one of whose connections has failed."""
@@ -55,7 +56,7 @@ class StallMonitor:
             return
         for endpoint in record.endpoints_in_use:
             if await self.full_packet_failure(record.uuid, endpoint) is not None:
-                self._driver.membership.path_loses_full_packets(record.uuid, endpoint)
+                self._membership.path_loses_full_packets(record.uuid, endpoint)
                 break
         else:
             self._warn_if_frequent(record)
@@ -63,7 +64,7 @@ class StallMonitor:
 
     async def full_packet_failure(self, uuid: UUID, endpoint: str) -> OSError | None:
         """Return an error, and warn, if only small packets reach a node's mailbox."""
-        timeout = timeouts.OWNER_QUERY.at(self._driver.table.round_trip(uuid))
+        timeout = timeouts.OWNER_QUERY.at(self._membership.table.round_trip(uuid))
         if not await loses_full_packets(endpoint, uuid, timeout):
             return None
         self._warn(
@@ -75,7 +76,7 @@ class StallMonitor:
 
     def _warn_if_frequent(self, record: PeerRecord) -> None:
         stalls = self._stalls.get(record.uuid, ())
-        is_frequent = len(stalls) == _STALLS and self._driver.clock() < min(stalls) + _STALL_PERIOD
+        is_frequent = len(stalls) == _STALLS and self._clock() < min(stalls) + _STALL_PERIOD
         # A blocked port has a warning of its own.
         if is_frequent and record.path.failure is None:
             self._warn(
@@ -86,7 +87,7 @@ class StallMonitor:
 
     def _warn(self, message: str, endpoint: str) -> None:
         host = parse_tcp(endpoint, for_bind=False).host
-        now = self._driver.clock()
+        now = self._clock()
         if now >= self._warned_at.get((message, host), -inf) + _WARNING_INTERVAL:
             self._warned_at[message, host] = now
             _log.warning(message, host, host)
