@@ -139,6 +139,11 @@ def undated(published: int) -> int:
     return min(published // 2, _BELOW_ALL // 2 - 1) - _BELOW_ALL
 
 
+def timestamp_of(date: int) -> int:
+    """Return the timestamp from which `undated` has made a date."""
+    return 2 * (date + _BELOW_ALL)
+
+
 def is_undated(sent: int) -> bool:
     """Return whether a date in nanoseconds stands for an unknown one."""
     return sent < UNDATED_BEFORE

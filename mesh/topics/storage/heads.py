@@ -24,6 +24,7 @@ from ..current import (
     outline,
     sent_of,
     silent_since,
+    timestamp_of,
 )
 from ..message import StoredMessage, TopicMessage
 from ..properties import KEEP
@@ -220,14 +221,12 @@ class Heads:
 
     def _restores_replaced(self, topic: str, restored: TopicMessage[Any], current: Candidate) -> bool:
         """Return whether a value is one that was replaced here. Its publisher is new, but not its timestamp."""
-        if abs(restored.published - current.outline.published) < SAME_TIME_NS:
+        timestamp = timestamp_of(sent_of(restored)) if is_undated(sent_of(restored)) else restored.published
+        if current.outline.keep and abs(timestamp - current.outline.published) < SAME_TIME_NS:
             return False
-        where = (
-            f"topic = ? AND uuid != ? AND encoding & {KEEP} AND abs(published - ?) < {SAME_TIME_NS} LIMIT 1"
-        )
-        return bool(
-            self._candidates("state", where, topic, restored.publisher.uuid.bytes, restored.published)
-        )
+        select = f"""SELECT 1 FROM series CROSS JOIN publishers ON publishers.id = publisher
+            WHERE topic = ? AND uuid != ? AND kept_until > 0 AND abs(kept_until - ?) < {SAME_TIME_NS}"""
+        return self._execute(select, (topic, restored.publisher.uuid.bytes, timestamp)).fetchone() is not None
 
     # -- messages that others still hold
 

@@ -138,7 +138,7 @@ async def test_a_running_programs_older_value_stays_replaced(world, tmp_path, er
     assert (await museum.get())[-1] == (await museum.follow())[-1].data == b"closed"
 
 
-@pytest.mark.parametrize("errors", [(IN_1970, 0), (3600, 0), (0, -30)])
+@pytest.mark.parametrize("errors", [(IN_1970, 0), (IN_1970, IN_1970), (3600, 0), (0, -30)])
 @simulated
 async def test_a_replaced_value_stays_replaced_when_a_broker_restores_it(world, tmp_path, errors):
     museum = Museum(world, tmp_path)
@@ -232,7 +232,7 @@ async def test_a_program_that_does_not_boot_after_a_power_failure_is_offline(wor
     await asyncio.sleep(20)
     await museum.restart("keeper", error)
     assert await museum.get() == [b"offline"]
-    assert await museum.retained(await museum.restart("broker")) == [b"offline"]
+    assert await museum.retained(await museum.restart("broker", error)) == [b"offline"]
     await museum.restart("keeper")
     assert await museum.get() == data(await museum.follow()) == [b"offline"]
 
@@ -297,6 +297,22 @@ async def test_a_keeper_learns_last_words_that_had_once_proved_false(world, tmp_
     await museum.restart("keeper")
     await witness.exit()
     assert await museum.get() == [b"offline"]
+
+
+@pytest.mark.parametrize("error", [3600, IN_1970])
+@simulated
+async def test_last_words_stay_current_when_the_value_that_they_replaced_is_restored(world, tmp_path, error):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    exhibit = await museum.exhibit()
+    saved_at = exhibit.call(time.time) - 1
+    await exhibit.exit()
+    await asyncio.sleep(1)
+    await museum.restart("keeper", error)
+    exhibit = await museum.node("exhibit")
+    await exhibit.run(exhibit.node.keep(TOPIC, b"online", sent=saved_at))
+    await asyncio.sleep(3)
+    assert (await museum.get())[-1] == b"offline"
 
 
 # -- brokers

@@ -232,6 +232,11 @@ class Retention:
         date = self._dates.date_of(topic, dating.sent)
         return dating.moved(date - dating.sent)._replace(sent=date)
 
+    def _rank_of(self, message: RetainedMessage) -> float:
+        """Return a message's date by the present clock; minus infinity if that is unknown or in the future."""
+        date = self._dates.date_of(message.batch.topic, message.dating.sent)
+        return -math.inf if date == UNKNOWN_DATE or date * 1e9 > current.future_begins() else date
+
     def _estimate_date(self, value: TopicMessage[Any]) -> None:
         """Date a topic's message or deletion by another value, so that it does not lose for its unknown age alone."""
         topic = value.topic
@@ -504,7 +509,7 @@ class Retention:
         if known is not None:
             is_presumed_already = known.presumed_dead == broker
             # What was retained elsewhere after the broker fell silent is newer than its clients' wills.
-            is_newer_elsewhere = known.keeper != broker and known.dating.sent > last_seen
+            is_newer_elsewhere = known.keeper != broker and self._rank_of(known) > last_seen
             if is_presumed_already or is_newer_elsewhere:
                 return
         payload = will.payloads[0]  # An empty one clears the topic, which needs no room.
@@ -517,7 +522,7 @@ class Retention:
         self._mesh.release(topic)
         sent = sent or time.time()
         if known is not None:
-            last_seen = max(last_seen, known.dating.sent + current.SAME_TIME)
+            last_seen = max(last_seen, self._rank_of(known) + current.SAME_TIME)
         dating = Dating(sent, min(sent, last_seen))
 
         seen = self._seen.get(hash(topic))
@@ -809,8 +814,8 @@ class Retention:
             seen = self._seen.get(hash(message.batch.topic))
             if seen is not None:
                 was_subscribed = seen.until > subscription.since
-                ours = current.rank(int(min(message.at, message.dating.sent) * 1e9))
-                if was_subscribed and int(seen.sent * 1e9) >= ours:
+                ours = min(message.at, self._rank_of(message))
+                if was_subscribed and seen.sent >= ours:
                     continue
             subscription.session.deliver(message.batch, route, is_replay=True)
             message.batch.clear_cache()
