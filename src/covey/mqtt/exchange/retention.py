@@ -764,7 +764,7 @@ class Retention:
             if is_from_broker and ours.keeper == sender:  # The keeper's changes also arrive as statements.
                 return True
             is_copy = (is_from_broker or value.stored) and ours.batch.payloads[0] == value.data
-            if is_copy:
+            if is_copy and self._rank_of(ours) != -math.inf:  # Otherwise only the copy may have a date.
                 return True
             held = self._as_value(topic, ours.dating, _marks_of(ours))
         elif is_from_broker and self.messages.known_at(topic) >= value.sent:
