@@ -83,7 +83,8 @@ class Dates:
         """The running time that was saved last; 0 to save it at the next opportunity."""
 
         last = self._execute("SELECT id, stored FROM messages ORDER BY id DESC LIMIT 1").fetchone()
-        self.last_earlier_id, last_stored = last or (0, 0)
+        last_id, last_stored = last or (0, 0)
+        self.last_earlier_id: int = last_id
         """The `id` of the last message of earlier runs."""
         now = Moment.now()
         self._started_at = now.time - self.in_file // _MS
@@ -130,7 +131,7 @@ class Dates:
 
     def is_from_this_run(self, message_id: int) -> bool:
         """Return whether a message was stored since the keeper started."""
-        return bool(message_id > self.last_earlier_id)
+        return message_id > self.last_earlier_id
 
     def last_run_ended(self) -> int | None:
         """Return the last time at which an earlier keeper is known to have run; None if the clock is behind."""
