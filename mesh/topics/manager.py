@@ -426,7 +426,7 @@ class Topics:
         commit_interval: float,
     ) -> Keeper:
         """Implement `Node.keeper`."""
-        from .storage.authors import Authors
+        from .authors import Authors
         from .storage.keeper import Keeper
         from .storage.store import MessageStore
         from .subscription import inbox_of

@@ -8,14 +8,14 @@ from typing import Any
 
 from covey import timers
 
-from ...peer import Peer
-from ..inbox import Inbox
-from ..log.batch import ENCODING
-from ..log.frames import Will
-from ..message import TopicMessage, message_of
-from ..publishing.history import HistoryServer
-from ..publishing.wills import Wills
-from ..subscribing.manager import SubscriptionManager
+from ..peer import Peer
+from .inbox import Inbox
+from .log.batch import ENCODING
+from .log.frames import Will
+from .message import TopicMessage, message_of
+from .publishing.history import HistoryServer
+from .publishing.wills import Wills
+from .subscribing.manager import SubscriptionManager
 
 _TIMEOUT = 10.0
 """Seconds for which a keeper waits for its peers' answers. A stopped peer must not hold up others' last words."""
