@@ -85,8 +85,7 @@ class CallQueue:
         # Whole seconds keep calls with equal timeouts from renewing the reservations for a rounding error.
         timeout = round(min(call.deadline - now, MAX_TIMEOUT))
         self.longest_timeout = max(self.longest_timeout, timeout)
-        if not self._calls and scheduler.assign_at_once(call, now):
-            self._send(call, now)
+        if not self._calls and scheduler.send_at_once(call, now, self._send):
             return
         call.is_queued = True
         if self._calls and call.made_at < self._calls[-1].made_at:

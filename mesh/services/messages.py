@@ -28,7 +28,7 @@ send them so until they have received a bundle.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import inf
+from math import inf, isnan
 from struct import Struct
 from typing import Annotated, Any, Final, TypeAlias, get_args
 
@@ -497,6 +497,8 @@ def _split_items(data: bytes, count: int) -> list[bytes]:
 
 def _time(head: Fields) -> float:
     seconds: float = _TIME.unpack(head.take(_TIME.size))[0]
+    if isnan(seconds):
+        raise ProtocolError("a time in a service message is not a number")
     return seconds
 
 

@@ -197,8 +197,8 @@ class Scheduler(Generic[C]):
 
     # -- sending
 
-    def assign_at_once(self, call: OpenCall, now: float) -> bool:
-        """Bind a call to the best provider if that is ready, which saves an iteration of the loop."""
+    def send_at_once(self, call: OpenCall, now: float, send: Callable[[Any, float], None]) -> bool:
+        """Send a call to the best provider if that is ready, which saves an iteration of the loop."""
         self._update(now)
         if self._granted or self._targets:
             return False
@@ -212,10 +212,21 @@ class Scheduler(Generic[C]):
         if self._must_ask(candidate, now) or not self._caller.may_offer(candidate.peer, self.service):
             return False
         self.assign(call, candidate, now)
-        if self._has_choice:
-            self._refresh(now)
-        else:
+        if not self._has_choice:
             self.direct = candidate
+            send(call, now)
+        elif candidate.load is Load.BLOCKING:
+            # The reservation must share the call's bundle, because both nodes may compute next.
+            self._sender.will_flush = True
+            try:
+                send(call, now)
+                self._reserve_again(candidate)
+                self._refresh(now)
+            finally:
+                self._sender.flush()
+        else:
+            send(call, now)
+            self._refresh(now)
         return True
 
     def assign(self, call: OpenCall, candidate: C, now: float) -> None:
