@@ -14,6 +14,7 @@ from uuid import UUID
 from covey import timers
 from covey.endpoint import parse_tcp
 from covey.errors import EndpointError
+from covey.system.descriptors import closing_on_error
 from covey.system.sockets import reset_on_close
 from covey.transports.lookup import lookup
 
@@ -41,27 +42,41 @@ async def has_other_owner(endpoint: str, uuid: UUID, timeout: float) -> bool:
 
 
 async def loses_full_packets(endpoint: str, uuid: UUID, timeout: float) -> bool:
-    """Whether a mailbox answers a small query, but none that fills a packet. A busy node answers neither."""
-    if await _is_answered(endpoint, uuid, timeout, fills_packet=True):
-        return False
-    if not await _is_answered(endpoint, uuid, timeout, fills_packet=False):
-        return False
-    # The node may just have become responsive again.
-    return not await _is_answered(endpoint, uuid, timeout, fills_packet=True)
+    """Whether a mailbox answers a small query, but not an earlier one that fills a packet.
 
-
-async def _is_answered(endpoint: str, uuid: UUID, timeout: float, *, fills_packet: bool) -> bool:
-    """Send a query, and return whether anything comes back. The padding is never read, so that may be a reset."""
+    A busy node cannot cause that, because it answers the waiting queries in order whenever it has time.
+    """
     query = _HEAD + member_digest(uuid)
     try:
-        address = parse_tcp(endpoint, for_bind=False)
-        loop = asyncio.get_running_loop()
+        with await _send(endpoint, query, timeout, fills_packet=True) as full:
+            if await _is_answered(full, timeout):
+                return False
+            with await _send(endpoint, query, timeout, fills_packet=False) as small:
+                if not await _is_answered(small, timeout):
+                    return False
+            return not await _is_answered(full, timeout)
+    except (OSError, EndpointError):
+        return False  # A port that accepts no connection shows nothing about packet sizes.
+
+
+async def _send(endpoint: str, query: bytes, timeout: float, *, fills_packet: bool) -> socket.socket:
+    """Return a new connection on which a query has been sent."""
+    address = parse_tcp(endpoint, for_bind=False)
+    async with timers.timeout(timeout):
+        sock = await connect((await lookup(address.host, address.port))[0])
+        with closing_on_error(sock):
+            reset_on_close(sock)  # The kernel would retransmit a lost packet for minutes.
+            size = _segment_size(sock) if fills_packet else len(query)
+            await asyncio.get_running_loop().sock_sendall(sock, query.ljust(size, b"\0"))
+    return sock
+
+
+async def _is_answered(sock: socket.socket, timeout: float) -> bool:
+    """Whether anything comes back in time. The padding is never read, so the answer may be a reset."""
+    try:
         async with timers.timeout(timeout):
-            with await connect((await lookup(address.host, address.port))[0]) as sock:
-                reset_on_close(sock)  # The kernel would retransmit a lost packet for minutes.
-                await loop.sock_sendall(sock, query.ljust(_segment_size(sock) if fills_packet else 0, b"\0"))
-                await loop.sock_recv(sock, 1)
-    except (OSError, EndpointError) as error:
+            await asyncio.get_running_loop().sock_recv(sock, 1)
+    except OSError as error:
         return isinstance(error, ConnectionError)
     return True
 
