@@ -1,8 +1,15 @@
 """One seed's scenario for `--state`: programs, keepers and MQTT brokers change a few topics while they come and go.
 
-Its invariant, *state*: once the mesh is quiet, new subscriptions, `get` and MQTT clients agree on the current value of
-each topic. So do running subscriptions, unless their value was deleted or has vanished with its publisher. That
-includes the last words of nodes that die at the same instant, of which a new MQTT client gets only the current ones.
+In most seeds, the clocks of keepers and brokers also step both ways or start in 1970, or all hosts lose power.
+
+Its invariants:
+
+- *state*: once the mesh is quiet, new subscriptions, `get` and MQTT clients agree on the current value of each topic.
+  So do running subscriptions, unless their value was deleted or has vanished with its publisher. That includes the last
+  words of nodes that die at the same instant, of which a new MQTT client gets only the current ones.
+- *convergence*: by then, a stored value that is current has replaced the copies of all keepers and brokers.
+- *last words*: by then, no value is current whose author has died with last words on its topic.
+- *replaced*: at no time does a keeper or broker return to a value that it has seen replaced (`holders.py`).
 """
 
 from __future__ import annotations
@@ -12,6 +19,7 @@ import itertools
 import random
 import shutil
 import time
+from functools import partial
 from math import inf
 from pathlib import Path
 
@@ -22,6 +30,7 @@ from covey.mqtt.sessions.access import OpenAccess
 from covey.tools.commands.pub import wait_for_subscribers
 
 from ..mqtt.site import PORT, Device, retained_at
+from .holders import HolderHistory, values_of_broker, values_of_keeper
 
 _SHARED = ("house/config", "house/mode")
 _ROUNDS = 3
@@ -30,6 +39,8 @@ _QUIET_TIME = 30.0
 _ENDS = ("exits", "is killed", "loses power")
 _PAUSES = (0.3, 0.3, 1.0, 6.0)
 """Seconds between steps. Values that are closer together than clocks can tell have no order to agree on."""
+_CLOCK_STEPS = (-3600, -5, 5, 3600)
+_SAMPLING_INTERVAL = 0.25
 
 
 class Role:
@@ -44,6 +55,12 @@ class Role:
         self.saved = None
         """The topic, value and date that a program restores when it starts."""
         self.devices = {}
+        self.values_before_will = {}
+        """For each topic on which this run has had last words from its start, the values that they must replace."""
+        self.read_values = None
+        """Returns what a running keeper or broker takes for current."""
+        self.history = HolderHistory()
+        self.has_lost_power = False
         self._path = None
 
     def next_file(self, folder):
@@ -81,6 +98,17 @@ class StateScenario:
         # A separate generator leaves the steps of a seed the same wherever its last words go.
         self._will_topics = random.Random(f"last words {world.seed}")
         self._deaths = random.Random(f"deaths {world.seed}")
+        self._clocks = random.Random(f"clocks {world.seed}")
+        self._has_bad_clocks = self._clocks.random() < 0.6
+        self._has_power_failures = self._clocks.random() < 0.6
+        self._running_readers = []
+        self._dead_values = set()
+        """Those that their authors' last words have replaced."""
+        self._misdated = set()
+        """Those in the file of a broker whose clock was set while it was not running. No holder can tell them from new
+        values with the same content, so they may return."""
+        self._withdrawn_at = {}
+        """When a program has last called `forget` on each topic."""
         self.size = len(self._roles) + 2
         self._description = ", ".join(f"{count} {kind}s" for kind, count in counts.items())
         self._numbers = itertools.count()
@@ -92,13 +120,24 @@ class StateScenario:
         self._outages = []
 
     def __str__(self):
-        return f"state, {self._description}" + ", clock offsets" * self._has_offsets
+        faults = {
+            "clock offsets": self._has_offsets,
+            "bad clocks": self._has_bad_clocks,
+            "power failures": self._has_power_failures,
+        }
+        return ", ".join(["state", self._description, *(name for name, is_set in faults.items() if is_set)])
 
     async def play(self):
+        sampling = asyncio.create_task(self._sample_holders())
+        try:
+            await self._play()
+        finally:
+            sampling.cancel()
+
+    async def _play(self):
         for role in self._roles:
             await self._start(role)
-        watcher = await self._watcher.start_node()
-        running = [await _follow(watcher, latest=latest) for latest in (False, True)]
+        await self._start_watcher()
         await asyncio.sleep(3)
         steps = {
             self._publish: 5,
@@ -111,15 +150,19 @@ class StateScenario:
         for _ in range(_ROUNDS):
             for step in self._random.choices([*steps], [*steps.values()], k=_STEPS):
                 await step()
+                if self._has_bad_clocks and self._clocks.random() < 0.25:
+                    self._step_clock()
                 await asyncio.sleep(self._random.choice(_PAUSES))
             if self._deaths.random() < 0.5:
                 await self._die_together()
+            if self._has_power_failures and self._clocks.random() < 0.5:
+                await self._fail_power()
             await asyncio.gather(*self._outages)
             for role in self._roles:
                 if role.process is None and self._random.random() < 0.7:
                     await self._start(role)
             await asyncio.sleep(_QUIET_TIME)
-            await self._check(running)
+            await self._check()
             if self._timeline.violations:
                 return
 
@@ -149,32 +192,47 @@ class StateScenario:
         if any(role.host is host and role.kind != "program" for role in self._roles):
             self._holder_away_until = max(self._holder_away_until, self._world.now + seconds)
 
+    async def _start_watcher(self):
+        watcher = await self._watcher.start_node()
+        self._running_readers = [await _follow(watcher, latest=latest) for latest in (False, True)]
+
     async def _start(self, role):
+        has_no_battery = self._has_bad_clocks and role.kind != "program" and self._clocks.random() < 0.5
+        if role.has_lost_power and has_no_battery:
+            self._timeline.note(f"FAULT {role.host.name} boots in 1970")
+            role.host.clock_offset = 10 - self._clients.call(time.time)
+        if role.has_lost_power:
+            role.host.booted_at = self._world.loop.now
+        role.has_lost_power = False
         self._timeline.note(f"{role.host.name} starts")
         self._note_away(role.host)
         process = role.process = await role.host.start_node(role.host.name)
         node, path = process.node, role.next_file(self._folder)
         if role.kind == "keeper":
-            await process.enter(process.call(node.keeper, "house/**", path))
+            keeper = await process.enter(process.call(node.keeper, "house/**", path))
+            role.read_values = partial(process.call, values_of_keeper, keeper)
         elif role.kind == "broker":
             server = await process.enter(
                 process.call(MqttServer, node, OpenAccess(), ClientLimits(), str(path))
             )
             await process.run(server.listen(role.host.address, PORT))
+            role.read_values = partial(process.call, values_of_broker, server.broker)
         else:
             if role.saved is not None and self._random.random() < 0.5:
                 topic, value, sent = role.saved
                 self._timeline.note(f"{role.host.name} restores {value}")
+                self._dead_values.discard(value)
                 await process.run(node.keep(topic, value, sent=sent))
-            await process.run(
-                node.last_words(self._will_topic(role.host.name), self._new_will(role), always=True)
-            )
+            will_topic = self._will_topic(role.host.name)
+            await process.run(node.last_words(will_topic, self._new_will(role), always=True))
+            role.values_before_will = {will_topic: []}
 
     async def _publish(self):
         if programs := self._running("program"):
             role = self._random.choice(programs)
             topic, value = self._random.choice((*_SHARED, f"house/{role.host.name}")), self._new_value()
             self._note_published(role.host.name, topic, value)
+            role.values_before_will.get(topic, []).append(value)
             role.saved = topic, value, role.process.call(time.time)
             await role.process.run(role.process.node.publish(topic, value, keep=True))
 
@@ -183,6 +241,8 @@ class StateScenario:
             role, topic = self._random.choice(programs), self._random.choice(_SHARED)
             self._timeline.note(f"{role.host.name} forgets {topic}")
             self._forgotten_at[topic] = self._world.now
+            self._withdrawn_at[topic] = self._world.now
+            role.values_before_will.pop(topic, None)
             await role.process.run(role.process.node.forget(topic))
 
     async def _use_device(self):
@@ -248,12 +308,44 @@ class StateScenario:
         await self._stop(roles, self._deaths.choice(_ENDS))
         await asyncio.sleep(self._deaths.choice(_PAUSES))
 
+    def _step_clock(self):
+        """Set the clock of a keeper or broker: correctly if it is wrong, or else wrongly."""
+        role = self._clocks.choice([role for role in self._roles if role.kind != "program"])
+        host = role.host
+        if role.kind == "broker" and role.process is None:
+            self._misdated.update(role.history.last_values().values())
+        is_in_1970 = host.clock_offset < -1e9
+        if is_in_1970 or (host.clock_offset and self._clocks.random() < 0.7):
+            host.clock_offset = 0
+        else:
+            host.clock_offset += self._clocks.choice(_CLOCK_STEPS)
+        self._timeline.note(f"FAULT the clock of {host.name} is set to {host.clock_offset:+g} s")
+
+    async def _fail_power(self):
+        """Let all hosts lose power. Most boot again, in any order."""
+        self._timeline.note("FAULT the power fails")
+        self._watcher.crash()
+        await self._stop([role for role in self._roles if role.process is not None], "loses power")
+        for role in self._roles:
+            role.has_lost_power = True
+        await asyncio.sleep(self._clocks.choice((1, 60)))
+        await self._start_watcher()
+        for role in self._clocks.sample(self._roles, len(self._roles)):
+            if self._clocks.random() < (0.5 if role.kind == "program" else 0.9):
+                await self._start(role)
+                await asyncio.sleep(self._clocks.choice(_PAUSES))
+
     async def _stop(self, roles, how):
         exits = []
         for role in roles:
             self._timeline.note(f"FAULT {role.host.name} {how}")
             self._times |= dict.fromkeys(role.wills, self._world.now)
             self._note_away(role.host)
+            self._dead_values.update(*role.values_before_will.values())
+            role.read_values = None
+            role.has_lost_power = how == "loses power"
+            if role.kind == "broker" and how != "exits":
+                role.history.lose_unwritten(self._world.now)
             if how == "exits":
                 exits.append(role.process.exit())
             elif how == "is killed":
@@ -280,9 +372,39 @@ class StateScenario:
 
         self._outages.append(asyncio.create_task(cut()))
 
-    # The invariant
+    # The invariants
 
-    async def _check(self, running):
+    async def _sample_holders(self):
+        while True:
+            await asyncio.sleep(_SAMPLING_INTERVAL)
+            for role in self._roles:
+                if role.read_values is not None:
+                    self._sample(role)
+
+    def _sample(self, role):
+        for topic, value in role.history.changes(role.read_values()):
+            self._timeline.show(f"    {role.host.name} holds {value} on {topic}")
+            is_presumed = value.startswith(b"gone") and value not in self._times
+            replacement = role.history.add(topic, value, self._world.now, is_presumed=is_presumed)
+            was_withdrawn = self._withdrawn_at.get(topic, -inf) >= self._times.get(value, -inf) > -inf
+            if replacement is not None and not was_withdrawn and value not in self._misdated:
+                detail = f"{role.host.name} returns to {value} on {topic}, after {replacement}"
+                self._timeline.violation("replaced", detail)
+
+    def _check_holders(self, stored):
+        for role in self._roles:
+            held = {} if role.read_values is None else role.read_values()
+            for topic, value in stored.items():
+                # A broker need not copy values for which it has no retained message.
+                must_hold = topic in held or (role.kind == "keeper" and role.read_values is not None)
+                is_deleted = role.kind == "broker" and held.get(topic) == b""
+                # Holders with wrong clocks may have seen two values in opposite orders, and neither may revise that.
+                is_final = is_deleted or role.history.has_seen_replaced(topic, value)
+                if must_hold and not is_final and held.get(topic) != value:
+                    detail = f"{role.host.name} holds {held.get(topic)} on {topic}, but {value} is current"
+                    self._timeline.violation("convergence", detail)
+
+    async def _check(self):
         self._timeline.note("CHECK")
         visitor = await self._visitor.start_node()
         readers = {
@@ -290,7 +412,8 @@ class StateScenario:
             for latest in (False, True)
         }
         await asyncio.sleep(3)
-        current = {message.topic: message.data for message in await visitor.run(visitor.node.get("house/"))}
+        newest = {message.topic: message for message in await visitor.run(visitor.node.get("house/"))}
+        current = {topic: message.data for topic, message in newest.items()}
         for role in self._running("broker"):
             retained = await self._clients.run(retained_at(role.process))
             for message in retained:
@@ -300,6 +423,8 @@ class StateScenario:
             readers[f"a client of {role.host.name}"] = {
                 message.topic: message.payload for message in retained
             }
+        # A broker learns of a value only once a client asks for its topic.
+        self._check_holders({topic: message.data for topic, message in newest.items() if message.stored})
         await visitor.exit()
         self._timeline.note(f"current: {current}")
         for reader, values in readers.items():
@@ -312,7 +437,11 @@ class StateScenario:
         for topic, value in current.items():
             if value not in self._times:
                 self._fail(f"{value} is current on {topic}, but its author is alive")
-            for values in running:
+            if value in self._dead_values:
+                self._timeline.violation(
+                    "last words", f"{value} is current on {topic}, but its author has died"
+                )
+            for values in self._running_readers:
                 self._check_running(topic, values.get(topic), value)
 
     def _check_not_outranked(self, broker, message, current):

@@ -85,9 +85,13 @@ def _replace_clocks(patches, loop):
     def monotonic(real=time.monotonic):  # It is called too often to go through `replace`.
         return loop.now if get_ident() == thread and not loop._closed else real()
 
-    def monotonic_ns():
+    def perf_counter_ns():
         loop.now += 1e-8  # Consecutive timestamps differ on a real machine.
         return int(loop.now * 1e9)
+
+    def monotonic_ns():
+        process = PROCESS.get()
+        return perf_counter_ns() - int(1e9 * (process.host.booted_at if process else 0))
 
     def time_ns():
         process = PROCESS.get()
@@ -103,7 +107,7 @@ def _replace_clocks(patches, loop):
     patches.replace(time, "monotonic", monotonic)
     replace("perf_counter", loop.time)
     replace("monotonic_ns", monotonic_ns)
-    replace("perf_counter_ns", monotonic_ns)
+    replace("perf_counter_ns", perf_counter_ns)
     replace("clock_gettime", lambda clock: time_ns() / 1e9 if clock == time.CLOCK_REALTIME else loop.now)
     replace("time", lambda: time_ns() / 1e9)
     replace("time_ns", time_ns)
