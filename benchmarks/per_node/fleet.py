@@ -174,21 +174,29 @@ class Fleet:
 
     def start(self) -> Rows:
         """Start the mesh. In a crowd, only the last robot is a subject."""
-        if self._options.routed:
-            seed = self._create(is_seed=True)
+        seed = self._create(is_seed=True) if self._options.routed else None
+        if seed is not None:
             self._run(seed.enter(seed.node))
         is_whole = self._options.whole
         self._robots = [self._create(is_crowd=not is_whole) for _ in range(self._size - 1)]
         self._robots.append(self._create())
         self._crowd.introduce(self._robots[0].node.uuid)
         if not is_whole:
-            self._start(self._robots[:-1], within=2)
-            self._run(asyncio.sleep(_REST))
+            self._start_crowd(seed)
         self._start(self._subjects, within=1)
         duration = self._wait(lambda: all(map(self._knows_all, self._subjects)))
         self._run(asyncio.sleep(_REST))
         if is_whole:
             yield "all start within 1 s: until all know all", duration
+
+    def _start_crowd(self, seed: MeteredProcess | None) -> None:
+        if seed is not None:
+            # Hiding the crowd from itself takes time that a real seed does not need.
+            seed.host.slowdown = 0.0
+        self._start(self._robots[:-1], within=2)
+        self._run(asyncio.sleep(_REST))
+        if seed is not None:
+            seed.host.slowdown = 1.0
 
     def idle(self) -> Rows:
         """Measure the median subject, once the repeated announcements of its start are over."""
