@@ -39,6 +39,7 @@ _SETTLE = 3.0
 _DRAIN = 20.0
 """Seconds after the last message in which subscribers may catch up. Later messages count as lost."""
 _ITEMS_PER_STREAM = 10
+_NUMBER_SIZE = 4
 
 
 class Reading(BaseModel):
@@ -74,12 +75,14 @@ class Readings(BaseModel):
     """A message of flat models."""
 
     items: list[Reading]
+    number: int = 0
 
 
 class Chat(BaseModel):
     """A message of models with unions."""
 
     items: list[Turn]
+    number: int = 0
 
 
 def value_of(kind: str, size: int) -> Any:
@@ -94,6 +97,22 @@ def value_of(kind: str, size: int) -> Any:
         turn = Turn(role="user", content=[Text(text="What is this?"), Image(url="a.png")])
         return Chat(items=[turn] * count)
     return b"x" * size
+
+
+def numbered(value: Any, number: int) -> Any:
+    """Return a copy of a value that holds a number. A property would keep all messages off their usual path."""
+    if isinstance(value, bytes):
+        return number.to_bytes(_NUMBER_SIZE) + value
+    if isinstance(value, dict):
+        return value | {"number": number}
+    return value.model_copy(update={"number": number})
+
+
+def number_of(value: Any) -> int:
+    """Return the number of a value from `numbered`."""
+    if isinstance(value, bytes):
+        return int.from_bytes(value[:_NUMBER_SIZE])
+    return value["number"] if isinstance(value, dict) else value.number
 
 
 def between(random: Random, low: float, high: float) -> float:
@@ -129,19 +148,21 @@ def choose(seed: int) -> Spec:
             "others": choose_callers(random, [1]) if random.random() < 0.4 else None,
         }
     kind = random.choice(["bytes"] * 5 + ["dict", "model", "unions"])
+    mbit = random.choice([20, 100, 1000])
     return {
         "rtt": rtt,
-        "mbit": random.choice([20, 100, 1000]),
+        "mbit": mbit,
         "subscribers": random.choice([1, 1, 2, 5]),
         "topics": random.choice([1, 10, 1000]),
         "value": kind,
         "size": int(between(random, 30, 2e6 if kind == "bytes" else 1e4)),
         "load": random.choice([0.01, 0.3, 0.6, 0.8]),
-        "burst": random.choice([1, 1, 20, 500]),
+        "burst": random.choice([100, 1, 20, 500]),
         "keep": random.random() < 0.4,
         "subscribes": random.choice(["before", "during"]),
         "overlap": random.choice([None, None, {}, {"latest": True}, {"max_age": 1}]),
         "late_subscriptions": random.choice([1, 50]),
+        "one_machine": mbit == 1000 and random.choice([False, True]),
     }
 
 
@@ -325,15 +346,14 @@ async def topics(world: World, link: Link, spec: Spec) -> Figures:
                 number = len(sent_at)
                 sent_at.append(world.now)
                 topic = f"data/{number % spec['topics']}"
-                await publisher.node.publish(topic, value, keep=spec["keep"], properties={"n": str(number)})
+                await publisher.node.publish(topic, numbered(value, number), keep=spec["keep"])
             await asyncio.sleep(interval)
             if len(sent_at) >= end:
                 return
 
     async def read(subscription: covey.Subscription, *, is_measured: bool) -> None:
         async for message in subscription:
-            _ = message.value
-            number = int(message.properties["n"])
+            number = number_of(message.value)
             if is_measured and number >= first:
                 delays.append(world.now - sent_at[number])
                 arrivals.append(world.now)
@@ -341,7 +361,10 @@ async def topics(world: World, link: Link, spec: Spec) -> Figures:
                     complete.set()
 
     async def subscribe(name: str) -> None:
-        reader = await start(world, link, name, spec["mbit"])
+        if spec["one_machine"]:
+            reader = await publisher.host.start_node(name)
+        else:
+            reader = await start(world, link, name, spec["mbit"])
         subscription = await reader.enter(reader.call(reader.node.subscribe, "data/", **typed))
         reader.run(read(subscription, is_measured=True))
         if spec["overlap"] is not None:
