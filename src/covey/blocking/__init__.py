@@ -28,7 +28,9 @@ __all__: list[str] = dir(covey)
 
 
 def __getattr__(name: str) -> Any:
-    if name.startswith("_") and name != "__version__":
+    is_private = name.startswith("_") and name != "__version__"
+    # `from . import logs` asks here first, and must not get `covey.logs`.
+    if is_private or name == "logs":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = getattr(covey, name)
     if name in __all__:
