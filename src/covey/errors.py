@@ -94,6 +94,11 @@ class CoveyError(Exception):
         return _restore, (type(self), self.args, vars(self))
 
 
+def original_text(error: BaseException) -> str:
+    """Return an error's message without the escaping, for formats that have their own, such as JSON."""
+    return Exception.__str__(error) if type(error).__str__ is CoveyError.__str__ else str(error)
+
+
 def _restore(kind: type[CoveyError], args: tuple[Any, ...], attributes: dict[str, Any]) -> CoveyError:
     error = kind.__new__(kind)
     error.args = args

@@ -11,7 +11,7 @@ import click
 from click.core import ParameterSource
 
 from covey import timeouts
-from covey.errors import CallFailed, CoveyError, InvalidValue, NoRoute, NoService
+from covey.errors import CallFailed, CoveyError, InvalidValue, NoRoute, NoService, original_text
 from covey.tools.advice import printable
 from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
 from covey.tools.durations import TimeRange
@@ -97,7 +97,7 @@ def command(
             try:
                 target = await find_provider(node, service, peer, wait)
             except NoRoute as error:
-                report_failure(service, error, no_peers_text(node) or str(error), as_json=as_json)
+                report_failure(service, error, no_peers_text(node) or original_text(error), as_json=as_json)
                 return 1
             async for message in messages_from(data, sys.stdin):
                 if calls_all:
@@ -150,7 +150,7 @@ async def call_once(
                 else:
                     report_answer(service, first, as_json=as_json)
     except (CallFailed, InvalidValue, NoRoute) as error:
-        report_failure(service, error, no_peers_text(node) or str(error), as_json=as_json)
+        report_failure(service, error, no_peers_text(node) or original_text(error), as_json=as_json)
         return False
     return True
 
@@ -176,10 +176,12 @@ async def call_all(
                 if result.error is None:
                     report_answer(service, result.value, result.worker, as_json=as_json)
                 else:
-                    report_failure(service, result.error, str(result.error), result.worker, as_json=as_json)
+                    report_failure(
+                        service, result.error, original_text(result.error), result.worker, as_json=as_json
+                    )
                     has_succeeded = False
     except NoService as error:
-        reason = f"no node has the tag {' and '.join(tags)}" if tags else str(error)
+        reason = f"no node has the tag {' and '.join(tags)}" if tags else original_text(error)
         report_failure(service, error, no_peers_text(node) or reason, as_json=as_json)
         return False
     if has_succeeded and (incomplete := incomplete_text(node)):

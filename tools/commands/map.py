@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Self, TextIO
 
 import click
 
+from covey.errors import original_text
 from covey.tools.calls import answer_fields, answer_text, error_fields, property_option, value_option
 from covey.tools.durations import TimeRange
 from covey.tools.input import messages_from
@@ -145,11 +146,11 @@ def show(result: JobResult[bytes], *, as_json: bool) -> None:
         if result.error is None:
             write_json({**fields, **answer_fields(result.value)})
         else:
-            write_json({**fields, **error_fields(result.error, str(result.error))})
+            write_json({**fields, **error_fields(result.error, original_text(result.error))})
     elif result.error is None:
         write_line(f"{job}\t{answer_text(result.value)}")
     if result.error is not None:
-        for line in str(result.error).splitlines() or [""]:
+        for line in original_text(result.error).splitlines() or [""]:
             write_notice(f"{job}: {line}")
 
 

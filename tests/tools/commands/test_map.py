@@ -32,6 +32,13 @@ def test_a_failure_goes_to_standard_error_and_to_json(capfd):
     assert err.count("a.blend: service 'render' of w1: no disk") == 2
 
 
+def test_a_reason_keeps_its_lines(capfd):
+    show(JobResult(b"a", error=ServiceError("one\ntwo\x1b"), worker="w1"), as_json=True)
+    out, err = capfd.readouterr()
+    assert json.loads(out)["reason"] == "one\ntwo\x1b"
+    assert err.splitlines() == ["covey: a: one", r"covey: a: two\x1b"]
+
+
 WORKER = """
 read job || exit 9
 case $job in

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from covey import timers
 from covey.draining import drain
-from covey.errors import CallFailed, CoveyError, InvalidValue, ProviderGone, ServiceError
+from covey.errors import CallFailed, CoveyError, InvalidValue, ProviderGone, ServiceError, original_text
 from covey.logs import get_logger
 from covey.mesh.services.messages import MAX_SERVICES
 from covey.mesh.values.codec import EncodingName, decode_value, encode_value
@@ -249,7 +249,7 @@ class Services:
             if isinstance(outcome, CallFailed) and outcome.code:
                 properties += encode_call_properties({"code": outcome.code})
             topics.insert(0, ERROR + label)
-            outcome = str(outcome)
+            outcome = original_text(outcome)
         payload = value_payload(outcome)
         for topic in topics or [ANSWER + label]:
             batch = Batch(topic, [payload], request.qos, properties=properties, sender=SERVICE)

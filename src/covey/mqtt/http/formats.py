@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from covey.errors import CallFailed, CoveyError
+from covey.errors import CallFailed, CoveyError, original_text
 from covey.mesh.values.codec import Encoding
 from covey.mesh.values.json_values import to_json, value_payload
 
@@ -45,7 +45,7 @@ def item_json(item: object) -> bytes:
 
 def error_json(error: CoveyError) -> bytes:
     """Return an error that ends a stream as one line of JSON."""
-    fields = {"error": type(error).__name__, "reason": str(error)}
+    fields = {"error": type(error).__name__, "reason": original_text(error)}
     if isinstance(error, CallFailed) and error.code:
         fields["code"] = error.code
     return msgspec.json.encode(fields)
