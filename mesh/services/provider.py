@@ -10,7 +10,6 @@ A service is drained in this order, so that no call is lost:
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
@@ -23,6 +22,7 @@ from covey import timers
 from covey.bounded import MAX_NODES, BoundedTable
 from covey.draining import DEFAULT_DRAIN, drain
 from covey.errors import OptionError, StateError
+from covey.logs import get_logger
 from covey.system.clock import boot_time
 
 from ..peer import Peer
@@ -63,7 +63,7 @@ from .stream_writer import StreamWriter
 if TYPE_CHECKING:
     from .server import Serving
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_LOST_CALLERS = MAX_NODES
 """The callers whose last call is remembered after their exit. It covers a partition of the largest mesh."""
 _MAX_WAITING_SIZE = 1 << 30
