@@ -1,12 +1,16 @@
 """Text of peers in errors and logs."""
 
+import json
 import logging
+import re
 
 import pytest
 
 import covey
 from covey import errors
 from covey.logs import get_logger
+from covey.mqtt.http.formats import error_json
+from tests.architecture.tree import modules
 
 FORGED = "\x1b[2J\nCRITICAL forged"
 
@@ -39,6 +43,7 @@ def test_a_traceback_keeps_its_lines_but_the_texts_of_its_exceptions_add_none(wr
 def test_the_message_of_an_error_is_escaped(error):
     assert str(error).isprintable()
     assert r"\x1b[2J\nCRITICAL forged" in str(error)
+    assert FORGED in json.loads(error_json(error))["reason"]
 
 
 def test_only_coveys_records_are_escaped(caplog):
@@ -66,3 +71,8 @@ async def test_a_peer_keeps_its_name_but_errors_and_logs_escape_it(loopback, cap
     assert any("CRITICAL forged" in message for message in caplog.messages)
     assert all(message.isprintable() for message in caplog.messages)
     assert logging.getLogRecordFactory() is factory
+
+
+def test_every_module_uses_a_logger_that_escapes():
+    plain = re.compile(r'(= logging\.getLogger\("covey|logging\.getLogger\(__name__)')
+    assert not [name for name, path in modules().items() if plain.search(path.read_text("utf-8"))]

@@ -12,7 +12,6 @@ broker keeps the deletions.
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -22,6 +21,7 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from covey.bounded import BoundedTable
+from covey.logs import get_logger
 from covey.mesh.peer import Peer
 from covey.mesh.topics import current
 from covey.mesh.topics.message import TopicMessage, all_properties
@@ -39,7 +39,7 @@ from .retained import HALF_TICK, UNKNOWN_DATE, Dating, RestoredMessage, Retained
 from .retained_dates import RetainedDates
 from .statements import LastWill, Retained
 
-_log = logging.getLogger(__name__)
+_log = get_logger(__name__)
 _MAX_SEEN = 200_000
 """Maximum number of topics whose last delivered retained value is tracked. Beyond that, a value may be sent twice."""
 _MAX_LAST_WORDS = 100_000
