@@ -258,7 +258,7 @@ class Completeness:
     async def wait_for_anybody(self, *, until: Callable[[], bool] = lambda: False) -> None:
         """Like `wait`, but allow for a slow link before giving up on a seed or a neighbour."""
         await self.search(until=until)
-        await self._hold.wait_for_held()
+        await self._hold.wait()  # Even if no peer is held, members with a newer list may be about to enter.
 
     async def search(self, *, until: Callable[[], bool]) -> None:
         """Like `wait_for_anybody`, but the peers may still be held afterwards."""

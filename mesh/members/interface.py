@@ -67,6 +67,12 @@ class Members:
         """Like `peers`, but include those that are held, to which changes of trust apply too."""
         return self._connections.membership.peers()
 
+    def held_providers(self, service: str) -> list[Peer]:
+        """Return the peers that offer a service, but are being held."""
+        if not self._hold.is_active:
+            return []
+        return [peer for peer in self.peers_with_held() if service in peer.services]
+
     def has_exited(self, uuid: UUID) -> bool:
         """Return whether a node that has entered is gone. Unlike `in`, this is right for a held peer too."""
         return uuid not in self._table.peers
@@ -265,6 +271,10 @@ class Members:
     async def wait_for_held(self) -> None:
         """Wait until the peers that are being held have entered, or were refused."""
         await self._hold.wait_for_held()
+
+    async def wait_for_list_check(self) -> None:
+        """Wait until the hold has ended, even if it holds no peer yet."""
+        await self._hold.wait()
 
     def guard(self, security: Security) -> Security:
         """Return server security whose handshakes wait while peers are held."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from uuid import UUID
 
 from covey import timeouts
-from covey.errors import CallRefused, NoRoute, NoService, OptionError
+from covey.errors import CallRefused, CallTimeout, NoRoute, NoService, OptionError
 from covey.unexpected import run_until_one_ends
 
 from ..config import as_tags, checked_group, checked_timeout
@@ -135,9 +135,14 @@ class Services:
         providers = self._caller.providers
         chosen = None
         if peer is not None:
-            chosen = self._checked(await self.find_provider(peer, service, timeout), service)
+            try:
+                chosen = self._checked(await self.find_provider(peer, service, timeout), service)
+            except NoRoute:
+                self._fail_if_held(service, timeout)
+                raise
         elif service not in providers:
             await self._wait_for(lambda: service in providers, timeout)
+            self._fail_if_held(service, timeout)
         waited = clock() - began
         has_timed_out = bool(timeout and waited >= timeout)
         if chosen is not None and has_timed_out and service not in chosen.services:
@@ -145,6 +150,12 @@ class Services:
         if isinstance(timeout, timeouts.Default) and not has_timed_out:
             waited = 0.0
         return chosen, waited
+
+    def _fail_if_held(self, service: str, timeout: float | None) -> None:
+        """Raise CallTimeout if a provider exists, but was held for longer than the call could wait."""
+        if timeout is not None and self._members.held_providers(service):
+            reason = "it was not sent, because this new node was still asking its peers for revocations"
+            raise CallTimeout(f"no answer within {timeout:g} s: {reason}", service) from None
 
     async def find_provider(
         self,

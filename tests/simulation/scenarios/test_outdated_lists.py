@@ -1,31 +1,49 @@
 """A new node whose folder lacks a revocation exchanges nothing with the revoked member, if an informed one is near."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import pytest
 
 import covey
 from covey.mesh.connections import hold
+from covey.mesh.headers import HEADER_TOPICS
+from covey.mesh.topics.multicast import tuning
 from covey.mesh.trust import list_check
+from covey.mesh.trust.authority import AuthorityTrust
 from covey.mqtt.broker import ClientLimits
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
+from covey.security.trust.certificate import CERTIFICATE_TITLE
+from covey.security.trust.signing import enarmor
 from tests.simulation import TCP, simulated
-from tests.simulation.explorer.security import MESH, Certificates
+from tests.simulation.explorer.security import MESH, MODES, Certificates
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("short_secret_chain")]
 
 SEALED = "udp://239.192.1.1:5555"
 
 
-class Way:
-    """One way for data: a node runs `give` with its name as the data, and another runs `take`, which records it."""
+@pytest.fixture(autouse=True)
+def small_lab(tmp_path, monkeypatch):
+    """Give keepers a folder, and let one subscriber suffice for a feed."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(tuning, "MIN_RECEIVERS", 1)
+    monkeypatch.setattr(tuning, "MIN_REMAINING", 1)
 
-    def __init__(self, give, take):
+
+class Way:
+    """One way for data: a node runs `give` with its name as the data, and another runs `take`, which records it.
+
+    The members run `prepare` before the revocation, and the new node's program gets `seconds`.
+    """
+
+    def __init__(self, give, take, *, prepare=None, seconds=3.5):
         self.give = give
         self.take = take
+        self.prepare = prepare
+        self.seconds = seconds
 
 
 async def repeat(action):
@@ -71,6 +89,63 @@ async def get_all(node, got):
         got.update(message.value for message in await node.get("t/"))
 
     await repeat(once)
+
+
+async def retain(node):
+    await repeat(lambda: node.retain(f"t/{node.name}", node.name, timeout=0.5))
+
+
+async def store(node, got):
+    names = sorted({"stolen", "server", "cron"} - {node.name})
+    async with AsyncExitStack() as stack:
+        keepers = {name: node.keeper(f"t/{name}", f"{node.name}-{name}.db") for name in names}
+        for keeper in keepers.values():
+            await stack.enter_async_context(keeper)
+        while True:
+            got.update(name for name, keeper in keepers.items() if keeper.stored)
+            await asyncio.sleep(0.1)
+
+
+async def fill_keeper(node):
+    topic = f"t/{node.name}"
+    async with (
+        node.keeper(topic, f"{node.name}.db"),
+        covey.Node("sensor", mesh=MESH, trust=covey.Authority(node.name)) as sensor,
+    ):
+        await sensor.retain(topic, node.name)
+
+
+async def serve_stored(node):
+    async with node.keeper(f"t/{node.name}", f"{node.name}.db"):
+        await node.forever()
+
+
+async def publish_by_multicast(node):
+    """Keep a topic busy, and send the node's name only while a feed carries it."""
+    while True:
+        has_feed = node.statistics().multicast_subscribers > 0
+        await node.publish("t", [node.name if has_feed else "", "x" * 10_000])
+        await asyncio.sleep(0.05)
+
+
+async def subscribe_to_feed(node, got):
+    async with node.subscribe("t") as messages:
+        async for message in messages:
+            if name := message.value[0]:
+                got.add(name)
+
+
+async def subscribe_as_guest(node, got):
+    """Read the new node's topics as a libzmq program does: by CURVE, and without sending a certificate."""
+    cron = None
+    while cron is None:
+        await asyncio.sleep(0.01)
+        cron = next((peer for peer in node.peers() if peer.name == "cron"), None)
+    async with covey.Sub(security=covey.CurveClient(node._config.trust.keys, cron.public_key)) as socket:
+        socket.subscribe(b"t")
+        await socket.connect(cron.headers[HEADER_TOPICS])
+        await socket.recv_multipart()
+        got.add(cron.name)
 
 
 async def watch_traffic(node, got):
@@ -200,6 +275,8 @@ async def receive_sealed(node, got):
 WAYS = {
     "topic": Way(publish, subscribe),
     "kept value": Way(keep_own_topic, subscribe_to_all),
+    "value for a keeper": Way(retain, store),
+    "multicast feed": Way(publish_by_multicast, subscribe_to_feed, seconds=6),
     "traffic": Way(keep_own_topic, watch_traffic),
     "call": Way(calling(call), serve),
     "call to a chosen peer": Way(call_chosen, serve),
@@ -215,6 +292,7 @@ WAYS = {
 # A node's name and offers are in its announcements, which a revoked member can read.
 INTO_THE_NODE = {
     "get": Way(keep_own_topic, get_all),
+    "value from a keeper": Way(serve_stored, subscribe_to_all, prepare=fill_keeper),
     "catalog": Way(offer, follow),
     "peers": Way(stay, list_peers),
     "events": Way(stay, read_events),
@@ -222,6 +300,7 @@ INTO_THE_NODE = {
 OUT_OF_THE_NODE = {
     "short publisher": Way(publish_once, subscribe),
     "last words": Way(leave_last_words, subscribe),
+    "libzmq guest": Way(publish, subscribe_as_guest),
 }
 CASES = [
     *((name, "in") for name in (*WAYS, *INTO_THE_NODE)),
@@ -239,6 +318,9 @@ class Lab:
         self.hosts = {name: world.host(name, link) for name in ("server", "stolen", "cron")}
         for name in self.hosts:
             self.security.enroll(name, restricted=False)
+        for name in ("server", "stolen"):
+            certificate = AuthorityTrust(self.security.credentials(name)["trust"], MESH).encoded_certificate()
+            (folder / "cron" / f"{name}.guest").write_text(enarmor(CERTIFICATE_TITLE, certificate))
 
     async def start_node(self, name):
         return await self.hosts[name].start_node(mesh=MESH, **self.security.credentials(name))
@@ -260,6 +342,9 @@ async def exchange(lab, name, direction, since=8):
     """Return the names that `cron` has got, or the members that have got its name."""
     way = {**WAYS, **INTO_THE_NODE, **OUT_OF_THE_NODE}[name]
     got = {"server": set(), "stolen": set(), "cron": set()}
+    if way.prepare is not None:
+        for member in (lab.server, lab.stolen):
+            await member.run(way.prepare(member.node))
     await lab.revoke(since - 1)
     for member in (lab.server, lab.stolen):
         member.run(way.give(member.node) if direction == "in" else way.take(member.node, got[member.name]))
@@ -267,7 +352,7 @@ async def exchange(lab, name, direction, since=8):
     cron = await lab.start_node("cron")
     program = way.take(cron.node, got["cron"]) if direction == "in" else way.give(cron.node)
     running = cron.run(program)
-    await asyncio.wait([running], timeout=3.5)
+    await asyncio.wait([running], timeout=way.seconds)
     if running.done():
         running.result()
         await cron.exit()
@@ -297,22 +382,60 @@ async def test_each_way_would_be_open_without_the_hold(world, tmp_path, monkeypa
     assert "stolen" in await exchange(lab, way, direction)
 
 
+async def call_once(node):
+    await node.call("store", 1)
+
+
+async def start_broker(node):
+    async with MqttServer(node, OpenAccess(), ClientLimits()):
+        trust = node._config.trust
+        return None if trust is None else trust.list_number
+
+
+async def start_alone_with_distant_server(lab):
+    """Start a new node that hears of a newer list, but has no peer at first."""
+    await lab.revoke()
+    lab.stolen.kill()
+    return await lab.start_node("cron")
+
+
 @simulated
 async def test_a_broker_with_an_old_list_knows_of_revocations_before_it_accepts_guests(world, tmp_path):
     lab = await Lab(world, tmp_path).start()
     await lab.revoke()
     cron = await lab.start_node("cron")
-    await cron.enter(cron.call(MqttServer, cron.node, OpenAccess(), ClientLimits()))
-    assert not cron.node._config.trust.admits(lab.stolen.node.public_key)
+    assert await cron.run(start_broker(cron.node)) == lab.server.node._config.trust.list_number
 
 
-async def call_once(node):
-    await node.call("store", 1)
+@simulated
+async def test_a_call_waits_for_a_provider_with_a_newer_list(world, tmp_path):
+    lab = await Lab(world, tmp_path).start()
+    got = set()
+    lab.server.run(serve(lab.server.node, got))
+    cron = await start_alone_with_distant_server(lab)
+    await cron.run(call_once(cron.node))
+    assert got == {1}
+
+
+@simulated
+async def test_a_listed_member_is_awaited_because_it_may_have_a_newer_list(world, tmp_path):
+    lab = await Lab(world, tmp_path).start()
+    got = set()
+    for member in (lab.server, lab.stolen):
+        member.run(keep_own_topic(member.node))
+    await lab.revoke(since=1)
+    lab.server.stop()
+    cron = await lab.start_node("cron")
+    cron.run(subscribe_to_all(cron.node, got))
+    await asyncio.sleep(0.9)
+    lab.server.resume()
+    await asyncio.sleep(4)
+    assert got == {"server"}
 
 
 @pytest.mark.parametrize("stops_one", [False, True])
 @pytest.mark.parametrize(
-    "program", [call_once, lambda node: node.get("t"), lambda node: node.wait_for_peers(1)]
+    "program", [call_once, start_broker, lambda node: node.get("t"), lambda node: node.wait_for_peers(1)]
 )
 @simulated
 async def test_a_program_is_not_delayed_without_a_newer_list(world, tmp_path, program, stops_one):
@@ -325,6 +448,27 @@ async def test_a_program_is_not_delayed_without_a_newer_list(world, tmp_path, pr
     started = world.now
     cron = await lab.start_node("cron")
     await cron.run(program(cron.node))
+    assert world.now - started < 0.2
+
+
+@pytest.mark.parametrize("mode", ["open", "secret", "pinned"])
+@simulated
+async def test_without_an_authority_a_silent_seed_delays_no_peer(world, tmp_path, mode):
+    security = MODES[mode](tmp_path)
+    link = world.link()
+    for name in ("server", "cron"):
+        security.enroll(name, restricted=False)
+    seed = world.host("seed", link)
+    world.drop(lambda _, host: host is seed)
+    server = await world.host("server", link).start_node(mesh=MESH, **security.credentials("server"))
+    await server.run(server.node.publish("t", 1, keep=True))
+    await asyncio.sleep(3)
+    started = world.now
+    host = world.host("cron", link)
+    cron = await host.start_node(mesh=MESH, seeds=[seed.address], **security.credentials("cron"))
+    await cron.run(start_broker(cron.node))
+    messages = await cron.enter(cron.call(cron.node.subscribe, "t"))
+    await cron.run(anext(messages))
     assert world.now - started < 0.2
 
 
@@ -348,8 +492,11 @@ async def test_a_newer_list_that_never_arrives_delays_calls_for_a_limited_time(w
     world.drop(lambda packet, host: host is lab.server.host)  # It is heard, but hears nobody.
     cron = await lab.start_node("cron")
     await asyncio.sleep(2)
+    for peer in (None, "stolen"):
+        with pytest.raises(covey.CallTimeout, match="not sent"):
+            await cron.run(cron.node.call("store", 0, peer=peer, timeout=0.1))
     with pytest.raises(covey.NoService):
-        await cron.run(cron.node.call("store", 0, timeout=0.1))
+        await cron.run(cron.node.call("other", 0, timeout=0.1))
     await cron.run(cron.node.call("store", 1, timeout=15))
     assert got == {1}
 
