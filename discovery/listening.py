@@ -20,6 +20,11 @@ from .interfaces import current_candidates, is_pinned
 LOOPBACK = "127.0.0.1"
 _RETRY_DELAY = 2.0
 """Seconds before a failure is retried. No change of the interfaces reports that a port or descriptor is free."""
+_MAX_LOST = 4
+"""Lost addresses whose sockets stay open. Most come back, but IPv6 privacy addresses are replaced every day."""
+
+Stop = Callable[[], Awaitable[None]]
+"""Closes the sockets at one address."""
 
 _log = get_logger(__name__)
 
@@ -52,24 +57,26 @@ def _bindable(rows: Iterable[Interface]) -> list[str]:
 
 
 class AddressFollower:
-    """Makes a listener serve each new address. The sockets of lost addresses stay open, as those may come back.
+    """Makes a listener serve each new address, and close the sockets of those that were lost longest ago.
 
     Args:
         find: returns the current addresses.
-        listen: starts listening at an address, or raises ResourceError.
-        served: the addresses that have sockets already.
+        listen: starts listening at an address and returns how to stop, or raises ResourceError.
+        served: the addresses that have sockets already, which stay open.
     """
 
     def __init__(
         self,
         find: Callable[[], Sequence[str]],
-        listen: Callable[[str], Awaitable[object]],
+        listen: Callable[[str], Awaitable[Stop]],
         served: Iterable[str],
     ) -> None:
         self._find = find
         self._listen = listen
         self._served = set(map(_identity, served))
         self._failed: set[str] = set()
+        self._opened: dict[str, dict[int, Stop]] = {}
+        """The sockets of each host and zone, in the order in which the hosts were last present."""
 
     async def run(self) -> None:
         """Follow the interfaces until cancelled."""
@@ -85,23 +92,35 @@ class AddressFollower:
                 if not is_complete:
                     watch.repeat(_RETRY_DELAY)
 
-    async def serve(self, addresses: Iterable[str]) -> bool:
-        """Listen at those of these addresses that are new; return whether all are served."""
+    async def serve(self, addresses: Sequence[str]) -> bool:
+        """Listen at those of the current addresses that are new; return whether all are served."""
+        await self._close_lost(addresses)
         failed = set()
         for address in addresses:
-            identity = _identity(address)
-            if identity in self._served:
+            host, zone = _identity(address)
+            if (host, zone) in self._served:
                 continue
             try:
-                await self._listen(address)
+                stop = await self._listen(address)
             except ResourceError as error:
                 if address not in self._failed:
                     _log.warning("cannot listen on %s yet: %s", address, error)
                 failed.add(address)
             else:
-                self._served.add(identity)
+                self._served.add((host, zone))
+                self._opened.setdefault(host, {})[zone] = stop
         self._failed = failed
         return not failed
+
+    async def _close_lost(self, addresses: Sequence[str]) -> None:
+        present = {address.partition("%")[0] for address in addresses}
+        for host in present & self._opened.keys():
+            self._opened[host] = self._opened.pop(host)
+        lost = [host for host in self._opened if host not in present]
+        for host in lost[:-_MAX_LOST]:
+            for zone, stop in self._opened.pop(host).items():
+                self._served.remove((host, zone))
+                await stop()
 
 
 def _identity(address: str) -> tuple[str, int]:

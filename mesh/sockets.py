@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
-from covey.discovery.listening import AddressFollower, node_addresses
+from covey.discovery.listening import AddressFollower, Stop, node_addresses
 from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import EndpointError, PermissionDenied, ServiceError
 from covey.security.mechanism import AuthenticationReply, AuthenticationRequest, Authenticator, Security
@@ -263,12 +263,12 @@ async def _follow_addresses(
     interfaces: Sequence[str],
     served: Sequence[str],
     listen_at: Callable[[str], socket.socket],
-    accept: Callable[[ListeningSocket], object],
+    accept: Callable[[ListeningSocket], Stop],
 ) -> None:
     """Open a bound socket's port at the new addresses of its node's interfaces."""
 
-    async def listen(address: str) -> None:
-        accept(_with_endpoint(listen_at(address)))
+    async def listen(address: str) -> Stop:
+        return accept(_with_endpoint(listen_at(address)))
 
     follower = AddressFollower(partial(node_addresses, interfaces), listen, served)
     await keep_running("the addresses of a socket", follower.run)

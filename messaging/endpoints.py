@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from errno import ENOENT
 from typing import TYPE_CHECKING, cast
 
@@ -282,11 +282,21 @@ class _NamedBinding:
     ) -> None:
         self.endpoint = endpoint
         self._offer = offer
+        self._accept = accept
         self._listeners = accept(offer.listening)
         self._following: asyncio.Task[None] | None = None
         if offer.follow is not None:
-            following = offer.follow(lambda added: self._listeners.extend(accept([added])))
-            self._following = asyncio.create_task(following, name="new addresses")
+            self._following = asyncio.create_task(offer.follow(self._add), name="new addresses")
+
+    def _add(self, listening: ListeningSocket) -> Callable[[], Awaitable[None]]:
+        [listener] = self._accept([listening])
+
+        async def remove() -> None:
+            self._listeners.remove(listener)
+            await listener.close()
+
+        self._listeners.append(listener)
+        return remove
 
     async def close(self) -> None:
         """Withdraw the name."""

@@ -20,7 +20,7 @@ from covey.security.key_file import STATE_VARIABLE, state_path
 from covey.security.member_files import member_folder, user_store
 
 from .advice import printable
-from .listening import listening
+from .listening import listening, opening
 from .nodes import secret_of
 
 if TYPE_CHECKING:
@@ -163,7 +163,8 @@ async def mqtt_ports(
     """
     async with AsyncExitStack() as stack:
         if plain or not is_protected(options):
-            port = await stack.enter_async_context(listening(server.listen, options.interfaces, port))
+            listen = opening(server.start_server)
+            port = await stack.enter_async_context(listening(listen, options.interfaces, port))
             where = f"to port {port}"
         else:
             where = f"from this machine to port {await server.listen('localhost', port)}"
@@ -172,7 +173,7 @@ async def mqtt_ports(
         if announce:
             server.run(_announce(options, port), "mDNS announcement of the MQTT broker")
         if tls is not None:
-            listen = partial(server.listen, encryption=tls.context)
+            listen = opening(partial(server.start_server, encryption=tls.context))
             try:
                 tls_port = await stack.enter_async_context(listening(listen, options.interfaces, tls_port))
                 where = f"to port {tls_port} by TLS, and {where}; {tls.description}"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Protocol
 
 from covey.security.mechanism import Security
@@ -28,6 +28,10 @@ class BoundSocket(Value):
     """Its `BoundName.listener_id`; a connection that leads to another listener fails."""
 
 
+Accept = Callable[[ListeningSocket], Callable[[], Awaitable[None]]]
+"""Starts accepting connections on a socket, and returns what closes it."""
+
+
 class BoundName(Value):
     """A published name, with the resources that the bound socket needs."""
 
@@ -40,7 +44,7 @@ class BoundName(Value):
     """Withdraws the name."""
     listener_id: bytes = b""
     """Tells this socket from earlier and later owners of its port."""
-    follow: Callable[[Callable[[ListeningSocket], object]], Coroutine[None, None, None]] | None = None
+    follow: Callable[[Accept], Coroutine[None, None, None]] | None = None
     """Runs until cancelled, and passes on a socket for each new address; None if all addresses are served."""
 
 

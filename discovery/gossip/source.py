@@ -6,14 +6,14 @@ import asyncio
 import os
 import socket
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Self
 from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.endpoint import TcpAddress, parse_tcp
-from covey.errors import CoveyError, ResourceError
+from covey.errors import CoveyError, EndpointError, ResourceError
 from covey.logs import get_logger
 from covey.messaging.dealer_router import Router, extend_maxrt, queue_length, unanswered_for
 from covey.messaging.events import Disconnected, EventStream, HandshakeSucceeded
@@ -23,7 +23,7 @@ from covey.transports.lookup import SocketAddress, lookup
 from covey.unexpected import contained, keep_running, stop_task
 from covey.values import Value
 
-from ..listening import AddressFollower, node_addresses
+from ..listening import AddressFollower, Stop, node_addresses
 from ..medium import Announcement, SightingSink
 from ..reach import own_address
 from ..relay.framing import MAGIC as RELAYED
@@ -311,11 +311,17 @@ class GossipSource:
         """Open the hub's port at the other addresses of the named interfaces, and at new ones."""
         first = parse_tcp(self.endpoint, for_bind=False)
 
-        async def listen(address: str) -> None:
+        async def listen(address: str) -> Stop:
+            endpoint = f"tcp://{TcpAddress(address, first.port)}"
             try:
-                await router.bind(f"tcp://{TcpAddress(address, first.port)}")
+                await router.bind(endpoint)
             except ResourceError as error:
                 _logger.info("gossip: this node cannot be a hub at %s: %s", address, error)
+            return partial(stop, endpoint)
+
+        async def stop(endpoint: str) -> None:
+            with suppress(EndpointError):  # Another hub has the port there.
+                await router.unbind(endpoint)
 
         await AddressFollower(self._hub_addresses, listen, [first.host]).run()
 

@@ -11,7 +11,7 @@ from uuid import UUID
 from covey.bounded import MAX_NODES
 from covey.discovery.relay.framing import MAGIC
 from covey.endpoint import TcpAddress
-from covey.errors import ResourceError
+from covey.errors import EndpointError, ResourceError
 from covey.messaging import Router
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
@@ -105,6 +105,15 @@ class PeerListener:
         if HAS_ABSTRACT_NAMES:
             with suppress(ResourceError):  # If the name is in use, subscribers fall back to TCP.
                 await self.publisher.bind(nearby_name(self._uuid))
+
+    async def unbind(self, address: str, ports: Ports) -> None:
+        """Close the ports at one address."""
+        host = address.partition("%")[0]
+        for socket, port in ((self.router, ports.port), (self.publisher, ports.topics_port)):
+            with suppress(
+                EndpointError
+            ):  # The first call for a link-local address closes it on all interfaces.
+                await socket.unbind(f"tcp://{TcpAddress(host, port)}")
 
     async def listen_in_cluster(self, endpoints: ClusterEndpoints) -> str:
         """Also listen in a TIPC cluster; return the mailbox's resolved endpoint. Raises ResourceError if refused."""

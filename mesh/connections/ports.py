@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
 from covey.discovery.interfaces import check_pins
-from covey.discovery.listening import LOOPBACK, AddressFollower, node_addresses
+from covey.discovery.listening import LOOPBACK, AddressFollower, Stop, node_addresses
 from covey.errors import ResourceError
 from covey.forked import close_in_children
 from covey.logs import get_logger
@@ -159,20 +159,43 @@ class Ports:
             sock.close()
         self._pending.clear()
 
-    def follower(self, interfaces: Sequence[str], on_added: Callable[[], None]) -> AddressFollower:
-        """Return what opens the same ports at new addresses of named interfaces, and then calls `on_added`."""
+    def follower(
+        self,
+        interfaces: Sequence[str],
+        on_changed: Callable[[], None],
+        unbind: Callable[[str, Ports], Awaitable[None]],
+    ) -> AddressFollower:
+        """Return what keeps the same ports open at the current addresses of named interfaces.
+
+        Args:
+            on_changed: called when `sockets` has changed.
+            unbind: closes the ports at an address, if `PeerListener` has taken their sockets.
+        """
 
         def find() -> list[str]:
             if found := node_addresses(interfaces):  # Otherwise the former ones may be back in a moment.
                 self.addresses[:] = found  # `OwnAddresses` shares this list.
             return found
 
-        async def listen(address: str) -> None:
+        async def listen(address: str) -> Stop:
             mailbox = self.listen_at(address, self.port)
             with closing_on_error(mailbox):  # Left open, it would make every later attempt fail.
-                self.topics.append(self.listen_at(address, self.topics_port))
+                topics = self.listen_at(address, self.topics_port)
             self.mailbox.append(mailbox)
-            on_added()
+            self.topics.append(topics)
+            on_changed()
+            return partial(stop, address, mailbox, topics)
+
+        async def stop(address: str, mailbox: socket.socket, topics: socket.socket) -> None:
+            if mailbox not in self.mailbox:
+                await unbind(address, self)
+                return
+            self.stop_accepting()
+            self.mailbox.remove(mailbox)
+            self.topics.remove(topics)
+            mailbox.close()
+            topics.close()
+            on_changed()
 
         return AddressFollower(find, listen, self.addresses)
 

@@ -9,6 +9,8 @@ import pytest
 
 import covey
 from covey.discovery.listening import all_addresses, node_addresses
+from covey.mesh.port_range import read_ports
+from covey.tools.listening import listening_in_range
 from tests.tools.cli import covey_command
 from tests.waiting import until
 
@@ -20,6 +22,7 @@ import asyncio, covey
 async def main():
     async with covey.Node(interface="eth1") as node, covey.Pull(node=node) as pull:
         await pull.bind("mesh://results")
+        node._runtime.connections.open()  # As after a peer's first connection, sockets now own the node's ports.
         await asyncio.Event().wait()
 
 asyncio.run(main())
@@ -42,6 +45,7 @@ LISTENERS = {
     "DNS": (["agent", "--dns", "*:8653"], 3),
     "broker": (["mqtt"], 3),
     "doctor": (["doctor", "--answer"], 2),
+    "invitation": (["invite", "--new"], 1),
     "mesh socket": (None, 3),
 }
 """The arguments of each program, and the number of its ports."""
@@ -58,7 +62,7 @@ def ports_at(host, address):
 
 
 @pytest.mark.parametrize("listener", LISTENERS)
-async def test_a_listener_that_starts_before_dhcp_serves_only_its_interface(lan, listener):
+async def test_a_listener_that_starts_before_dhcp_serves_only_its_interface_and_follows_it(lan, listener):
     arguments, count = LISTENERS[listener]
     (host,) = lan(1).hosts
     host.add_interface("eth1", "10.88.0.1/24", network="br1")
@@ -74,6 +78,23 @@ async def test_a_listener_that_starts_before_dhcp_serves_only_its_interface(lan,
     assert len(ports_at(host, "fd00::1")) == count
     addresses = {address for address, _ in listeners_of(host) if not address.startswith("fe80:")}
     assert addresses <= {"127.0.0.1", "10.88.0.1", "fd00::1"}
+
+    former = "10.88.0.1"
+    for number in range(1, 8):
+        address = f"10.88.{number}.1"
+        host.shell(f"ip addr add {address}/24 dev eth1; ip addr del {former}/24 dev eth1")
+        await until(lambda address=address: len(ports_at(host, address)) == count)
+        former = address
+    await until(lambda: not ports_at(host, "10.88.1.1"))
+    host.shell("ip addr add 10.88.1.1/24 dev eth1")
+    await until(lambda: len(ports_at(host, "10.88.1.1")) == count)
+
+
+async def test_a_port_from_a_range_is_free_at_the_addresses_of_the_interface(lan):
+    (host,) = lan(1).hosts
+    with host.inside(), socket.create_server((host.address, 26701)):
+        async with listening_in_range(lambda *_: None, [host.address], read_ports("26700-26701")) as port:
+            assert port == 26700
 
 
 async def test_a_link_local_address_is_served_again_after_its_interface_is_recreated(lan):

@@ -10,7 +10,7 @@ import asyncio
 import socket
 import time
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from typing import Any
 
 from covey import timers
@@ -22,9 +22,9 @@ from covey.mesh.catalog.wire import is_loopback
 from covey.messaging.admission import GLOBAL_BURST, Admission, HalfOpen
 from covey.system.descriptors import closing_on_error
 from covey.system.readers import socket_watcher
-from covey.system.servers import Server, start_server, streams
+from covey.system.servers import start_server, streams
 from covey.system.sockets import open_socket
-from covey.tools.listening import listening
+from covey.tools.listening import OpenPort, listening
 from covey.unexpected import contained
 
 from .dns_zone import MAX_QUERY, Zone
@@ -56,7 +56,7 @@ class DnsServer:
         self._timeout = timeout
         self._contained = contained("a DNS query")
         self._admission = Admission(burst=GLOBAL_BURST, rate=RATE)
-        self._listeners: list[Server | _Datagrams] = []
+        self._sockets = ExitStack()
         self._connections: HalfOpen[asyncio.StreamWriter, asyncio.StreamWriter] = HalfOpen()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -75,23 +75,23 @@ class DnsServer:
             if host == "*":
                 port = await stack.enter_async_context(listening(self._listen, interfaces, port))
             else:
-                port = await self._listen(host, port)
+                port = (await self._listen(host, port)).port
             yield TcpAddress(host, port)
 
-    async def _listen(self, host: str | None, port: int) -> int:
+    async def _listen(self, host: str | None, port: int) -> OpenPort:
         try:
-            server = await start_server(streams(self._accept, MAX_QUERY), host, port)
-            self._listeners.append(server)
-            for stream in server.sockets:
-                sock = _udp_socket(stream.family, stream.getsockname())
-                self._listeners.append(_Datagrams(self, sock))
+            with ExitStack() as opened:
+                server = await start_server(streams(self._accept, MAX_QUERY), host, port)
+                opened.callback(server.close)
+                for stream in server.sockets:
+                    opened.callback(_Datagrams(self, _udp_socket(stream.family, stream.getsockname())).close)
+                sockets = self._sockets.enter_context(opened.pop_all())
         except OSError as error:
             raise ResourceError.of(f"DNS port {port}", error) from error
-        return server.port
+        return OpenPort.closed_by(server.port, sockets.close)
 
     async def _close(self) -> None:
-        for listener in self._listeners:
-            listener.close()
+        self._sockets.close()
         for writer in list(self._connections):
             writer.transport.abort()
         await asyncio.gather(*self._tasks, asyncio.sleep(0), return_exceptions=True)

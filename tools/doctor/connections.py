@@ -9,17 +9,12 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import ExitStack, asynccontextmanager, closing
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 
 from covey import timers
-from covey.errors import ResourceError
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
-from covey.system.descriptors import closing_on_error
-from covey.system.servers import Server, streams
-from covey.system.sockets import bind_listener, open_socket
-from covey.tools.listening import listening
-from covey.transports.udp.sockets import socket_address
+from covey.tools.listening import listening_in_range
 
 TIMEOUT = 3.0
 """Timeout in seconds for connecting, and for each message."""
@@ -32,30 +27,6 @@ _TCPI_OPT_TIMESTAMPS = 1
 _MAX_RESULT = 32
 """Maximum length of a reported connection result."""
 _ClientHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-
-
-def bind_any(kind: socket.SocketKind, port: int = 0, *, may_reuse: bool = True) -> socket.socket:
-    """Return a socket bound to a port on all addresses, IPv4 and IPv6 if the machine has both.
-
-    Raises:
-        OSError: the port is in use.
-    """
-    return _bind(kind, None, port, may_reuse=may_reuse)
-
-
-def _bind(kind: socket.SocketKind, host: str | None, port: int, *, may_reuse: bool) -> socket.socket:
-    is_dual_stack = host is None and socket.has_dualstack_ipv6()
-    is_ipv6 = is_dual_stack or ":" in (host or "")
-    address = ("", port) if host is None else socket_address(host, port)
-    bound = open_socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, kind)
-    with closing_on_error(bound):
-        if is_dual_stack:
-            bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        if kind == socket.SOCK_STREAM:
-            bind_listener(bound, address, may_reuse=may_reuse)
-        else:
-            bound.bind(address)
-    return bound
 
 
 async def try_tcp(host: str, port: int) -> str:
@@ -92,30 +63,15 @@ def _negotiated_size(connection: socket.socket) -> int:
     return size
 
 
-@asynccontextmanager
-async def listen_on_node_port(
+def listen_on_node_port(
     ports: PortRange = DEFAULT_PORTS, on_client: _ClientHandler | None = None, pins: Sequence[str] = ()
-) -> AsyncIterator[int]:
+) -> AbstractAsyncContextManager[int]:
     """Listen on one of the ports that nodes use, and yield it. By default, each client gets a connection back.
 
     Raises:
         ResourceError: none is free.
     """
-
-    async def listen(host: str | None, port: int) -> int:
-        def bind(number: int, may_reuse: bool) -> socket.socket:  # noqa: FBT001 - the callback's signature
-            return _bind(socket.SOCK_STREAM, host, number, may_reuse=may_reuse)
-
-        try:
-            sock = bind(port, may_reuse=True) if port else ports.bind(bind)
-        except OSError as error:
-            raise ResourceError("a TCP port", error.strerror or "", error.errno) from error
-        sock.listen()
-        return servers.enter_context(closing(Server([sock], streams(on_client or _connect_back)))).port
-
-    with ExitStack() as servers:
-        async with listening(listen, pins, 0) as port:
-            yield port
+    return listening_in_range(on_client or _connect_back, pins, ports)
 
 
 async def connect_both_ways(

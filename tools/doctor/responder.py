@@ -7,19 +7,19 @@ import os
 import socket
 import time
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
 from covey.discovery.beacon.routes import Mode
 from covey.endpoint import TcpAddress
-from covey.errors import ProtocolError, ResourceError
+from covey.errors import EndpointError, ProtocolError, ResourceError
 from covey.mesh.port_range import DEFAULT_PORTS, PortRange
 from covey.messaging import Rep
-from covey.tools.listening import listening
+from covey.tools.listening import OpenPort, bind_any, listening
 
 from .beacon_listener import BeaconListener
-from .connections import bind_any, listen_on_node_port
+from .connections import listen_on_node_port
 from .echo import EchoServer
 from .link_layer import own_macs
 from .multicast import MulticastResponder
@@ -64,9 +64,14 @@ async def answer(
                     await rep.send(encode(reply))
 
 
-async def _listen(rep: Rep, host: str | None, port: int) -> int:
-    await rep.bind(f"tcp://{TcpAddress(host or '*', port)}")
-    return port
+async def _listen(rep: Rep, host: str | None, port: int) -> OpenPort:
+    endpoint = await rep.bind(f"tcp://{TcpAddress(host or '*', port)}")
+
+    async def unbind() -> None:
+        with suppress(EndpointError):  # The first call for a link-local address closes it on all interfaces.
+            await rep.unbind(endpoint)
+
+    return OpenPort(port, unbind)
 
 
 class Responder:

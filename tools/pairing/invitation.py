@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -11,12 +10,11 @@ from types import TracebackType
 from typing import Self
 
 from covey import timers
-from covey.discovery.interfaces import check_pins, usable_interfaces
+from covey.discovery.interfaces import check_pins
 from covey.discovery.mdns.zone import advertise
-from covey.errors import CoveyError, ProtocolError, ResourceError
+from covey.errors import CoveyError, ProtocolError
 from covey.mesh.port_range import PortRange, read_ports
-from covey.system.interface import Interface
-from covey.system.servers import Server, streams
+from covey.tools.listening import listening_in_range
 from covey.unexpected import stop_task
 
 from .channel import MAX_FIRST_BYTES, PairingChannel, WrongCode
@@ -90,9 +88,9 @@ class Invitation:
             ResourceError: the TCP port is in use, or the mDNS port cannot be shared.
         """
         async with AsyncExitStack() as stack:
-            sockets = await asyncio.to_thread(_listen, self._interfaces, self._ports)
-            self.port = sockets[0].getsockname()[1]
-            stack.callback(Server(sockets, streams(self._serve)).close)
+            await asyncio.to_thread(check_pins, self._interfaces)
+            listener = listening_in_range(self._serve, self._interfaces, self._ports)
+            self.port = await stack.enter_async_context(listener)
             while not await self._announce(stack):
                 self.code = Code.new()
             self._stack = stack.pop_all()
@@ -202,40 +200,3 @@ class Invitation:
 def _peer_address(writer: asyncio.StreamWriter) -> str:
     peer = writer.get_extra_info("peername")
     return str(peer[0]).removeprefix("::ffff:") if peer else "an unknown address"
-
-
-def _listen(interfaces: tuple[str, ...], ports: PortRange) -> list[socket.socket]:
-    """Return listening sockets that share a port: on the given interfaces or on all."""
-    check_pins(interfaces)
-    hosts = list(dict.fromkeys(map(_host_of, usable_interfaces(interfaces)))) if interfaces else [""]
-    try:
-        return ports.bind(lambda port, _may_reuse: _listen_at(hosts, port))
-    except OSError as error:
-        if ports.first != ports.last:
-            raise ResourceError("a TCP port", error.strerror or "", error.errno) from error
-        reason = os.strerror(error.errno or 0).lower()
-        raise ResourceError(f"TCP port {ports}", reason, error.errno) from error
-
-
-def _listen_at(hosts: Sequence[str], port: int) -> list[socket.socket]:
-    sockets: list[socket.socket] = []
-    try:
-        for host in hosts:
-            if not host and socket.has_dualstack_ipv6():
-                sock = socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
-            else:
-                flags = socket.AI_NUMERICHOST
-                family, *_, address = socket.getaddrinfo(host or "0.0.0.0", port, flags=flags)[0]
-                sock = socket.create_server(address, family=family)
-            sockets.append(sock)
-            port = sock.getsockname()[1]
-    except OSError:
-        for sock in sockets:
-            sock.close()
-        raise
-    return sockets
-
-
-def _host_of(interface: Interface) -> str:
-    is_link_local = interface.address.startswith("fe80:")
-    return f"{interface.address}%{interface.index}" if is_link_local else interface.address

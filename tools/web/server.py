@@ -19,7 +19,7 @@ from covey.errors import OptionError
 from covey.mesh.node import Node
 from covey.mqtt.http.listener import HttpListener, admit
 from covey.tools.catalog.formats import prometheus_targets
-from covey.tools.listening import listening
+from covey.tools.listening import listening, opening
 
 from .metrics import registry_of
 from .page_connections import Handler, PageConnections
@@ -112,7 +112,7 @@ class StatusPage:
             stack.push_async_callback(self._listener.close)
             if host == "*":
                 port = await stack.enter_async_context(
-                    listening(self._listener.listen, self._interfaces, port)
+                    listening(opening(self._listener.start_server), self._interfaces, port)
                 )
             else:
                 port = await self._listener.listen(host, port)

@@ -14,7 +14,7 @@ from covey import timers
 from covey.errors import ResourceError
 from covey.logs import get_logger
 from covey.mesh.internal import holders_of, refusal_reporter
-from covey.system.servers import start_server
+from covey.system.servers import Server, start_server
 from covey.transports.memory import keep_freed_memory
 from covey.unexpected import keep_running, stop_task
 
@@ -160,6 +160,12 @@ class MqttServer:
         Raises:
             ResourceError: the port is in use, or not permitted.
         """
+        return (await self.start_server(host, port, encryption)).port
+
+    async def start_server(
+        self, host: str | Sequence[str] | None, port: int, encryption: ssl.SSLContext | None = None
+    ) -> Server:
+        """Like `listen`, but return the server, which may be closed before the broker."""
 
         def accept() -> asyncio.Protocol:
             connection = ClientConnection(self.broker)
@@ -172,4 +178,4 @@ class MqttServer:
         except OSError as error:
             raise ResourceError.of(f"TCP port {port}", error) from error
         self._stack.callback(server.close)
-        return server.port
+        return server

@@ -64,7 +64,7 @@ async def test_connections_that_are_closed_at_once_are_skipped() -> None:
 
 async def test_a_new_address_of_an_interface_is_served_on_the_same_ports() -> None:
     ports, added = Ports(["127.0.0.1"]), []
-    follower = ports.follower(["lan0"], lambda: added.append(len(ports.sockets)))
+    follower = ports.follower(["lan0"], lambda: added.append(len(ports.sockets)), None)
     for address in ("127.0.0.1", "127.0.0.2", "127.0.0.1"):
         assert await follower.serve([address])
     assert added == [4]
@@ -79,7 +79,7 @@ async def test_a_port_in_use_at_the_new_address_is_reported_once_and_tried_again
     caplog: pytest.LogCaptureFixture, taken: str
 ) -> None:
     ports = Ports(["127.0.0.1"])
-    follower = ports.follower(["lan0"], lambda: None)
+    follower = ports.follower(["lan0"], lambda: None, None)
     with socket.create_server(("127.0.0.2", getattr(ports, taken))):
         for _ in range(2):
             assert not await follower.serve(["127.0.0.2"])

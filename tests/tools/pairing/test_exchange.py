@@ -11,14 +11,13 @@ import time
 import pytest
 
 from covey.errors import CoveyError, ProtocolError, ResourceError
-from covey.mesh.port_range import read_ports
 from covey.security.member_files import config_folder, make_folder, secret_path, seeds_of, stored_modes
 from covey.security.secret import Secret, Successor
 from covey.security.trust.authority import Authority
 from covey.security.trust.issuer import Issuer
 from covey.tools.commands import invite
 from covey.tools.main import run
-from covey.tools.pairing import exchange, invitation
+from covey.tools.pairing import exchange
 from covey.tools.pairing.channel import PairingChannel
 from covey.tools.pairing.code import Code
 from covey.tools.pairing.exchange import AlreadyMember, SecretOffer, receive_membership
@@ -168,12 +167,11 @@ async def test_the_seed_that_was_used_is_stored_first(pair):
     assert seeds_of("lab") == ("127.0.0.2", "localhost")
 
 
-def test_an_invitation_listens_at_the_given_port_and_interface(unused_tcp_port):
-    (sock,) = invitation._listen(("127.0.0.1",), read_ports(str(unused_tcp_port)))
-    with sock:
-        assert (sock.family, sock.getsockname()) == (socket.AF_INET, ("127.0.0.1", unused_tcp_port))
-        with pytest.raises(ResourceError, match=f"TCP port {unused_tcp_port}"):
-            invitation._listen(("127.0.0.1",), read_ports(str(unused_tcp_port)))
+async def test_an_invitation_reports_that_its_port_is_in_use():
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        with pytest.raises(ResourceError, match=f"TCP port {port}"):
+            await Invitation(("127.0.0.1",), None, port=port).__aenter__()
 
 
 @pytest.mark.parametrize(

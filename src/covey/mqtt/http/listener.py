@@ -73,6 +73,10 @@ class HttpListener:
         Raises:
             ResourceError: the port is in use, or an address is not this machine's.
         """
+        return (await self.start_server(host, port)).port
+
+    async def start_server(self, host: str | Sequence[str] | None, port: int) -> Server:
+        """Like `listen`, but return the server, which may be closed before the listener."""
         if self._runner.server is None:
             await self._runner.setup()
         make_handler = self._runner.server
@@ -82,7 +86,7 @@ class HttpListener:
         except OSError as error:
             raise ResourceError.of(f"TCP port {port}", error) from error
         self._servers.append(server)
-        return server.port
+        return server
 
     async def close(self) -> None:
         """Stop listening, and end all connections."""
