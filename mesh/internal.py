@@ -27,6 +27,11 @@ def refusal_reporter(node: Node) -> Callable[[Offence, str, str, str], None] | N
     return None if authorization is None else authorization.note
 
 
+async def wait_for_list_check(node: Node) -> None:
+    """Wait until a new node with an authority has checked its revocation list."""
+    await node._running.members.wait_for_list_check()
+
+
 async def ping_publishers(node: Node, topic: str, timeout: float) -> frozenset[UUID]:
     """Make a round trip on every connection that carries topics; see `Topics.ping_publishers`."""
     return await node._running.topics.ping_publishers(topic, timeout)

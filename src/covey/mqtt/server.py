@@ -13,7 +13,7 @@ from uuid import UUID
 from covey import timers
 from covey.errors import ResourceError
 from covey.logs import get_logger
-from covey.mesh.internal import holders_of, refusal_reporter
+from covey.mesh.internal import holders_of, refusal_reporter, wait_for_list_check
 from covey.system.servers import Server, start_server
 from covey.transports.memory import keep_freed_memory
 from covey.unexpected import keep_running, stop_task
@@ -66,10 +66,7 @@ class MqttServer:
         keep_freed_memory()  # asyncio allocates 256 KiB for each read.
         broker = self.broker
         exchange = self.broker.exchange
-        if self._node.certificate_of() is not None:
-            await (
-                self._node.wait_settled()
-            )  # A member may have a newer revocation list, which applies to guests too.
+        await wait_for_list_check(self._node)  # A member may have a newer list, which revokes a guest.
         async with AsyncExitStack() as stack:
 
             def start(work: Callable[[], Awaitable[None]], name: str) -> None:

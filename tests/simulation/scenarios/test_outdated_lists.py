@@ -402,8 +402,7 @@ async def start_alone_with_distant_server(lab):
 @simulated
 async def test_a_broker_with_an_old_list_knows_of_revocations_before_it_accepts_guests(world, tmp_path):
     lab = await Lab(world, tmp_path).start()
-    await lab.revoke()
-    cron = await lab.start_node("cron")
+    cron = await start_alone_with_distant_server(lab)
     assert await cron.run(start_broker(cron.node)) == lab.server.node._config.trust.list_number
 
 
