@@ -48,7 +48,6 @@ class Client:
         user=None,
         password=None,
         will=None,
-        will_delay=0,
         properties=None,
     ):
         """Connect to a port of a host, or by a connected socket; `will` is (topic, payload, qos, retain)."""
@@ -57,8 +56,7 @@ class Client:
         if will is not None:
             topic, payload, qos, retain = will
             flags |= 4 | qos << 3 | 32 * retain
-            will_properties = encode_properties({0x18: will_delay} if will_delay else {})
-            own = (will_properties if version == 5 else b"") + field(topic) + field(payload)
+            own = (b"\0" if version == 5 else b"") + field(topic) + field(payload)
         head = field("MQTT") + bytes((version, flags)) + keep_alive.to_bytes(2)
         if version == 5:
             head += encode_properties(({0x11: expiry} if expiry else {}) | (properties or {}))

@@ -126,13 +126,12 @@ async def test_a_session_resumes_where_its_connection_broke(serve, connect):
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("clean", [True, False])
-async def test_the_will_of_a_replaced_connection_precedes_what_the_client_says_next(serve, connect, clean):
+async def test_the_will_of_a_replaced_connection_precedes_what_the_client_says_next(serve, connect):
     port, _ = await serve()
     watcher = await connect(port, "watcher")
     await watcher.subscribe("state")
-    await connect(port, "device", clean=clean, will=("state", b"offline", 0, True))
-    again = await connect(port, "device", clean=clean, will=("state", b"offline", 0, True))
+    await connect(port, "device", will=("state", b"offline", 0, True))
+    again = await connect(port, "device", will=("state", b"offline", 0, True))
     again.publish("state", b"online", retain=True)
     assert [(await watcher.message())[1] for _ in range(2)] == [b"offline", b"online"]
 
@@ -282,20 +281,18 @@ async def test_a_service_can_be_withdrawn_and_offered_again_in_one_step(serve, c
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("will_delay", "wills"), [(0, 2), (60, 0)])
-async def test_of_three_connections_the_last_stays_and_only_delayed_wills_are_discarded(
-    serve, connect, will_delay, wills
-):
+async def test_of_three_connections_only_the_last_stays_and_no_will_is_published(serve, connect):
     port, _ = await serve()
     watcher = await connect(port, "watcher")
     await watcher.subscribe("will")
-    options = {"version": 5, "clean": False, "expiry": 100, "will_delay": will_delay}
-    *former, last = [await connect(port, "c", will=("will", b"lost", 0, False), **options) for _ in range(3)]
+    *former, last = [
+        await connect(port, "c", clean=False, will=("will", b"lost", 0, False)) for _ in range(3)
+    ]
     for client in former:
         await client.ended()
         client.abort()
     await last.ack("will", b"here")
-    assert [(await watcher.message())[1] for _ in range(wills + 1)] == [b"lost"] * wills + [b"here"]
+    assert (await watcher.message())[1] == b"here"
 
 
 @pytest.mark.integration

@@ -70,7 +70,7 @@ class Model:
         former = self.sessions.get(client)
         continues = former is not None and former.is_persistent and not is_clean
         if former is not None and former.is_connected:
-            self.disconnect(client, sends_will=not has_moved)
+            self.disconnect(client, sends_will=not (continues or has_moved))
         if not continues:
             self.end(client)
         session = self.sessions.setdefault(client, Session(version, is_persistent))

@@ -137,9 +137,7 @@ class Sessions:
             self._revoke(session)
             return None
         continues = session.is_persistent and not request.is_clean
-        # Only a will with a delay is discarded when its session continues (MQTT 5, section 3.1.4).
-        is_delayed = session.will is not None and session.will.delay > 0
-        self._take_over(session, publishes_will=not (continues and is_delayed))
+        self._take_over(session, publishes_will=not continues)
         # If the client has a session here and at another broker, the one that it used last wins.
         is_outdated = moved is not None and moved.connected_at > session.connected_at
         if not continues or is_outdated:
