@@ -233,9 +233,14 @@ class Inbox(MessageQueue, Generic[T]):
         if replay.fresh:
             self.put_many(replay.fresh, waits=waits)
 
+    @property
+    def wants_stored(self) -> bool:
+        """Whether it takes stored messages as an application does. A keeper's subscription takes only values."""
+        return self.keeper_clock is None
+
     def put_stored(self, message: TopicMessage[Any], position: float = -1) -> None:
         """Queue a keeper's message if the ledger admits it; see `Ledger.admit_stored`."""
-        if self.keeper_clock is not None:
+        if not self.wants_stored:
             is_admitted = position != inf and is_state(message)
         elif self.since:
             is_admitted = self.ledger.admit_history(message)

@@ -53,7 +53,7 @@ class WillOrder:
     def watch(self, subscription: Inbox[Any]) -> None:
         """Correct the order of a subscription's last words from now on."""
         # A keeper must store only its own dates.
-        if subscription.keeper_clock is None and not subscription.is_snapshot:
+        if subscription.wants_stored and not subscription.is_snapshot:
             subscription.ledger.on_dispute = partial(self._note_dispute, subscription)
 
     def close(self) -> None:

@@ -72,9 +72,7 @@ class FakeKeeper:
     def __init__(self) -> None:
         self.read = 0
 
-    async def find(
-        self, _pattern: TopicPattern, _since: int, _publisher: UUID | None = None
-    ) -> AsyncIterator[list[StoredMessage]]:
+    async def find(self, _pattern: TopicPattern, _since: int) -> AsyncIterator[list[StoredMessage]]:
         while self.read < PAGES:
             begin = 1 + self.read * PAGE
             self.read += 1

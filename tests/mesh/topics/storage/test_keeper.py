@@ -250,9 +250,14 @@ async def test_a_death_is_looked_up_only_for_the_subscriptions_that_it_concerns(
             await gateway.publish(f"tag/{number}", number, keep=True)
         await until(lambda: keeper.stored == 10)
         queries, find = [], keeper.find
-        monkeypatch.setattr(keeper, "find", lambda *query: queries.append(query[2:]) or find(*query))
+
+        def record(*query, topics=None):
+            queries.append(topics)
+            return find(*query, topics=topics)
+
+        monkeypatch.setattr(keeper, "find", record)
         await keeper._stand_in(gateway.uuid)
-        assert [query for query in queries if query] == [(["tag/1"],), (["tag/2"],)]
+        assert [query for query in queries if query] == [["tag/1"], ["tag/2"]]
 
 
 class Disk:
