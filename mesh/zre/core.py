@@ -375,6 +375,9 @@ class ZreCore:
         self.outbound.adopt_session(record, hello.session, now)
         self.table.set_subscription_flag(record, hello.has_no_subscriptions)
         self.table.greeted(record, hello.name, hello.headers, hello.status, size, now)
+        # Plain ZRE nodes have no sessions. Of covey's nodes, only outdated ones omit the flag.
+        if hello.session and hello.has_no_subscriptions is None:
+            self.table.mark_outdated(record.uuid, hello.name)
         groups = [group for group in hello.groups if self._permits(record, Join, group)]
         self.table.restate(record, groups, record.services)
 

@@ -217,7 +217,9 @@ def test_nodes_that_dropped_each_other_simultaneously_converge() -> None:
     net.sight_all()
     net.settle()
     for node, other in ((a, b), (b, a)):
-        hello = encode(Hello(other.endpoint, headers={"X-COVEY-MESH": "lab"}, session=99), 1)
+        hello = encode(
+            Hello(other.endpoint, headers={"X-COVEY-MESH": "lab"}, session=99, has_no_subscriptions=False), 1
+        )
         node.core.receive([b"\x01" + other.uuid.bytes, *hello], net.now)
     net.settle()
     announced(net, 10.0)
@@ -250,3 +252,16 @@ def test_the_table_keeps_no_messages_for_peers_that_are_gone() -> None:
     session.keep("a message", 9)
     a.core.table._exit(a.core.table.records[b.uuid], "expired")
     assert a.core.table.former_sessions[b.uuid] == (session.heard, session.received)
+
+
+@pytest.mark.parametrize(
+    ("session", "flag", "warnings"),
+    [(0, None, 0), (7, False, 0), (7, None, 1)],
+    ids=["zyre", "current", "outdated"],
+)
+def test_an_outdated_node_is_recognized_by_its_hello_alone(caplog, session, flag, warnings):
+    a, _, net = met()
+    hello = Hello("tcp://10.0.0.9:7000", name="distant", session=session, has_no_subscriptions=flag)
+    for _ in range(2):
+        a.core.receive([b"\x01" + UUID(int=9).bytes, *encode(hello, 1)], net.now)
+    assert caplog.text.count("node 'distant' runs an earlier development version") == warnings
