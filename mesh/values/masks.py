@@ -45,6 +45,8 @@ _NUMBERS = frozenset({int, float})
 _MSGPACK_INTEGERS = range(-(1 << 63), 1 << 64)
 _FORMATTED = (date, time, timedelta, Decimal)
 """The types that are sent as values even if their JSON shows only a part of them."""
+_LABELS = (str, int, float, UUID)
+"""The types by which a record is recognized in the JSON, because their text is the same there."""
 _DIGIT = re.compile(r"\d")
 _MAX_WARNINGS = 1024
 """How many fields are remembered. A program that creates types at run time must not keep them all alive."""
@@ -211,7 +213,7 @@ class Mask:
         if isinstance(shown, dict):
             return self._merge_dict(dumped if isinstance(dumped, dict) else {}, shown, field)
         if isinstance(shown, list):
-            is_aligned = isinstance(dumped, list) and len(dumped) == len(shown)
+            is_aligned = isinstance(dumped, list) and _is_aligned(dumped, shown)
             pairs = zip(dumped if is_aligned else [None] * len(shown), shown, strict=True)
             return [self._merge(part, item, field) for part, item in pairs]
         return shown
@@ -227,6 +229,9 @@ class Mask:
 
     def _align_keys(self, dumped: dict[Any, Any], shown: dict[str, Any], field: _Field) -> dict[Any, Any]:
         """Return the keys of a dump by their forms in the JSON."""
+        may_have_merged_keys = self._serializers.formats_keys and 0 < len(shown) < len(dumped)
+        if may_have_merged_keys and all(isinstance(key, _FORMATTED) for key in dumped):
+            _warn_of_merged_keys(self._kind, field.path)
         keys = {key if type(key) is str else self._key_to_json(key): key for key in dumped}
         if shown.keys() <= keys.keys():
             return keys
@@ -342,6 +347,33 @@ def _are_formatted(parts: Collection[Any], shown: Collection[Any]) -> bool:
     return len(parts) == len(shown) and all(map(_is_formatted, parts, shown))
 
 
+def _is_aligned(dumped: list[Any], shown: list[Any]) -> bool:
+    """Return whether the items of a list are at the same places in its JSON.
+
+    If a serializer has sorted the records of a list, each would otherwise get the times of another record.
+    """
+    if len(dumped) != len(shown):
+        return False
+    if len(dumped) < 2 or not isinstance(dumped[0], (dict, list, tuple)):
+        return True
+    first = dumped[0]
+    if not isinstance(first, dict) and _NUMBERS.issuperset(map(type, first)):
+        return True  # A matrix has no times, and would be slow to search.
+    for key in first if isinstance(first, dict) else range(len(first)):
+        with suppress(LookupError, TypeError):  # The records may differ in shape.
+            before = [record[key] for record in dumped if isinstance(record[key], _LABELS)]
+            after = [record[key] for record in shown]
+            if len(before) == len(after) and before != after and _is_reordering(before, after):
+                return False
+    return True
+
+
+def _is_reordering(before: list[Any], after: list[Any]) -> bool:
+    old = list(map(str, before))
+    new = list(map(str, after))
+    return old != new and sorted(old) == sorted(new)
+
+
 def _parses_as(part: Any, shown: Any) -> bool:
     """Return whether JSON is exactly this part, as ISO 8601 text or as a decimal number."""
     with suppress(TypeError, ValueError, ArithmeticError):
@@ -356,6 +388,15 @@ def _warn_of_bypass(model: type, path: tuple[str, ...]) -> None:
     _log.warning(
         "%s is sent as its exact value, and not as its JSON shows it; if the JSON is meant to hide a part of the"
         ' value, give that field a serializer with when_used="always"',
+        ".".join((model.__name__, *path)),
+    )
+
+
+@lru_cache(maxsize=_MAX_WARNINGS)
+def _warn_of_merged_keys(model: type, path: tuple[str, ...]) -> None:
+    _log.warning(
+        "%s is sent with only the entries that its JSON shows; if several keys have the same text there, give the"
+        " keys a more precise format",
         ".".join((model.__name__, *path)),
     )
 

@@ -153,6 +153,23 @@ def test_formatted_keys_that_a_serializer_has_sorted_keep_their_values():
     assert sent(model(counts=(kind, counts))) == {"counts": {"01.01.": 1, "02.01.": 2}}
 
 
+@pytest.mark.parametrize("shape", [lambda name, at: {"name": name, "at": at}, lambda name, at: [name, at]])
+@pytest.mark.parametrize("write", [datetime.datetime.isoformat, for_display])
+def test_records_that_a_serializer_has_sorted_keep_their_own_times(shape, write):
+    times = {"b": NOW, "a": NOW + datetime.timedelta(days=1)}
+    expected = [shape(name, write(times[name])) for name in sorted(times)]
+    kind = in_json(list, lambda _: expected)
+    assert sent(model(events=(kind, [shape(*item) for item in times.items()]))) == {"events": expected}
+
+
+def test_keys_that_a_format_merges_cause_one_warning(caplog):
+    kind = dict[in_json(datetime.datetime, lambda at: f"{at:%d.%m.}"), int]
+    series = model(series=(kind, {NOW: 1, NOW + datetime.timedelta(hours=1): 2}))
+    assert [sent(series), sent(series)] == [{"series": {"02.01.": 2}}] * 2
+    (warning,) = caplog.messages
+    assert "series is sent with only the entries" in warning
+
+
 def test_each_bypassed_field_has_its_own_warning_at_any_depth(caplog):
     import pydantic
 
