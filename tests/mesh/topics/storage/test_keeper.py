@@ -465,8 +465,8 @@ async def test_a_keeper_that_ends_while_it_is_asked_marks_no_gap_in_live_message
     asked, ended, answered = asyncio.Event(), asyncio.Event(), asyncio.Event()
     find = Keeper.find
 
-    async def find_slowly(*arguments):
-        pages = find(*arguments)
+    async def find_slowly(*arguments, **options):
+        pages = find(*arguments, **options)
         for _ in range(pages_read):
             await anext(pages)
         asked.set()
