@@ -151,7 +151,7 @@ def unreached_lines(node: Node) -> list[str]:
 
 
 async def find_peer(node: Node, name: str, service: str, wait: float) -> Peer:
-    """Return the peer that `Node.call` would choose by a name, after up to `wait` seconds.
+    """Return the peer that `Node.call` would choose by a name, after up to `wait` seconds; see `Completeness.timeout`.
 
     `cellar` and `cellar-serve` find `cellar-serve-1234` too.
 
@@ -162,8 +162,9 @@ async def find_peer(node: Node, name: str, service: str, wait: float) -> Peer:
 
     suffix = rf"(-({'|'.join(VERBS)}))?-\d+"
     find = partial(node._running.services.find_provider, name, service, suffix=suffix)
-    with suppress(NoRoute):
-        return await find(wait, patience=wait)
+    with suppress(NoRoute, TimeoutError):
+        async with node._running.discovery.timeout(wait):
+            return await find(None, patience=wait)
     await wait_for_slow_link(node)
     await wait_for_announced(node)
     return await find(0.0)

@@ -220,17 +220,21 @@ class Catalog:
     async def wait_until_known(
         self, name: str | None, tags: Collection[str], timeout: float
     ) -> list[Instance]:
-        """Return the instances of a name, or all ports, in any state. After `timeout` seconds, some may be missing."""
-        deadline = self._loop.time() + timeout
+        """Return the instances of a name, or all ports, in any state.
+
+        After `timeout` seconds, some may be missing; see `Completeness.timeout`.
+        """
         index = self.index
         read = partial(index.ports, tags) if name is None else partial(index.named, name, tags, lost=True)
-        while True:
-            found = await self._probed(name or "", read, deadline)
-            if self.can_answer(is_empty=not healthy(found)):
-                return found
-            had_time = await self._wait_change_until(name or "", deadline)
-            if not had_time:
-                return found
+        with suppress(TimeoutError):
+            async with self._members.discovery.timeout(timeout):
+                while True:
+                    found = await self._probed(name or "", read)
+                    if self.can_answer(is_empty=not healthy(found)):
+                        return found
+                    await self.wait_change(name or "")
+        self._update()
+        return read()
 
     def ports(self) -> list[Instance]:
         """Return all offered ports in any state."""

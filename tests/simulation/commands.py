@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+import click
 import pytest
 
 import covey
@@ -12,6 +13,8 @@ async def run_command(host, module, *arguments, **options):
     process = host.process()
     node = process.call(covey.Node, "command", **options)
     programs = []
+    # On first use, click looks for translations, which would count as a blocking call of covey.
+    module.command.get_params(click.Context(module.command))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("covey.tools.options.read_options", lambda *_: SimpleNamespace(name_is_given=True))
         patch.setattr(module, "open_node", lambda *_, **__: node)

@@ -161,14 +161,16 @@ async def _check_as_member(
     Args:
         own: the addresses of this host; None without seeds.
     """
+    from covey import timeouts
     from covey.endpoint import parse_tcp
     from covey.mesh.trust.key_checks import explain_exclusion
     from covey.tools.doctor.facts import fault, note, ok, warning
     from covey.tools.doctor.mesh_size import diagnose_size, granted_receive_buffer
-    from covey.tools.nodes import open_node, unreached_lines, wait_for_announced
+    from covey.tools.nodes import open_node, unreached_lines, wait_for_announced, wait_until_found
 
     async with open_node(options, explains_itself=True) as node:
         await asyncio.sleep(wait)
+        await wait_until_found(node, timeouts.Default(0))  # A large mesh may still be answering.
         await wait_for_announced(node)
         seen = node.seen_at
         unreached = unreached_lines(node)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import click
 from click.core import ParameterSource
 
-from covey import timers
+from covey import timeouts, timers
 from covey.mesh.catalog.instance import Instance, checked_tags, healthy
 from covey.mesh.catalog.wire import checked_name
 from covey.system.processes import running
@@ -143,7 +143,8 @@ def command(
             with suppress(TimeoutError):
                 if not all_names:
                     await node.find(name, tags=tags, count=count, timeout=wait)
-            found = await catalog.wait_until_known(wanted, tags, _DISCOVERY_TIMEOUT)
+            timeout = _DISCOVERY_TIMEOUT if "wait" in given else timeouts.Default(_DISCOVERY_TIMEOUT)
+            found = await catalog.wait_until_known(wanted, tags, timeout)
             usable = [entry for _, same in groupby(found, attrgetter("name")) for entry in healthy(same)]
             show(found if unhealthy else usable, form, with_names=all_names)
             catalog.warn_of_shared_names()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from covey.security.trust.authority import REVOCATIONS_FILE
 from covey.security.trust.certificate import REVOCATIONS_TITLE
 from covey.security.trust.signing import enarmor
 from tests.conftest import LanFactory
-from tests.lan.doctor import COVEY, answering, doctor
+from tests.lan.doctor import COVEY, Examination, answering, doctor
 from tests.mesh.key_helpers import CertificateAuthority
 
 pytestmark = pytest.mark.lan
@@ -51,6 +52,29 @@ async def test_a_revoked_machine_is_reported_although_its_certificate_looks_vali
     options = ("--mesh", "lab", "--authority")
     (await doctor(second, *options, bad.directory, wait=2.5)).says("certificate", "fault", "revoked")
     (await doctor(first, *options, good.directory, wait=2.5)).says("certificate", "ok", "'good'")
+
+
+_CROWD = """
+import asyncio, contextlib, covey
+
+async def main():
+    async with contextlib.AsyncExitStack() as stack:
+        for number in range(10):
+            await stack.enter_async_context(covey.Node(f"node{number}", mesh="lab"))
+        print("ready", flush=True)
+        await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+
+
+async def test_a_mesh_that_nears_the_limit_of_open_files(lan: LanFactory) -> None:
+    first, second = lan(2).hosts
+    crowd = await first.start([sys.executable, "-c", _CROWD])
+    await crowd.readline()
+    limited = ["sh", "-c", 'ulimit -n 48 && exec "$@"', "sh"]
+    done = await second.run([*limited, *COVEY, "doctor", "--json", "--mesh", "lab"], check=False)
+    Examination(done.status, done.output, done.errors).says("open files", "warning", "all 10 nodes")
 
 
 async def test_an_interface_that_is_down(lan: LanFactory) -> None:

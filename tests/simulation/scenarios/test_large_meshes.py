@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 from covey.discovery.beacon.pace import BeaconSettings, Pace
-from covey.tools.commands import call, get, peers, pub
+from covey.tools.commands import call, find, get, peers, pub
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.commands import run_command
 from tests.simulation.meshes import names
 
-MEMBERS = 6
+MEMBERS = 8
 GAP = 1.2
 """Seconds between the members' answers. All together take longer than any fixed timeout of discovery."""
 
@@ -20,6 +20,7 @@ async def members_on(world, lan, **options):
     for member in members:
         member.commands = await member.enter(member.call(member.node.subscribe, "command"))
         await member.enter(member.call(member.node.serve, "work", lambda _: 1))
+        await member.enter(member.call(member.node.offer, "web", 80, check="none"))
         await member.run(member.node.publish(f"state/{member.name}", 1, keep=True))
     await asyncio.sleep(5)
     return members
@@ -58,8 +59,10 @@ async def test_discovery_goes_on_while_members_keep_answering(world, monkeypatch
         (pub, ["command", "go"], f"received by {MEMBERS} nodes\n"),
         (get, ["state/"], f"state/m{MEMBERS - 1}"),
         (call, ["work", "--all"], f"m{MEMBERS - 1}"),
+        (call, ["work", "--peer", f"m{MEMBERS - 1}"], "1"),
+        (find, ["web", "--format", "table"], f"m{MEMBERS - 1}"),
     ],
-    ids=["pub", "get", "call"],
+    ids=["pub", "get", "call to all", "call to one", "find"],
 )
 @simulated
 async def test_a_command_reaches_the_member_that_answers_last(world, capsys, module, arguments, expected):
@@ -130,3 +133,22 @@ async def test_a_node_whose_buffer_overflowed_does_not_wait_for_the_next_announc
     await second.run(second.node.join("group"))
     await asyncio.sleep(2)
     assert sorted(names(first)) == ["late", "second"]
+
+
+@pytest.mark.parametrize("has_new_topics", [False, True])
+@simulated
+async def test_a_publisher_of_kept_values_does_not_prolong_get(world, has_new_topics):
+    busy, stuck, reader = [await world.host(name, world.backbone).start_node() for name in ("a", "b", "c")]
+    await stuck.run(stuck.node.publish("state/stuck", 1, keep=True))
+
+    async def keep_publishing():
+        for number in range(1000):
+            await busy.node.publish(f"state/{number if has_new_topics else 0}", number, keep=True)
+            await asyncio.sleep(0.1)
+
+    busy.run(keep_publishing())
+    await asyncio.sleep(5)
+    world.drop(lambda packet, _: packet.sender is stuck.host and packet.protocol is TCP)
+    began = world.now
+    assert await reader.run(reader.node.get("state/"))
+    assert world.now - began < 7
