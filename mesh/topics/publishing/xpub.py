@@ -254,12 +254,11 @@ class PublisherSocket(Socket):
             session.may_resume = False
             if session.pipe is None and not (has_died and self.is_leaving):
                 self._end(session)
-        dead = [one for one in self.recipients if one.uuid == uuid and has_died]
-        for recipient in dead:
-            # A leaving node still counts what the peer lacks. If that is only frozen, it reads the numbers later.
-            recipient.was_cut_off = True
-            if not self.is_leaving:
-                self._cut_off(recipient, "the peer is gone")
+            elif has_died:
+                # A leaving node still counts what the peer lacks. If that is only frozen, it reads the numbers later.
+                session.was_cut_off = True
+                if not self.is_leaving:
+                    self._cut_off(session, "the peer is gone")
         self.changed.wake_all()
 
     def _end(self, session: Session) -> None:
