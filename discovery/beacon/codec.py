@@ -33,9 +33,7 @@ VERSION_KEYED = 3
 MAX_DATAGRAM_SIZE = 1472
 """Maximum datagram size in bytes. Longer datagrams are not covey's, and the receive buffer truncates them."""
 BEACON_PERIOD = 4
-"""Number of intervals between plain beacons. It is even, so that with two alternating modes the beacon always
-falls on broadcast, which other programs receive.
-"""
+"""Number of intervals between plain beacons. Zyre reports a node as evasive after five seconds without one."""
 
 _OPEN = struct.Struct("!3sB16sH")
 _KEYED = struct.Struct("!3sB16sH32s")

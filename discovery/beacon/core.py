@@ -168,8 +168,7 @@ class BeaconCore:
             due_modes = self._next_mode()
             self._introduce([route for route in self._routes if route.mode in due_modes], now)
             self._plan_fillers(now)
-            if self._take_due_beacon(now):
-                modes = modes | due_modes
+            modes |= self._take_beacon_modes(now, due_modes)
         self._announce(route for route in self._routes if route.mode in modes)
 
     def next_timeout(self) -> float:
@@ -295,21 +294,24 @@ class BeaconCore:
         for route in routes:
             self._outgoing.append((route, self._codec.encode(self._announcement, departing=departing)))
 
-    def _take_due_beacon(self, now: float) -> bool:
-        """Whether to send a beacon with an announcement: with every fourth, or each in a small protected mesh.
+    def _take_beacon_modes(self, now: float, due_modes: set[Mode]) -> set[Mode]:
+        """Return the modes of the beacon that accompanies every fourth announcement, or each in a small protected mesh.
 
         New nodes that send only beacons are always answered by a beacon.
         """
         if self._announcer is None:
-            return True
+            return due_modes
         if now < self._beacon_at + _DUE_FRACTION * self._settings.interval:
-            return False
+            return set()
         # The doctor listens for two seconds, and recognizes a protected node only by its sealed beacon.
         is_thinned = self._announcer.is_open or self.is_stretched
         if is_thinned and self._round % BEACON_PERIOD:
-            return False
+            return set()
         self._beacon_at = now
-        return True
+        if not is_thinned:
+            return due_modes
+        # Zyre reports a peer after 5 s of silence, so a rare beacon always takes the first mode of each interface.
+        return set({route.interface.name: route.mode for route in reversed(self._routes)}.values())
 
     def _next_mode(self) -> set[Mode]:
         """Return the next mode in the rotation, so that a node sends only one datagram per interval."""

@@ -158,7 +158,7 @@ class LightNode(AnnouncementListener):
             self._round += 1
             mode = _MODES[self._round % len(_MODES)]
             self._broadcast.append((mode, self.announcer.announcement(now)))
-            if self._round % BEACON_PERIOD == 0 or self._pace.interval <= self._settings.interval:
+            if self._round % BEACON_PERIOD == 0:
                 self._broadcast.append((mode, self._beacon))
 
     def next_timeout(self) -> float:

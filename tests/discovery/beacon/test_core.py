@@ -364,6 +364,18 @@ def test_an_announcement_accompanies_each_beacon_and_carries_the_interval() -> N
     assert kinds(core) == [b"ZRE", b"ZRE"]
 
 
+def test_each_interface_carries_a_plain_beacon_before_zyre_misses_it() -> None:
+    only_ipv6 = BeaconRoute(Mode.MULTICAST_V6, Interface("eth1", 3, LAN, 1, 6, "fe80::1", 64), "ff02::1")
+    core = announcing_core()
+    core.start([ETH0, GROUP, only_ipv6], 0.0)
+    core.datagrams_to_send()
+    sent = []
+    for second in range(1, 14):
+        core.handle_timeout(second)
+        sent += [(route, second) for route, datagram in core.datagrams_to_send() if datagram[:3] == b"ZRE"]
+    assert sent == [(route, second) for second in (1, 5, 9, 13) for route in (ETH0, only_ipv6)]
+
+
 def test_a_sealed_beacon_is_omitted_only_at_startup() -> None:
     core = announcing_core(is_open=False)
     core.start([ETH0], 0.0)

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import LanFactory
+from tests.interop.pyre_node import PyreNode
 from tests.lan import Host, Program
 from tests.mesh.conftest import RemoteFactory, remote
 
@@ -41,6 +42,27 @@ async def test_a_zyre_node_talks_with_us(remote: RemoteFactory, lan: LanFactory)
     assert (await theirs.read_json(event="SHOUT"))["text"] == "to all"
     await theirs.finish()
     assert (await ours.wait_event("Exited", name="theirs"))["reason"] == "goodbye"
+
+
+@pytest.mark.slow
+async def test_zyre_and_pyre_meet_a_running_node_and_keep_it(remote: RemoteFactory, lan: LanFactory) -> None:
+    """Both drop a peer after 30 s of silence, and an idle node sends a beacon only every fourth second."""
+    first, second, third = lan(3).hosts
+    ours = await remote("ours", first)
+    pyre = await PyreNode.launch("pyre", third)
+    try:
+        await pyre.start()
+        await pyre.wait_event("ENTER", name="ours")
+        theirs = await zyre(second, "theirs", "beacon")
+        await theirs.read_json(event="ENTER", name="ours")
+        with pytest.raises(TimeoutError):
+            await theirs.read_json(timeout=35, event="EXIT", name="ours")
+        with pytest.raises(TimeoutError):
+            await pyre.wait_event("EXIT", timeout=0.1, name="ours")
+        await theirs.write("from zyre\n")
+        assert (await ours.wait_event("Whisper"))["frames"] == ["from zyre"]
+    finally:
+        await pyre.close()
 
 
 async def test_a_zyre_node_meets_us_through_our_hub(remote: RemoteFactory, lan: LanFactory) -> None:
