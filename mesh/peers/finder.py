@@ -428,6 +428,14 @@ class Finder:
         if record.awaits_route:
             self._table.enter(record, now)
 
+    def relay_full_packets(self, record: PeerRecord, now: float) -> None:
+        """Move the connections to a hub, if there is one, because the direct path loses full packets."""
+        can_relay = self.has_hub and self._can_forward_to(record.uuid)
+        if can_relay and record.is_ready and record.path.is_direct:
+            record.path.lost_full_packets()
+            self._block(record, now)
+            self._host.reroute(record)
+
     def not_met(self, uuid: UUID) -> None:
         """Handle a node that no hub forwards to, or that does not answer there."""
         was_queried = self.retries.meet.cancel(uuid)

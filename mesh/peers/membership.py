@@ -509,7 +509,12 @@ class Membership(AnnouncementListener):
 
     def path_loses_full_packets(self, uuid: UUID, endpoint: str) -> None:
         """Look for another path to a peer, because only small packets reach this endpoint."""
-        self._selector.escape(uuid, endpoint, self._clock())
+        now = self._clock()
+        record = self.table.peers.get(uuid)
+        if record is not None and self._selector.is_escaping(uuid, now):
+            self.finder.relay_full_packets(record, now)
+        else:
+            self._selector.escape(uuid, endpoint, now)
         self._host.flush()
 
     def relocated(self) -> None:

@@ -95,6 +95,8 @@ class Path:
     """Whether its port is unreachable."""
     was_open = False
     """Whether its port has been open since it was met."""
+    loses_full_packets = False
+    """Whether its port counts as unreachable because only small packets arrive there."""
     relays: Mapping[int, Relay] = MappingProxyType({})
     """The hub of each relayed connection, by target."""
     reversed_targets: frozenset[int] = frozenset()
@@ -131,8 +133,8 @@ class Path:
 
     @property
     def has_fallen_back(self) -> bool:
-        """Whether a hub relays its connections because their direct path has failed."""
-        return self.was_open and self.is_indirect and bool(self.relays)
+        """Whether a hub relays its connections, or is about to, because their direct path has failed."""
+        return self.was_open and self.is_indirect and (bool(self.relays) or self.loses_full_packets)
 
     def heard_by(self, datagrams: Datagrams, hub: UUID | None = None) -> None:
         """Record how its datagrams arrive now."""
@@ -152,6 +154,7 @@ class Path:
         if cause is Cause.PORT_OPEN:
             self.failure = None
             self.was_open = True
+            self.loses_full_packets = False
         elif cause is Cause.PORT_BLOCKED:
             self.udp_returns = _UDP_RETURNS
         if state is not self.connections:
@@ -197,6 +200,10 @@ class Path:
         self.reversed_targets = frozenset()
         self.change(Cause.PORT_OPEN)
 
+    def lost_full_packets(self) -> None:
+        """Record that connections must avoid its port, although their handshakes succeed there."""
+        self.loses_full_packets = True
+
     def set_failure(self, failure: OSError | None) -> None:
         """Record the result of an attempt to connect. It changes no state, because the node may just be dead."""
         self.failure = failure
@@ -219,6 +226,7 @@ class Path:
     def close(self) -> None:
         """Handle the removal of its record."""
         self.was_open = False
+        self.loses_full_packets = False
         self.relays = {}
         self.reversed_targets = frozenset()
         self.attempt(MeetingStep.END)

@@ -207,6 +207,10 @@ class PathSelector:
         if due < inf:
             self._reviews.plan(uuid, due)
 
+    def is_escaping(self, uuid: UUID, now: float) -> bool:
+        """Whether the path to a peer is known to lose full packets, and no other address has taken over."""
+        return uuid in self._choices and self._choices[uuid].is_escaping(now)
+
     def escape(self, uuid: UUID, endpoint: str, now: float) -> None:
         """Move to any other address of a peer, because full packets to this endpoint are lost."""
         if (choice := self._choices.get(uuid)) is None:

@@ -542,3 +542,25 @@ async def one_way_traffic(mesh, kind):
     await sender.run(sender.node.publish("other", b""))
     await asyncio.sleep(2)
     return send, received
+
+
+@pytest.mark.parametrize("layout", ["nat", "routed"])
+@simulated
+async def test_traffic_returns_to_a_relay_while_the_direct_path_loses_full_packets(world, layout):
+    traffic, ends = await next_to_a_relay(world, layout)
+
+    def is_lost(packet, _):
+        return is_between(ends, packet) and packet.protocol is TCP and len(packet.data) > SIZE - 100
+
+    with world.drop(is_lost):
+        await asyncio.sleep(25)
+        for _ in range(6):
+            await asyncio.sleep(9)
+            counts = [len(numbers) for numbers in traffic.received.values()]
+            await asyncio.sleep(1)
+            assert all(
+                len(numbers) > count for numbers, count in zip(traffic.received.values(), counts, strict=True)
+            )
+    await asyncio.sleep(80)
+    assert await traffic.addresses() == ends
+    traffic.check(is_quiet=False)
