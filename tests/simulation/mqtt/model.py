@@ -53,7 +53,7 @@ class Model:
 
     Attributes:
         retained: the messages that clients have retained.
-        kept: those that a program keeps. On each topic, the newer of the two counts.
+        kept: those that a program keeps. Each replaces an older retained message for good, and yields to a newer one.
         states: all messages that were ever retained, or registered as wills.
     """
 
@@ -118,6 +118,8 @@ class Model:
     def publish(self, message, *, by_program=False):
         if message.retain:
             self._retain(message, self.kept if by_program else self.retained)
+            if by_program:
+                self.retained.pop(message.topic, None)
         for session in self.sessions.values():
             levels = [qos for name, qos in session.filters.items() if matches(name, message.topic)]
             if levels and ((qos := min(max(levels), message.qos)) or session.is_connected):
