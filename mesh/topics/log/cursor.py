@@ -277,6 +277,7 @@ class Cursor:
 
         Topics that are published together expire together, so a full link would only carry the first of each burst.
         The next burst therefore begins at the topic whose turn it was, if newer messages replace those before it.
+        Messages with more than half of their time left are never passed over, because the link may have recovered.
         """
         due = self.unsent[0].last.keys()
         fresh = dropwhile(lambda batch: batch.until <= limit, self.unsent)
@@ -284,7 +285,8 @@ class Cursor:
         end = limit
         for batch in fresh:
             is_next_burst = not passed.isdisjoint(batch.last)
-            if is_next_burst:
+            has_time_left = batch.until > limit + self.max_age // 2
+            if is_next_burst or has_time_left:
                 return limit
             if not due.isdisjoint(batch.last):
                 break

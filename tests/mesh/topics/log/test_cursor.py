@@ -1,4 +1,4 @@
-"""What a full cursor drops."""
+"""What a cursor leaves out."""
 
 from itertools import count
 
@@ -44,3 +44,17 @@ def test_a_full_queue_drops_about_a_tenth(size, messages, subscriptions):
 def test_large_messages_behind_small_ones_keep_to_the_limit():
     owner, _ = queue_up([0] * 150 + [300_000] * 8)
     assert owner.loose_bytes <= 1_000_000
+
+
+@pytest.mark.parametrize(("burst_at", "left"), [(1100, "bab"), (1900, "abab")])
+def test_max_age_passes_over_fresh_messages_only_if_they_expire_soon(burst_at, left):
+    times = []
+    log = Log(lambda: times[-1] if times else 1, Topic)
+    viewer = log.add_cursor(CursorOwner(), 1, max_age=1000)
+    log.follow(viewer, TopicPattern(""))
+    for time, name in [(500, "b"), (burst_at, "a"), (burst_at + 20, "b"), (1950, "a"), (1970, "b")]:
+        times.append(time)
+        log.publish(log.topic(name), 0, b"")
+        log.flush()
+    viewer.refresh(2000)
+    assert "".join(row.name for batch in viewer.unsent for row in batch.rows()) == left
