@@ -17,6 +17,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any
@@ -57,8 +58,8 @@ class Publication:
     Attributes:
         socket: the one that subscribers connect to. The node's listener binds and closes it.
         batcher: takes the messages.
-        lost_receivers: the number of peers that had not confirmed all messages with `wait=True` when they died or when
-            `drain` gave up.
+        lost_receivers: the number of peers that have not confirmed all messages with `wait=True`, because they died
+            before the last one, or because `drain` gave up.
     """
 
     def __init__(
@@ -84,6 +85,10 @@ class Publication:
         self._is_holding = False
         self._has_drained = False
         """Whether `drain` has ended. Each subscriber then has its messages, or has been counted as lost."""
+        self._blocked = Counter[str]()
+        """By topic, the messages that are waiting for room. No cursor has them yet."""
+        self._satisfied_deaths = 0
+        """The subscribers that have died with all messages confirmed. They are lost only if another one follows."""
         self._newcomers = Newcomers(self.socket, host)
         self.batcher.is_awaited = lambda: self._is_holding or self.lacks_subscribers()
 
@@ -111,10 +116,16 @@ class Publication:
         while self._is_congested(name):
             # No event reports that a subscriber has stopped reading.
             timer = self._loop.call_later(FROZEN_AFTER / 2, self.socket.changed.wake_all)
+            self._blocked[name] += count
             try:
                 await self.socket.changed.wait()
             finally:
                 timer.cancel()
+                self._blocked[name] -= count
+                if not self._blocked[name]:
+                    del self._blocked[name]
+        self.lost_receivers += self._satisfied_deaths
+        self._satisfied_deaths = 0
 
     def _is_congested(self, name: str) -> bool:
         for cursor in self._log.topic(name).cursors:
@@ -234,14 +245,19 @@ class Publication:
         """Stop serving a peer that has left, died or was expelled."""
         self._log.flush()
         session = self._recipients.sessions.get(uuid)
-        if has_died and session is not None and not self._has_drained and _lacks_waited(session):
+        if has_died and session is not None and not self._has_drained:
             self._report_death(session)
         self.socket.handle_exited(uuid, has_died=has_died)
 
     def _report_death(self, session: Session) -> None:
-        """Count and report a dead subscriber that has had `wait=True` messages, and has not confirmed everything."""
+        """Count and report what a dead subscriber has not confirmed, if it was to get `wait=True` messages."""
+        blocked = Counter({name: n for name, n in self._blocked.items() if session.wants(name.encode())})
+        if not blocked and not _lacks_waited(session):
+            if any(cursor.waited_until for cursor in session.cursors.values()):
+                self._satisfied_deaths += 1
+            return
         self.lost_receivers += 1
-        if lost := self.socket.count_unconfirmed(session):
+        if lost := self.socket.count_unconfirmed(session, blocked):
             session.is_loss_reported = True
             _log.warning(
                 "subscriber %r has died or is cut off, and has not confirmed %d messages with wait=True",

@@ -233,15 +233,18 @@ class PublisherSocket(Socket):
         elif dropped:
             self.count_dropped(recipient.pipe, dropped.total(), "the subscriber is too slow")
 
-    def count_unconfirmed(self, session: Session) -> int:
-        """Count the `wait=True` messages that a dead subscriber has not confirmed as dropped, and return how many."""
-        unconfirmed = Counter[str]()
+    def count_unconfirmed(self, session: Session, blocked: Counter[str]) -> int:
+        """Count the `wait=True` messages that a dead subscriber has not confirmed as dropped, and return how many.
+
+        Args:
+            blocked: by topic, those that are still waiting for room.
+        """
+        unconfirmed = blocked.copy()
         for cursor in session.cursors.values():
             unconfirmed.update(cursor.count_waited())
         self._count_dropped(session, unconfirmed.copy())
-        if (
-            self.is_leaving
-        ):  # Its cursors then remain until they are compacted, which must not count these again.
+        if self.is_leaving:
+            # Its cursors then remain until they are compacted, which must not count these again.
             session.presumed_lost = unconfirmed
         return unconfirmed.total()
 

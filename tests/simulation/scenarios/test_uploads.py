@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
+import covey
 from covey.mesh.topics.publishing import closing
+from covey.tools.commands import pub
 from tests.simulation import TCP, simulated
 from tests.simulation.scenarios.test_interest import listen, start
 from tests.simulation.world.tcp import SYN
@@ -73,6 +75,68 @@ async def test_the_death_of_a_subscriber_counts_no_other_messages(world, caplog)
     archive.kill()
     await asyncio.sleep(10)
     assert (node.statistics().publish_dropped, warnings(caplog)) == (0, [])
+
+
+@pytest.mark.parametrize("fault", ["kill", "unplug", "goodbye"])
+@simulated
+async def test_messages_that_wait_for_a_subscriber_are_counted_if_it_dies(world, caplog, fault):
+    uploader, archive = await start_pair(world)
+    node = uploader.node
+    subscription = await archive.enter(archive.call(archive.node.subscribe, "logs/"))
+
+    async def read_slowly():
+        async for _ in subscription:
+            await asyncio.sleep(0.2)
+
+    archive.run(read_slowly())
+    await uploader.run(node.wait_subscribed("logs/1"))
+    for lines in (1000, 26_000):
+        await uploader.run(node.publish_many("logs/1", range(lines), wait=True))
+        await uploader.run(node.flush())
+    last = uploader.run(node.publish("logs/1", "the end", wait=True))
+    await asyncio.sleep(1)
+    assert not last.done()
+    if fault == "goodbye":
+        await archive.exit()
+    elif fault == "kill":
+        archive.kill()
+    else:
+        archive.host.unplug()
+    await last
+    await uploader.run(node.flush(timeout=60))
+    lost = int(fault != "goodbye")
+    assert (node.statistics().publish_dropped, len(warnings(caplog))) == (lost, lost)
+
+
+@pytest.mark.parametrize("lines_after", [0, 2])
+@pytest.mark.parametrize("fault", ["kill", "goodbye"])
+@simulated
+async def test_pub_fails_if_one_of_two_subscribers_dies_between_its_lines(world, fault, lines_after):
+    lan = world.link()
+    archive, monitor = [await start(world.host(name, lan), small_mesh=16) for name in ("archive", "monitor")]
+    for process in (archive, monitor):
+        await listen(process, "logs/")
+    uploader = world.host("uploader", lan).process("uploader")
+    may_continue = asyncio.Event()
+
+    async def lines():
+        yield b"first"
+        await may_continue.wait()
+        for _ in range(lines_after):
+            yield b"later"
+
+    node = uploader.call(covey.Node, "uploader", discover="beacon")
+    publishing = uploader.run(pub.publish(node, "logs/1", lines(), 2))
+    await asyncio.sleep(10)
+    if fault == "kill":
+        archive.kill()
+    else:
+        await archive.exit()
+    await asyncio.sleep(10)
+    may_continue.set()
+    receipt, _ = await publishing
+    is_lost = fault == "kill" and lines_after > 0
+    assert (receipt.most, receipt.lost_receivers, receipt.is_success) == (2, is_lost, not is_lost)
 
 
 async def export(node, topic, messages, size):
