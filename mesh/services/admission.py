@@ -181,11 +181,12 @@ class Admission:
             self._grant_turn(duration)
         return (0 if must_ask else capacity), is_full
 
-    def handle_failure(self, duration: float) -> None:
+    def handle_failure(self, duration: float, *, is_request_at_fault: bool) -> None:
         """Count a call whose handler has failed after `duration` seconds."""
-        self._failures += 1
-        if self._failures == MIN_STREAK:
-            self._reassure_wary()
+        if not is_request_at_fault:
+            self._failures += 1
+            if self._failures == MIN_STREAK:
+                self._reassure_wary()
         if self._runner.waiting:
             self._grant_turn(duration)
 

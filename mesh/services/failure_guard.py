@@ -19,7 +19,7 @@ _RATE_SAMPLES = 32
 _TRIAL_DELAY = 2.0
 _TRIAL_RESULTS = 4
 """A failing provider gets one call after that many seconds, or this many results of others, but at least one for each
-of them. Both double each time."""
+of them. Both double with each trial that counts against it."""
 _MAX_DOUBLINGS = 8
 """Caps that doubling, so that a provider that was repaired gets a trial within ten minutes."""
 
@@ -29,11 +29,13 @@ class _Streak:
     """The calls that a provider has failed in a row.
 
     Attributes:
-        trials: the calls that it has got one at a time since it counts as failing.
+        successes_before, successes_at_trial: the number of all answers before the streak, and at its latest trial.
+        trials: the calls that it has got one at a time since it counts as failing, as far as they count against it.
         due_at, due_after: the loop time, and the number of all results, from which it gets the next trial.
     """
 
     successes_before: int
+    successes_at_trial: int
     length: int = 0
     is_failing: bool = False
     trials: int = 0
@@ -74,9 +76,17 @@ class FailureGuard:
         streak = self._streaks[candidate]
         return -inf if self._results >= streak.due_after else streak.due_at
 
-    def count_trial(self, candidate: Candidate) -> None:
-        """Note that a failing provider has got a call while others work."""
-        self._streaks[candidate].trials += 1
+    def count_trial(self, candidate: Candidate, *, is_only_call: bool) -> None:
+        """Note that a failing provider has got a call while others are not failing.
+
+        If no other provider has answered meanwhile, the requests may be to blame. A longer pause would then keep
+        the next good one behind a long call, and it protects nothing if no further call waits.
+        """
+        streak = self._streaks[candidate]
+        have_others_answered = self._successes > streak.successes_at_trial
+        streak.successes_at_trial = self._successes
+        if have_others_answered or not is_only_call or candidate not in self._proven:
+            streak.trials += 1
 
     def note_success(self, candidate: Candidate) -> list[Candidate]:
         """Count an answer; return the providers whose trial may be due now."""
@@ -99,7 +109,7 @@ class FailureGuard:
         due = self._count_result()
         if is_rejection and candidate in self._proven:
             return due
-        streak = self._streaks.setdefault(candidate, _Streak(self._successes))
+        streak = self._streaks.setdefault(candidate, _Streak(self._successes, self._successes))
         streak.length += 1
         streak.is_failing |= streak.length >= MIN_STREAK and self._bad_share**streak.length < _BY_CHANCE
         if not streak.is_failing:

@@ -62,6 +62,8 @@ EXPIRED: Final = 9
 """Failure: the deadline of the call had passed. The handler did not run."""
 NO_SLOT: Final = 10
 """Failure: the call is returned, so that it can go to another provider. The handler did not run."""
+INVALID_REQUEST: Final = "invalid-request"
+"""The code with which a handler fails a request that is itself at fault."""
 MAX_WAITING: Final = 1000
 """Maximum number of calls that wait for one provider of a service; more are refused as busy. That absorbs a burst, and
 a caller that keeps overloading a provider gets an error instead of ever longer waits."""

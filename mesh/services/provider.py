@@ -35,6 +35,7 @@ from .messages import (
     CANCELLED,
     EXPIRED,
     FAILED,
+    INVALID_REQUEST,
     LEAVING,
     MAX_SERVICES,
     MAX_WAITING,
@@ -561,7 +562,8 @@ class Provider:
         is_awaited = request.is_tracked or not call.is_stopped
         if outcome is not None:
             if (admission := self._admissions.get(serving)) is not None:
-                admission.handle_failure(call.duration)
+                is_request_at_fault = outcome.handler_code == INVALID_REQUEST and serving.answered > 0
+                admission.handle_failure(call.duration, is_request_at_fault=is_request_at_fault)
             failure = Failure(request.number, FAILED, outcome.reason, outcome.handler_code)
             self.sender.send(client.uuid, failure)
         elif is_awaited:

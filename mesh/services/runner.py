@@ -39,7 +39,7 @@ from ..values.codec import encode_early
 from ..values.deferred import Encoded
 from .call import Call, CallState, InvalidRequest
 from .deadlines import Deadlines
-from .messages import BUSY, EXPIRED, FAILED, MAX_CAPACITY, NOT_PERMITTED, Failure
+from .messages import BUSY, EXPIRED, FAILED, INVALID_REQUEST, MAX_CAPACITY, NOT_PERMITTED, Failure
 from .stream_writer import LoopItems, NoThread, StreamWriter, ThreadItems
 from .values import encode_answer
 
@@ -593,7 +593,7 @@ def _failure(call: Call, error: BaseException) -> Failure:
         if isinstance(error, ServiceError):
             return Failure(0, FAILED, str(getattr(error, "reason", error)), str(error.code))
         if isinstance(error, InvalidRequest):
-            return Failure(0, FAILED, str(error), "invalid-request")
+            return Failure(0, FAILED, str(error), INVALID_REQUEST)
         if isinstance(error, InvalidValue):
             return Failure(0, FAILED, str(error))
     _log.warning("service %r failed on a call from %r", call.service, call.peer.name, exc_info=error)

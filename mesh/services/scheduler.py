@@ -34,7 +34,7 @@ from covey.timers import EarliestTimer
 
 from ..peer import Liveness, Peer
 from .directory import Load, Providers
-from .messages import MAX_CAPACITY, MAX_TIMEOUT, Answer, Grant, Release, Reserve
+from .messages import INVALID_REQUEST, MAX_CAPACITY, MAX_TIMEOUT, Answer, Grant, Release, Reserve
 from .open_call import PATIENCE, Candidate, NotStarted, OpenCall, Returned, describe_limits
 from .roster import MAY_BE_FREE, Roster
 from .sender import BUNDLE_SIZE, Sender
@@ -242,7 +242,7 @@ class Scheduler(Generic[C]):
         candidate.assigned_at = now
         candidate.open_at = inf
         if self.roster.is_restricted(candidate):
-            self.roster.guard.count_trial(candidate)
+            self.roster.guard.count_trial(candidate, is_only_call=not (len(self._backlog) or self.waiting))
         self.roster.note_call(candidate, now)
         if candidate.load is Load.BLOCKING:
             # The reservation follows the call, so that the next grant comes with the answer.
@@ -673,7 +673,7 @@ class Scheduler(Generic[C]):
         if error is None:
             due: list[Any] = guard.note_success(candidate)
         else:
-            is_rejection = isinstance(error, ServiceError) and error.code == "invalid-request"
+            is_rejection = isinstance(error, ServiceError) and error.code == INVALID_REQUEST
             due = guard.note_failure(candidate, now, len(self.candidates), is_rejection=is_rejection)
         if was_failing or error is not None:
             due.append(candidate)

@@ -34,7 +34,7 @@ class Cluster:
         self.servings = []
         self.labels = 0
 
-    async def worker(self, *, limit=1, blocks=False):
+    async def worker(self, *, limit=1, blocks=False, drain=0):
         name = f"worker{len(self.workers)}"
 
         def begin(call):
@@ -55,7 +55,7 @@ class Cluster:
         worker = await self.world.host(name, self.lan).start_node(name)
         self.workers.append(worker)
         self.servings.append(
-            worker.call(worker.node.serve, "work", compute if blocks else work, limit=limit, drain=0)
+            worker.call(worker.node.serve, "work", compute if blocks else work, limit=limit, drain=drain)
         )
         await worker.enter(self.servings[-1])
         return worker
@@ -273,6 +273,50 @@ async def test_a_blocking_provider_that_fails_holds_up_only_a_call_that_was_sent
     for outcome in await asyncio.gather(*calls, return_exceptions=True):
         assert isinstance(outcome, str) or (fault == "dies" and isinstance(outcome, covey.ProviderGone))
     await asyncio.gather(*occupying, return_exceptions=True)
+
+
+@pytest.mark.parametrize("fault", ["dies", "stalls", "computes"])
+@pytest.mark.parametrize("is_busy", [False, True])
+@simulated
+async def test_a_provider_that_fails_holds_up_at_most_twice_its_limit(world, fault, is_busy):
+    cluster, other, caller = await start(world, 2, 2)
+    failing, good = cluster.workers
+    occupying = [cluster.occupy(other, worker, 1) for worker in [good, failing][: 1 + is_busy]]
+    await asyncio.sleep(0.1)
+    calls = [cluster.ask(caller, timeout=20) for _ in range(5)] if is_busy else []
+    await asyncio.sleep(0.1)
+    disturb(failing, fault)
+    calls += [cluster.ask(caller, timeout=20) for _ in range(5)]
+    await asyncio.sleep(0.8 + SOON)
+    assert sum(not call.done() or call.exception() is not None for call in calls) <= 2
+    await asyncio.sleep(8)
+    if fault == "stalls":
+        failing.resume()
+    for outcome in await asyncio.gather(*calls, return_exceptions=True):
+        assert isinstance(outcome, str) or (fault == "dies" and isinstance(outcome, covey.ProviderGone))
+    await asyncio.gather(*occupying, return_exceptions=True)
+
+
+@pytest.mark.parametrize("blocks", [False, True])
+@simulated
+async def test_a_rolling_restart_under_saturation_loses_no_call(world, blocks):
+    cluster = Cluster(world, latency=0.005)
+    for _ in range(3):
+        await cluster.worker(blocks=blocks, drain=5)
+    callers = [await cluster.caller() for _ in WAYS]
+
+    async def restart():
+        for worker in list(cluster.workers):
+            await asyncio.sleep(0.5)
+            await worker.exit()
+            await cluster.worker(blocks=blocks, drain=5)
+
+    async def loop(caller, way):
+        while not restarting.done():
+            assert (await cluster.ask(caller, way, 0.1)).startswith("worker")
+
+    restarting = asyncio.ensure_future(restart())
+    await asyncio.gather(restarting, *map(loop, callers * 3, WAYS * 3))
 
 
 @pytest.mark.parametrize("fault", ["dies", "stalls", "computes"])
@@ -682,7 +726,7 @@ async def test_map_starts_jobs_only_as_fast_as_their_answers_arrive(world):
     assert max(outstanding) == 2
 
 
-async def start_judges(world, broken, callers):
+async def start_judges(world, broken, callers, seconds=0.2):
     """Start five workers that fail negative requests; the first `broken` of them fail all."""
     lan = world.link()
     for number in range(5):
@@ -690,7 +734,7 @@ async def start_judges(world, broken, callers):
         async def work(call, number=number):
             if number < broken or call.value < 0:
                 raise covey.ServiceError("no")
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(seconds)
             return number
 
         worker = await world.host(f"worker{number}", lan).start_node(f"worker{number}")
@@ -717,10 +761,10 @@ async def call_in_turn(callers, requests):
     return answers
 
 
-@pytest.mark.parametrize("callers", [1, 8])
+@pytest.mark.parametrize(("callers", "seconds"), [(1, 0.2), (8, 0.2), (1, 5)])
 @simulated
-async def test_a_provider_that_fails_at_once_gets_no_more_than_its_share(world, callers):
-    answers = await call_in_turn(await start_judges(world, 1, callers), [1] * 200)
+async def test_a_provider_that_fails_at_once_gets_no_more_than_its_share(world, callers, seconds):
+    answers = await call_in_turn(await start_judges(world, 1, callers, seconds), [1] * 200)
     assert answers.count(None) <= 200 / 5
 
 
@@ -776,6 +820,52 @@ async def test_programs_that_make_one_call_do_not_move_to_a_broken_provider(worl
     calling = asyncio.ensure_future(call_all_once())
     await asyncio.gather(*[regular.run(occupy(f"worker{number}")) for number in range(1, 5)])
     assert calling.result().count(None) <= 5
+
+
+async def start_pair(world, code):
+    """Start two workers that sleep for the requested seconds, and fail negative requests; return two callers."""
+    lan = world.link()
+
+    async def work(call):
+        if call.value < 0:
+            raise covey.ServiceError("no", code=code)
+        await asyncio.sleep(call.value)
+
+    for name in "ab":
+        worker = await world.host(name, lan).start_node(name)
+        await worker.enter(worker.node.serve("work", work, limit=1, drain=0))
+    callers = [await world.host(name, lan).start_node() for name in "cd"]
+    for caller in callers:
+        await caller.run(caller.node.wait_for_service("work", 2))
+        await call_in_turn([caller], [0.1] * 4)
+    return callers
+
+
+@pytest.mark.parametrize("whose", ["own", "other"])
+@pytest.mark.parametrize(("code", "seconds"), [("invalid-request", SOON), ("not-found", 2 + SOON)])
+@simulated
+async def test_bad_requests_do_not_keep_a_good_one_behind_a_long_call(world, code, seconds, whose):
+    caller, other = await start_pair(world, code)
+    owner = caller if whose == "own" else other
+    occupying = owner.run(owner.node.call("work", 40, timeout=None))
+    await asyncio.sleep(0.1)
+    for _ in range(8):
+        with pytest.raises(covey.ServiceError):
+            await caller.run(caller.node.call("work", -1, timeout=seconds))
+    await caller.run(caller.node.call("work", 0, timeout=seconds))
+    await occupying
+
+
+@simulated
+async def test_invalid_requests_of_one_caller_do_not_keep_another_from_a_free_slot(world):
+    caller, other = await start_pair(world, "invalid-request")
+    occupying = other.run(other.node.call("work", LONG, peer="a"))
+    for _ in range(3):
+        with pytest.raises(covey.ServiceError):
+            await other.run(other.node.call("work", -1, peer="b"))
+    calls = [caller.run(caller.node.call("work", 0, timeout=SOON)) for _ in range(2)]
+    await asyncio.gather(*calls)
+    await occupying
 
 
 @pytest.mark.parametrize("bad", ["half", "first"])
