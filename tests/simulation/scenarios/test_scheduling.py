@@ -859,13 +859,17 @@ async def test_bad_requests_do_not_keep_a_good_one_behind_a_long_call(world, cod
 @simulated
 async def test_invalid_requests_of_one_caller_do_not_keep_another_from_a_free_slot(world):
     caller, other = await start_pair(world, "invalid-request")
-    occupying = other.run(other.node.call("work", LONG, peer="a"))
-    for _ in range(3):
-        with pytest.raises(covey.ServiceError):
-            await other.run(other.node.call("work", -1, peer="b"))
-    calls = [caller.run(caller.node.call("work", 0, timeout=SOON)) for _ in range(2)]
-    await asyncio.gather(*calls)
-    await occupying
+    occupying = [other.run(other.node.call("work", LONG, peer=name)) for name in "ab"]
+    await asyncio.sleep(0.1)
+    calling = caller.run(caller.node.call("work", 0))
+    await asyncio.sleep(0.1)
+    (waiting,) = caller.node._runtime._dispatcher.caller._waiting.values()
+    freed = "b" if waiting.peer.name == "a" else "a"
+    rejected = [other.run(other.node.call("work", -1, peer=freed)) for _ in range(3)]
+    await asyncio.sleep(0.1)
+    occupying["ab".index(freed)].cancel()
+    await asyncio.wait_for(calling, SOON)
+    await asyncio.gather(*occupying, *rejected, return_exceptions=True)
 
 
 @pytest.mark.parametrize("bad", ["half", "first"])
