@@ -28,7 +28,9 @@ RESTORED: Final = "$covey/restored"
 """Marks a value that was kept without being published. It is `_UNDATED`, or else the nanoseconds by which the value's
 date is ahead of its timestamp, which cannot lie in the future."""
 AGE_UNKNOWN: Final = "$covey/age-unknown"
-"""Marks a restored value whose holder has a clock that was set back. It holds the date that the value had before."""
+"""Marks a restored value whose holder has a clock that was set back. It holds the value's earlier timestamp."""
+ORIGIN: Final = "$covey/origin"
+"""When a message was retained, by the clock of its first broker. It is set only if the timestamp is another time."""
 LAST_WORDS: Final = "$covey/last-words"
 """Marks last words. It holds the times of `_Timing`, each as the nanoseconds before `sent`."""
 PRESUMED_DEAD: Final = "$covey/presumed-dead"
@@ -254,6 +256,13 @@ def is_deletion_content(encoding: int, content: bytes) -> bool:
     return bool(properties) and not data and DELETED in read_properties(properties)
 
 
+def origin_of(encoding: int, content: bytes) -> int | None:
+    """Return the `ORIGIN` in a message's encoding byte and content, in nanoseconds; None if it has none."""
+    _, _, _, properties = split(encoding, content)
+    mark = read_properties(properties).get(ORIGIN) if properties else None
+    return None if mark is None else min(1000 * _number(mark), _BELOW_ALL)
+
+
 def is_last_words(message: _Message) -> bool:
     """Return whether a message is marked as last words."""
     return LAST_WORDS in all_properties(message)
@@ -391,6 +400,11 @@ def restored_mark(sent: int | None, now: int) -> dict[str, str]:
 def age_unknown_mark(sent: float) -> dict[str, str]:
     """Return the mark of a value that had the Unix time `sent` before its holder's clock was set back."""
     return {AGE_UNKNOWN: str(max(0, int(sent * 1e6)))}
+
+
+def origin_mark(timestamp: float) -> dict[str, str]:
+    """Return the mark of a message that was first retained at a Unix time."""
+    return {ORIGIN: str(max(0, int(timestamp * 1e6)))}
 
 
 def as_undated(message: _Message) -> _Message:

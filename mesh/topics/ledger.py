@@ -230,7 +230,9 @@ class Ledger:
         """Return whether a value is recorded with an earlier date, which a keeper has corrected since."""
         state = self._states.get(hash(copy.topic))
         known = None if state is None else state.value_of(copy.publisher.uuid)
-        if known is None or known.published != copy.published or not known.stored:
+        if known is None or known.published != copy.published:
+            return False
+        if not known.stored and copy.publisher.uuid in self._present:  # Its publisher knows its date best.
             return False
         return sent_of(known) + SAME_TIME_NS // 2 < sent_of(copy)
 

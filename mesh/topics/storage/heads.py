@@ -21,22 +21,29 @@ from ..current import (
     is_same,
     is_undated,
     may_have_died_later,
+    origin_of,
     outline,
     sent_of,
     silent_since,
     timestamp_of,
 )
 from ..message import StoredMessage, TopicMessage
-from ..properties import KEEP
+from ..properties import KEEP, split
 from .ages import Dates
 
 _MAX_CACHED = 10_000
 """The number of cached topics, so that memory does not grow with the file."""
 _MAX_SUCCESSORS = 8
 """The newest values that last words are compared with. Any one of them is enough to make them lose."""
+_MAX_REPLACED = 8
+_MAX_SEARCHED = 10_000
+"""The publishers whose last values a restored one is compared with, and the rows before their last words that are
+searched for those values. Messages have no index by topic, and a wrong date usually outranks only recent changes."""
 _MAX_POSTPONEMENTS = 3
 """How often a value is dated after one that it has replaced. Two keepers that have seen two values in opposite orders
 would otherwise never stop."""
+_LEAD = 2 * SAME_TIME_NS
+"""How much later it is then dated. A broker gives up its message only for a value that is clearly newer."""
 _LONG_AGO = 20 * 365 * 86_400 * 10**9
 """The age of a value that must outrank one whose age is unknown. It fails every reasonable `max_age`."""
 _SELECT = """SELECT series.id, messages.id, uuid, published, sent, stored, encoding,
@@ -45,6 +52,9 @@ _SELECT = """SELECT series.id, messages.id, uuid, published, sent, stored, encod
 _SERIES = "(SELECT id AS series_id, publisher, state, plain, newest FROM series)"
 _HAS_VALUE = "EXISTS (SELECT 1 FROM series WHERE series.id = value_series AND state NOTNULL)"
 _HAS_PLAIN = "EXISTS (SELECT 1 FROM series WHERE series.id = plain_series AND plain NOTNULL)"
+
+_Content = tuple[int, bytes]
+"""A message's encoding byte, and its data with its properties."""
 
 
 class Candidate(NamedTuple):
@@ -202,12 +212,21 @@ class Heads:
     def _replaces_value(self, topic: str, series: int, value: int | None) -> bool:
         challenger = self._candidate("state", series)
         assert challenger is not None
-        return self._wins(topic, challenger.outline, self._candidate("state", value))
+        content = self._content(challenger.id) if is_backdated(challenger.outline) else None
+        return self._wins(topic, challenger.outline, content, self._candidate("state", value))
 
-    def _wins(self, topic: str, message: TopicMessage[Any], current: Candidate | None) -> bool:
+    def _content(self, message_id: int) -> _Content:
+        select = "SELECT encoding, data FROM messages WHERE id = ?"
+        encoding, data = self._execute(select, (message_id,)).fetchone()
+        return encoding, data
+
+    def _wins(
+        self, topic: str, message: TopicMessage[Any], restored: _Content | None, current: Candidate | None
+    ) -> bool:
+        """Return whether a message replaces the current value. `restored` is its content if it is backdated."""
         if current is None:
             return True
-        if is_backdated(message) and self._restores_replaced(topic, message, current):
+        if restored is not None and self._restores_replaced(topic, message, restored, current):
             self._defend(topic, message, current)
             return False
         rivals = [current.outline]
@@ -219,14 +238,36 @@ class Heads:
             rivals += [one.outline for one in self._candidates("state", where, topic, silence)]
         return current_of([*rivals, message]) is message
 
-    def _restores_replaced(self, topic: str, restored: TopicMessage[Any], current: Candidate) -> bool:
+    def _restores_replaced(
+        self, topic: str, restored: TopicMessage[Any], content: _Content, current: Candidate
+    ) -> bool:
         """Return whether a value is one that was replaced here. Its publisher is new, but not its timestamp."""
         timestamp = timestamp_of(sent_of(restored)) if is_undated(sent_of(restored)) else restored.published
         if current.outline.keep and abs(timestamp - current.outline.published) < SAME_TIME_NS:
             return False
-        select = f"""SELECT 1 FROM series CROSS JOIN publishers ON publishers.id = publisher
-            WHERE topic = ? AND uuid != ? AND kept_until > 0 AND abs(kept_until - ?) < {SAME_TIME_NS}"""
-        return self._execute(select, (topic, restored.publisher.uuid.bytes, timestamp)).fetchone() is not None
+        others = """series CROSS JOIN publishers ON publishers.id = publisher
+            WHERE topic = ? AND uuid != ? AND kept_until > 0"""
+        values = topic, restored.publisher.uuid.bytes
+        select = f"SELECT 1 FROM {others} AND abs(kept_until - ?) < {SAME_TIME_NS}"
+        if self._execute(select, (*values, timestamp)).fetchone() is not None:
+            return True
+
+        # With a broker's wrong clock, the timestamps differ, and the original or its copy has a mark. The data must
+        # match too, because a broker whose clock is behind gives a new message almost the origin of the last.
+        data = _data_of(content)
+        if data == _data_of(self._content(current.id)):
+            return False
+        origin = origin_of(*content) or timestamp
+        last_value = f"""SELECT id FROM messages WHERE id BETWEEN max(first, state - {_MAX_SEARCHED}) AND state
+            AND messages.series = series.id AND published = kept_until ORDER BY id DESC LIMIT 1"""
+        newest = f"SELECT series.id FROM {others} ORDER BY state DESC LIMIT {_MAX_REPLACED}"
+        select = f"""SELECT published, encoding, data FROM messages
+            WHERE id IN (SELECT ({last_value}) FROM series WHERE series.id IN ({newest}))"""
+        return any(
+            _data_of((encoding, original)) == data
+            and abs((origin_of(encoding, original) or published) - origin) < SAME_TIME_NS
+            for published, encoding, original in self._execute(select, values).fetchall()
+        )
 
     # -- messages that others still hold
 
@@ -237,7 +278,9 @@ class Heads:
         if (current is not None and _is_copy(message, current)) or self._has_seen(copy):
             self._defend(copy.topic, message, current)
             return False
-        return self._wins(copy.topic, message, current)
+        return self._wins(
+            copy.topic, message, (copy.encoding, copy.data) if copy.is_backdated else None, current
+        )
 
     def _has_seen(self, copy: StoredMessage) -> bool:
         select = """SELECT kept_until, silent_since, (SELECT published FROM messages WHERE id = coalesce(state, newest))
@@ -271,7 +314,7 @@ class Heads:
         if is_disputed or current_of([ours, theirs]) is ours:
             return
         silence = sent_of(ours) - (silent_since(ours) or sent_of(ours))
-        self._postpone(topic, current, sent_of(theirs) + SAME_TIME_NS + silence)
+        self._postpone(topic, current, sent_of(theirs) + _LEAD + silence)
 
     def _postpone(self, topic: str, current: Candidate, date: int) -> None:
         count = self._postponements.get(current.id, 0)
@@ -315,6 +358,11 @@ class Heads:
             self._cache = {}
         else:
             self._cache.pop(topic, None)
+
+
+def _data_of(content: _Content) -> bytes:
+    _, data, _, _ = split(*content)
+    return data
 
 
 def _is_copy(message: TopicMessage[Any], candidate: Candidate) -> bool:

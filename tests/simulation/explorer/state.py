@@ -104,9 +104,6 @@ class StateScenario:
         self._running_readers = []
         self._dead_values = set()
         """Those that their authors' last words have replaced."""
-        self._misdated = set()
-        """Those in the file of a broker whose clock was set while it was not running. No holder can tell them from new
-        values with the same content, so they may return."""
         self._withdrawn_at = {}
         """When a program has last called `forget` on each topic."""
         self.size = len(self._roles) + 2
@@ -312,8 +309,6 @@ class StateScenario:
         """Set the clock of a keeper or broker: correctly if it is wrong, or else wrongly."""
         role = self._clocks.choice([role for role in self._roles if role.kind != "program"])
         host = role.host
-        if role.kind == "broker" and role.process is None:
-            self._misdated.update(role.history.last_values().values())
         is_in_1970 = host.clock_offset < -1e9
         if is_in_1970 or (host.clock_offset and self._clocks.random() < 0.7):
             host.clock_offset = 0
@@ -387,7 +382,7 @@ class StateScenario:
             is_presumed = value.startswith(b"gone") and value not in self._times
             replacement = role.history.add(topic, value, self._world.now, is_presumed=is_presumed)
             was_withdrawn = self._withdrawn_at.get(topic, -inf) >= self._times.get(value, -inf) > -inf
-            if replacement is not None and not was_withdrawn and value not in self._misdated:
+            if replacement is not None and not was_withdrawn:
                 detail = f"{role.host.name} returns to {value} on {topic}, after {replacement}"
                 self._timeline.violation("replaced", detail)
 

@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(2700)]  # `.ci/run` gives th
 SEEDS = [
     *(f"{first}-{first + 19}" for first in range(1, 100, 20)),
     *(f"{seeds} {part}" for seeds in ("1-4", "5-20") for part in ("--trial", "--brief")),
-    *(f"{seeds} --state" for seeds in ("1-4", "5-7", "11-14")),
+    *(f"{seeds} --state" for seeds in ("1-4", "5-12", "13-20")),
     "1-2 --nodes 2 --faults congest",
     "1-2 --nodes 2 --faults flap congest stop silence",
 ]
@@ -59,15 +59,6 @@ def explore_forked(tmp_path_factory):
 @pytest.mark.parametrize("seeds", further_seeds_repeat(SEEDS, first=1))
 def test_seeds_keep_every_promise(seeds):
     assert re.search("^0 of [1-9]", explore("--seeds", *seeds.split()), re.MULTILINE)
-
-
-@pytest.mark.repetition
-@pytest.mark.xfail(
-    reason="after a power failure, a restored value can replace a broker's newer one", strict=False
-)
-@pytest.mark.parametrize("seed", [15, 17, 18])
-def test_readers_agree_after_brokers_have_lost_power(seed):
-    explore("--seeds", seed, "--state")
 
 
 @pytest.mark.parametrize("mode", further_seeds_repeat(MODES, first=1))

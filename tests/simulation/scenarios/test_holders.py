@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import time
+from dataclasses import dataclass
 
 import pytest
 
@@ -422,3 +423,83 @@ async def test_a_retained_message_returns_only_if_what_replaced_it_is_withdrawn(
             await panel.run(panel.node.forget(TOPIC))
         await panel.exit()
     assert await museum.retained(broker) == await museum.get() == ([] if end == "exits" else [b"open"])
+
+
+@pytest.mark.parametrize("order", [("broker0", "broker1"), ("broker1", "broker0")])
+@simulated
+async def test_a_will_stays_current_when_a_broker_restores_the_message_before_it(world, tmp_path, order):
+    museum = Museum(world, tmp_path)
+    keeper = await museum.keeper()
+    first, second = await museum.broker("broker0"), await museum.broker("broker1")
+    await museum.device(first, b"starting")
+    await second.exit()
+    await museum.device(first, b"online", will=(TOPIC, b"offline", 1, True))
+    first.host.crash()
+    await asyncio.sleep(10)
+    await museum.restart("broker1")  # It learns the will from the keeper, but has missed "online".
+    keeper.host.crash()
+    museum.host("broker1").crash()
+    brokers = [await museum.restart(name) for name in order]
+    assert await museum.get() == [b"offline"]
+    for broker in brokers:
+        assert await museum.retained(broker) == [b"offline"]
+
+
+@simulated
+async def test_a_subscription_follows_the_order_of_brokers_that_do_not_know_their_dates(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("broker1", IN_1970)
+    first, second = await museum.broker("broker0"), await museum.broker("broker1")
+    await museum.device(second, b"open")
+    await first.exit()
+    await museum.device(second, b"closed")
+    second.host.crash()
+    received = await museum.follow()
+    for name in ("broker0", "broker1"):
+        await museum.restart(name, IN_1970)
+    assert data(received)[-1:] == await museum.get() == [b"closed"]
+
+
+@pytest.mark.parametrize("misdated", ["a copy", "after a step"])
+@pytest.mark.parametrize("is_set_again", [False, True])
+@simulated
+async def test_a_keeper_recognizes_a_replaced_value_that_a_broker_has_misdated(
+    world, tmp_path, misdated, is_set_again
+):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("broker1", 30 if misdated == "a copy" else 0)
+    keeper = await museum.keeper()
+    brokers = [await museum.broker(name) for name in ("broker0", "broker1")]
+    received = await museum.follow()
+    museum.set_clock("broker1", 30)
+    await museum.device(brokers[0 if misdated == "a copy" else 1], b"open")
+    for broker in reversed(brokers):
+        await broker.exit()
+    await museum.leave(b"closed")
+    await asyncio.sleep(60)
+    if is_set_again:  # The same data in a new message is a change, although the keeper has missed it.
+        await keeper.exit()
+        await museum.device(await museum.restart("broker1"), b"open")
+    broker = await museum.restart("broker1")
+    if is_set_again:
+        await museum.restart("keeper")
+    assert await museum.get() == await museum.retained(broker) == [b"open" if is_set_again else b"closed"]
+    assert data(received)[-1:] == await museum.get()
+
+
+@dataclass
+class Schedule:
+    opens: int
+    rooms: list[str]
+
+
+@simulated
+async def test_a_brokers_copy_has_the_type_of_the_original(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper = await museum.keeper()
+    await museum.device(await museum.broker(), b"open")
+    cron = await museum.node("cron")
+    await cron.run(cron.node.retain(TOPIC, Schedule(9, ["hall"])))
+    for process in (cron, keeper):
+        await process.exit()
+    assert [message.value for message in await museum.follow(type=Schedule)] == [Schedule(9, ["hall"])]

@@ -316,7 +316,7 @@ class Cluster:
             self._exchange.publish(newer)
             return
         dating = statement.dating(other.date_shift)
-        if self._retention.outrank_older(statement, dating):
+        if self._retention.outrank_older(statement, other.peer.uuid, dating):
             return
         age = time.time() - statement.at - other.shift
         is_just_published = is_news and not statement.is_repeated

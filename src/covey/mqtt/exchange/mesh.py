@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
@@ -11,8 +12,9 @@ from uuid import UUID
 from covey.errors import CoveyError
 from covey.logs import get_logger
 from covey.mesh.internal import release, restore, set_will_nowait, wait_for_will
-from covey.mesh.topics.current import DELETED, MQTT_RETAIN
+from covey.mesh.topics.current import DELETED, MQTT_RETAIN, SAME_TIME_NS, origin_mark
 from covey.mesh.values.codec import EncodingName
+from covey.system.clock import ClockSteps
 
 from ..protocol.messages import Batch
 from ..protocol.properties import for_brokers, to_mesh
@@ -44,6 +46,7 @@ class MeshLink:
         self._node = node
         self._accounts = accounts
         self._has_warned_of_wills = False
+        self._steps = ClockSteps()
 
     def publish(self, batch: Batch) -> bool:
         """Publish messages; return False if it is certain that no member subscribes to them."""
@@ -87,6 +90,10 @@ class MeshLink:
         if batch.retain:
             # Unlike a program's value, it yields to deletions.
             properties = {**(properties or {}), MQTT_RETAIN: "1"}
+            if (
+                abs(self._steps.total()) >= SAME_TIME_NS
+            ):  # Timestamps ignore steps, unlike the dates in the file.
+                properties |= origin_mark(time.time())
         if batch.retain and not payloads[0]:
             properties = {**(properties or {}), DELETED: "1"}
         return await self._node.publish(

@@ -216,9 +216,20 @@ class Retention:
         self._mesh.keep_deletion(topic, *self._date_in_mesh(topic, self.messages.deleted[topic]))
 
     def _date_in_mesh(self, topic: str, sent: float) -> tuple[float, dict[str, str]]:
-        """Return the date with which to keep a message or deletion, and its mark if that date is unknown."""
+        """Return the date with which to keep a message or deletion, and the marks that qualify that date."""
         date = self._dates.date_of(topic, sent)
-        return date, current.age_unknown_mark(sent) if date == UNKNOWN_DATE else {}
+        timestamp = self._timestamp_of(topic, sent)
+        if date == UNKNOWN_DATE:
+            return date, current.age_unknown_mark(timestamp)
+        return date, current.origin_mark(timestamp) if abs(timestamp - date) >= current.SAME_TIME else {}
+
+    def _timestamp_of(self, topic: str, sent: float) -> float:
+        """Return what identifies a topic's message or deletion, and ranks it among other values of unknown age.
+
+        Each broker has recorded a message's date by its own clock, whereas `at` is the same at all of them.
+        """
+        known = self.messages.get(topic)
+        return sent if known is None or known.presumed_dead is not None else known.at
 
     def _repeating(self, message: RetainedMessage) -> Retained:
         dating = self._present_dating(message.batch.topic, message.dating)
@@ -378,18 +389,22 @@ class Retention:
         self.messages.put(known.batch, change.at, self._uuid, dating=known.dating, is_own=True)
         return known.batch.copy()
 
-    def outrank_older(self, change: Retained, dating: Dating) -> bool:
+    def outrank_older(self, change: Retained, broker: UUID, dating: Dating) -> bool:
         """If a repeated change is older than the known one but has the later `at`, restate the known one after it.
 
-        That happens if their brokers were apart, and one's clock is ahead. Returns whether the change has lost.
+        That happens if their brokers were apart, and one's clock is ahead, or if the known one is a presumed will whose
+        holder had missed the message that it replaces. Returns whether the change has lost.
         """
         self._follow_clock()
         topic = change.topic
         if not change.is_repeated or change.at <= self.messages.known_at(topic):
             return False
         known = self.messages.get(topic)
-        if change.presumed_dead is not None or (known is not None and known.presumed_dead is not None):
-            return False  # A presumed will must yield to its broker, whatever its date.
+        if change.presumed_dead is not None:
+            return False
+        if known is not None and known.presumed_dead is not None:
+            # A presumed will must yield to its broker, whatever its date.
+            return broker != known.presumed_dead and self._outrank_with_will(known, change, dating)
         sent = self.messages.deleted.get(topic, 0.0) if known is None else known.dating.sent
         if not sent or not dating.sent:  # A tombstone that binds only brokers has no date.
             return False
@@ -406,6 +421,19 @@ class Retention:
             self._brokers.broadcast(Retained.tombstone(topic, at, sent))
         else:
             self._adopt(known._replace(at=at))
+        return True
+
+    def _outrank_with_will(self, will: RetainedMessage, change: Retained, dating: Dating) -> bool:
+        """Let a presumed will replace a change from before its broker fell silent; return whether it does."""
+        is_replaced_already = change.at < will.at + 2 * HALF_TICK
+        if is_replaced_already or not dating.sent:
+            return False
+        # Without present dates, the recorded ones are still comparable.
+        has_dates = dating.sent != UNKNOWN_DATE and self._rank_of(will) != -math.inf
+        changed_at = dating.sent if has_dates else change.at
+        if changed_at >= will.dating.silent_since:
+            return False
+        self._adopt(will._replace(at=change.at - HALF_TICK))
         return True
 
     def merge(self, change: Retained, broker: UUID, published: float, dating: Dating) -> bool:
@@ -782,7 +810,7 @@ class Retention:
             marks = {**marks, current.RESTORED: "0"}
         properties = encode_properties({**marks, current.MQTT_RETAIN: "1"})
         date = self._dates.date_of(topic, dating.sent)
-        timestamp = int(1e9 * (dating.sent if date == UNKNOWN_DATE else date))
+        timestamp = int(1e9 * (self._timestamp_of(topic, dating.sent) if date == UNKNOWN_DATE else date))
         value = TopicMessage[Any]("", b"", _ANY_BROKER, timestamp, keep=True, _properties=properties)
         return current.as_undated(value) if date == UNKNOWN_DATE else value
 
