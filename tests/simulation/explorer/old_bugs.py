@@ -210,8 +210,11 @@ def subscriptions_take_no_turns():
 
 @_bug("age", "--drills max-age")
 def max_age_is_ignored():
+    def expire_nothing(refresh, cursor, arrival, **options):
+        refresh(cursor, 0, **options)
+
     _disable("covey.mesh.topics.inbox:Inbox.has_expired", False)
-    _wrap("covey.mesh.topics.log.cursor:Cursor.refresh", lambda refresh, cursor, _: refresh(cursor, 0))
+    _wrap("covey.mesh.topics.log.cursor:Cursor.refresh", expire_nothing)
 
 
 @_bug("current", "--drills current-value")
@@ -230,10 +233,10 @@ def unneeded_connections_stay_open():
 @_bug("calls", "--drills lost-provider")
 def calls_outlive_their_provider():
     def without_calls(exited, caller, uuid):
-        waiting = caller._waiting
-        caller._waiting = {}
+        calls_to = caller._calls_to
+        caller._calls_to = {}
         exited(caller, uuid)
-        caller._waiting = waiting
+        caller._calls_to = calls_to
 
     _wrap("covey.mesh.services.client:Caller.exited", without_calls)
 
