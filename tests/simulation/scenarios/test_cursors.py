@@ -319,11 +319,13 @@ async def test_a_subscription_stays_fresh_next_to_a_plain_one_with_a_backlog(wor
     await listen(subscriber, "cam")
     _, received = await listen(subscriber, "cam", **option)
     await publisher.run(publisher.node.wait_subscribed("cam"))
-    subscriber.host.interface.bandwidth = 1e5
-    for number in range(80):
+    # Not even one copy fits, but a message can arrive within `max_age`. On a slower link, that depends on chance.
+    subscriber.host.interface.bandwidth = 1.4e5
+    for number in range(160):
         await publish(publisher, "cam", [bytes([number]) * 20_000])
         await asyncio.sleep(0.1)
-    assert received[-1].data[0] > 60
+        if number >= 20:
+            assert number - received[-1].data[0] < 19
 
 
 @simulated
