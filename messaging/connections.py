@@ -79,7 +79,7 @@ class Connections:
         self.guards: dict[tuple[str, bool], Callable[[Pipe, PeerProperties], bool]] = {}
         self.monitor = Monitor()
         guarded = security is not None and security.mechanism != "NULL"
-        self.handshakes = Handshakes(self.monitor, guarded=guarded, max_half_open=socket._max_half_open)
+        self.handshakes = Handshakes(self.monitor, guarded=guarded, max_half_open=self.socket._max_half_open)
         self.tasks = TaskSet()
         self.changed = WaitQueue()
         self.closed = False

@@ -86,7 +86,7 @@ async def test_assigning_the_drain_time_refuses_nan():
 @pytest.mark.parametrize("argument", ["retry_after", "commit_interval"])
 def test_a_keeper_refuses_nan(argument):
     with pytest.raises(OptionError, match=argument):
-        covey.Keeper([], None, None, None, None, **{argument: nan})
+        covey.Keeper([], None, None, None, None, None, **{argument: nan})
 
 
 def test_blocking_calls_refuse_nan():

@@ -22,6 +22,7 @@ FACTS: dict[type[covey.errors.CoveyError], tuple[object, ...]] = {
     covey.errors.MultipartMessage: (3,),
     covey.errors.NoRoute: ("kitchen",),
     covey.errors.NoService: ("upper", "kitchen"),
+    covey.errors.NotStored: ("door", "the disk is full", ["attic"], {"cellar": "the disk is full"}),
     covey.errors.NotSupportedByType: ("PUSH", "receive"),
     covey.errors.OptionError: ("hwm", "is negative"),
     covey.errors.PermissionDenied: ("publish", "temp/", "nothing"),

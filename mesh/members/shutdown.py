@@ -34,7 +34,6 @@ from ..completeness.tracker import Completeness
 from ..connections.manager import Connections
 from ..peers.path import Datagrams
 from ..peers.record import ConnectionState
-from ..topics.publishing.pauses import Pauses
 
 _log = get_logger("covey.mesh.shutdown")  # Programs configure it by this name.
 _QUIET_PERIOD = 0.1
@@ -154,6 +153,8 @@ class Shutdown:
         Args:
             is_reliable: whether to wait for nodes on a fast link too, and for evasive ones.
         """
+        from ..topics.publishing.pauses import Pauses
+
         table = connections.table
         discovery.expect_only_subscribers()
         if is_reliable:
