@@ -99,6 +99,14 @@ async def test_changes_that_cannot_be_written_are_reported(tmp_path, monkeypatch
             await file.wait_written("a")
         await file.wait_written("other")
         await stop_task(writing)
+        await file._writing
+        waiting = asyncio.create_task(file.wait_written("a"))
+        await asyncio.sleep(0)
+        file._writing = asyncio.create_task(
+            file._write()
+        )  # A retry takes the change, but has not written it.
+        with pytest.raises(ResourceError, match="disk"):
+            await waiting
         with pytest.raises(ResourceError, match=r"1 retained message could not be stored: .*disk"):
             await file.close()
     assert "rollback" not in caplog.text

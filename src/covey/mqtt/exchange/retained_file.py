@@ -134,8 +134,9 @@ class RetainedFile:
         earlier = self._writing  # That write may have begun before the change.
         while True:
             writing = self._writing
-            if writing is not None:
+            if writing is not None and not writing.done():
                 await asyncio.wait([writing])
+                continue  # The next write may have begun, and `changed` lacks what it has taken.
             if topic not in (self._retained.changed or ()):
                 return
             if self._failure and writing is not earlier:
