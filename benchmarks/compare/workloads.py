@@ -426,7 +426,9 @@ def measure(seed: int) -> dict[str, Any]:
     workload = farm if "workers" in spec else topics
 
     async def scenario(world: World) -> Figures:
-        return await workload(world, world.link(latency=spec["rtt"] / 2), spec)
+        # The simulator counts jitter as time in the switch's queue, so its default would lose packets on long paths.
+        link = world.link(latency=spec["rtt"] / 2, jitter=1e-4)
+        return await workload(world, link, spec)
 
     try:
         return {"spec": spec, "figures": World(seed).run(scenario, time_limit=3600, cleans_up=False)}
