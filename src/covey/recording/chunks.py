@@ -215,7 +215,7 @@ class ChunkBuilder:
                     self.miss(message.missed, received, message.topic, sender.name)
                 size = self.size
                 if channel_id is None:
-                    channel_id = self._add_channel(key, message, encoding, form, data)
+                    channel_id = self._find_channel(key, message, encoding, form, data)
             length = len(data) + _MESSAGE_HEADER_SIZE
             published = int(message.sent * 1e9)
             if not 0 <= published <= _MAX_TIME:
@@ -250,9 +250,20 @@ class ChunkBuilder:
         self._parts.append(record)
         self.size += len(record)
 
-    def _add_channel(
+    def _find_channel(
         self, key: tuple[object, ...], message: TopicMessage[Any], encoding: int, form: str, content: bytes
     ) -> int:
+        """Return the ID of the channel for a message whose key is not cached."""
+        # Reserved properties are not recorded, and may differ in each message, so only the first such key is cached.
+        recorded_key = (*key[:-1], *message.properties.items())
+        channel_id = self._channel_ids.get(recorded_key)
+        if channel_id is None:
+            channel_id = self._add_channel(message, encoding, form, content)
+            self._channel_ids[recorded_key] = channel_id
+            self._channel_ids[key] = channel_id
+        return channel_id
+
+    def _add_channel(self, message: TopicMessage[Any], encoding: int, form: str, content: bytes) -> int:
         """Add a channel for a message, and return its ID."""
         sender = message.sender
         metadata = {
@@ -266,9 +277,7 @@ class ChunkBuilder:
         for name, value in attributes_of(message).as_arguments().items():
             metadata[f"covey-{name}"] = msgspec.json.encode(value).decode()
         schema = schema_of(form, encoding, content)
-        channel_id = self._channels.add(message.topic, message_encoding_of(form, encoding), schema, metadata)
-        self._channel_ids[key] = channel_id
-        return channel_id
+        return self._channels.add(message.topic, message_encoding_of(form, encoding), schema, metadata)
 
     def take(self) -> Chunk:
         """Return the current chunk and start a new one."""

@@ -90,9 +90,8 @@ class MeshLink:
         if batch.retain:
             # Unlike a program's value, it yields to deletions.
             properties = {**(properties or {}), MQTT_RETAIN: "1"}
-            if (
-                abs(self._steps.total()) >= SAME_TIME_NS
-            ):  # Timestamps ignore steps, unlike the dates in the file.
+            # Timestamps ignore steps of the clock, unlike the dates in the file.
+            if abs(self._steps.total()) >= SAME_TIME_NS:
                 properties |= origin_mark(time.time())
         if batch.retain and not payloads[0]:
             properties = {**(properties or {}), DELETED: "1"}
