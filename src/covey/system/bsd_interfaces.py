@@ -10,6 +10,7 @@ import ctypes
 import os
 import socket
 import struct
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
@@ -128,7 +129,9 @@ def _libc() -> ctypes.CDLL:
 
 def _ipv6_flags(name: str, index: int, address: str) -> int:
     """Return the flags of an IPv6 address, or none if the system does not say."""
-    import fcntl  # Windows lacks it.
+    if sys.platform == "win32":
+        return 0
+    import fcntl
 
     packed = socket.inet_pton(socket.AF_INET6, address)
     zone = index if address.startswith("fe80:") else 0
