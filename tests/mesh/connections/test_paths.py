@@ -55,7 +55,7 @@ async def test_a_publisher_waits_only_for_peers_that_subscribe(pair):
 
 @pytest.mark.parametrize("secret", [None])
 @pytest.mark.parametrize("path", ["relayed"])
-async def test_a_peer_that_does_not_say_whether_it_subscribes_is_not_waited_for_indefinitely(
+async def test_a_peer_that_does_not_say_whether_it_subscribes_is_outdated_and_not_waited_for(
     pair, monkeypatch
 ):
     encode = messages._encode_hello
@@ -63,7 +63,9 @@ async def test_a_peer_that_does_not_say_whether_it_subscribes_is_not_waited_for_
         messages, "_encode_hello", lambda hello: encode(replace(hello, has_no_subscriptions=None))
     )
     first, second = await pair()
-    assert second.uuid in first._running.connections.table.subscribers()
+    table = first._running.connections.table
+    assert second.uuid in table.outdated
+    assert second.uuid not in table.subscribers()
     await first.publish("t", b"")
     await first.wait_for_listeners(timeout=20)
     await first.flush(timeout=20)
