@@ -1,6 +1,6 @@
 """Makes the cost of simulating N nodes linear: most of them form a *crowd*, whose members do not meet each other.
 
-The measured nodes, or *subjects*, are unmodified and meet everybody. Crowd nodes are real nodes too, but are told the
+The measured nodes, or *subjects*, are unmodified and meet everybody. Crowd nodes are real nodes too, but are given the
 size of the mesh, so that a subject gets the answers, censuses, announcements and pings that a whole mesh would send. A
 crowd is never busy with its own meetings, so it cannot show a cold start.
 """

@@ -64,7 +64,8 @@ class LinkResponder(Zeroconf):
         transport: Any = None,
     ) -> None:
         """Send a message to one host, or on all links. zeroconf sends everything through this method."""
-        for sender in [transport] if transport else self.engine.senders:
+        senders = [transport] if transport else self.engine.senders
+        for sender in senders:
             own = _host_of(sender.sock_name)
             if addr is not None:
                 own = route_source(_host_of((addr.removeprefix(_MAPPED_PREFIX), port, *v6_flow_scope))) or own

@@ -134,7 +134,8 @@ class Path:
     @property
     def has_fallen_back(self) -> bool:
         """Whether a hub relays its connections, or is about to, because their direct path has failed."""
-        return self.was_open and self.is_indirect and (bool(self.relays) or self.loses_full_packets)
+        needs_hub = bool(self.relays) or self.loses_full_packets
+        return self.was_open and self.is_indirect and needs_hub
 
     def heard_by(self, datagrams: Datagrams, hub: UUID | None = None) -> None:
         """Record how its datagrams arrive now."""

@@ -21,7 +21,7 @@ from .runner import MAX_PREFETCH, Execution, Runner
 from .sender import Sender
 
 _NEXT_CALL = timeouts.Timeout(0.002, 1.25)
-"""The next call of a caller that has just been answered. Inviting another one would make a call move in vain."""
+"""The next call of a caller that has just been answered. Inviting another one would make a call move needlessly."""
 _FIRST_STEP = 0.001
 """Seconds after a call's arrival in which a handler that blocks has begun to do so."""
 _TURN_DELAY = 0.25
@@ -32,7 +32,7 @@ _READER_CHECK_INTERVAL = 1.0
 
 @dataclass(slots=True)
 class _Reservation:
-    """A caller's wish to be told of free slots. `made_at` is the loop time of its arrival."""
+    """A caller's request to be notified of free slots. `made_at` is the loop time of its arrival."""
 
     uuid: UUID
     message: Reserve

@@ -219,7 +219,7 @@ class Waiting(_Bundled, frozen=True, tag=_WAITING):
 
 
 class Reserve(_Bundled, frozen=True, tag=_RESERVE):
-    """The caller wants to be told of the next free slots. One `Grant` with slots ends the reservation."""
+    """The caller wants to be notified of the next free slots. One `Grant` with slots ends the reservation."""
 
     number: _Number
     """Its id, which has nothing to do with those of calls."""

@@ -448,10 +448,10 @@ class Scheduler(Generic[C]):
             if candidate is not None and (self.waiting or backlog.has_call_for(candidate)):
                 self._ask(candidate, now)
                 continue
-            stranger = self.roster.unknown.first()
-            if stranger is None or stranger.is_ready or len(self._connecting) >= wanted:
+            untried = self.roster.unknown.first()
+            if untried is None or untried.is_ready or len(self._connecting) >= wanted:
                 return
-            self._connect(stranger, now, share=0)
+            self._connect(untried, now, share=0)
 
     def _ask(self, candidate: C, now: float) -> None:
         """Leave a reservation, and count on its grant for a few round trips."""

@@ -359,7 +359,8 @@ def _is_aligned(dumped: list[Any], shown: list[Any]) -> bool:
     first = dumped[0]
     if not isinstance(first, dict) and _NUMBERS.issuperset(map(type, first)):
         return True  # A matrix has no times, and would be slow to search.
-    for key in first if isinstance(first, dict) else range(len(first)):
+    keys = first if isinstance(first, dict) else range(len(first))
+    for key in keys:
         with suppress(LookupError, TypeError):  # The records may differ in shape.
             before = [record[key] for record in dumped if isinstance(record[key], _LABELS)]
             after = [record[key] for record in shown]

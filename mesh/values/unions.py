@@ -94,7 +94,8 @@ def _is_native_to_json(schema: Schema) -> bool:
 def _choices_of(union: Schema) -> Iterator[Schema]:
     choices = union["choices"]
     # A choice may come with a label, and a tag may refer to another tag.
-    for choice in choices.values() if isinstance(choices, dict) else choices:
+    alternatives = choices.values() if isinstance(choices, dict) else choices
+    for choice in alternatives:
         schema = choice[0] if isinstance(choice, tuple) else choice
         if isinstance(schema, dict):
             yield schema
