@@ -13,7 +13,7 @@ from covey.endpoint import TcpAddress, parse_tcp
 from covey.errors import ResourceError
 from covey.mesh.port_range import PortRange
 from covey.system.descriptors import closing_on_error
-from covey.system.servers import Server, StreamHandler, start_server, streams
+from covey.system.servers import LocalAddresses, Server, StreamHandler, open_server, resolve_local, streams
 from covey.system.sockets import bind_listener, open_socket
 from covey.unexpected import keep_running, stop_task
 from covey.values import Value
@@ -101,17 +101,23 @@ async def listening_in_range(
 
     async def listen(host: str | None, port: int) -> Server:
         try:
-            server = await start_server(streams(handler), host, port or ports.bind(free_port))
+            addresses = await resolve_local(host)
+            if port:
+                server = open_server(streams(handler), addresses, port)
+            else:
+                server = ports.bind(partial(open_if_free, addresses))
         except OSError as error:
             name = f"TCP port {ports}" if ports.first == ports.last else "a TCP port"
             raise ResourceError(name, error.strerror or "", error.errno) from error
         servers.callback(server.close)
         return server
 
-    def free_port(port: int, may_reuse: bool) -> int:  # noqa: FBT001 - the callback's signature
+    def open_if_free(addresses: LocalAddresses, port: int, may_reuse: bool) -> Server:  # noqa: FBT001 - a callback
         # A node may have the port only at the addresses of its interfaces, so loopback alone would not tell.
-        with bind_any(socket.SOCK_STREAM, port, may_reuse=may_reuse) as sock:
-            return int(sock.getsockname()[1])
+        with bind_any(socket.SOCK_STREAM, port, may_reuse=may_reuse) as probe:
+            free_port = probe.getsockname()[1]
+        # If another program takes the port meanwhile, this raises, and the search goes on.
+        return open_server(streams(handler), addresses, free_port)
 
     with ExitStack() as servers:
         async with listening(opening(listen), interfaces, 0) as port:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import socket
 import sys
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
 import covey
 from covey.discovery.listening import all_addresses, node_addresses
 from covey.mesh.port_range import read_ports
+from covey.tools import listening
 from covey.tools.listening import listening_in_range
 from tests.tools.cli import covey_command
 from tests.waiting import until
@@ -94,6 +96,26 @@ async def test_a_port_from_a_range_is_free_at_the_addresses_of_the_interface(lan
     (host,) = lan(1).hosts
     with host.inside(), socket.create_server((host.address, 26701)):
         async with listening_in_range(lambda *_: None, [host.address], read_ports("26700-26701")) as port:
+            assert port == 26700
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+async def test_a_port_from_a_range_that_is_taken_after_its_probe_is_skipped(lan, monkeypatch, is_named):
+    (host,) = lan(1).hosts
+    bind_any = listening.bind_any
+    rivals = ExitStack()
+
+    @contextmanager
+    def lose_first_port(kind, port, *, may_reuse):
+        with bind_any(kind, port, may_reuse=may_reuse) as probe:
+            yield probe
+        if port == 26701:
+            rivals.enter_context(socket.create_server(("", port)))
+
+    monkeypatch.setattr(listening, "bind_any", lose_first_port)
+    interfaces = [host.address] if is_named else []
+    with host.inside(), rivals:
+        async with listening_in_range(lambda *_: None, interfaces, read_ports("26700-26701")) as port:
             assert port == 26700
 
 

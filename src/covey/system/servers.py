@@ -18,6 +18,8 @@ from .sockets import bind_listener, open_socket
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 StreamHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None] | None]
+LocalAddresses = dict[tuple[Any, ...], int]
+"""Socket addresses and their families. The ports in them are ignored."""
 
 _BACKLOG: Final = 1024
 """The listen backlog. It is large because many devices reconnect together after a restart."""
@@ -87,16 +89,26 @@ async def start_server(new_protocol: ProtocolFactory, host: str | Sequence[str] 
     Raises:
         OSError: the port is in use or not permitted, or an address is not this machine's.
     """
+    return open_server(new_protocol, await resolve_local(host), port)
+
+
+async def resolve_local(host: str | Sequence[str] | None) -> LocalAddresses:
+    """Return the addresses at which to listen for some names or addresses; the wildcards if `host` is None."""
     loop = asyncio.get_running_loop()
     hosts = [host] if host is None or isinstance(host, str) else host
-    found: dict[tuple[Any, ...], int] = {}
+    found: LocalAddresses = {}
     for name in hosts:
-        rows = await loop.getaddrinfo(name or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        rows = await loop.getaddrinfo(name or None, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         found |= {address: family for family, *_, address in rows}
-    has_ipv4 = socket.AF_INET in found.values()
+    return found
+
+
+def open_server(new_protocol: ProtocolFactory, addresses: LocalAddresses, port: int) -> Server:
+    """Like `start_server`, but for resolved addresses, so that a search for a free port can call it."""
+    has_ipv4 = socket.AF_INET in addresses.values()
     sockets = []
     with ExitStack() as on_error:
-        for address, family in found.items():
+        for address, family in addresses.items():
             try:
                 sock = _listen(family, (address[0], port, *address[2:]))
             except OSError as error:
