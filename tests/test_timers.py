@@ -74,3 +74,15 @@ async def test_a_timeout_expires_during_the_cleanup_of_a_cancelled_task(is_cance
 
     with pytest.raises(asyncio.CancelledError if is_cancelled_again else TimeoutError):
         await asyncio.create_task(clean_up())
+
+
+async def test_a_timeout_that_is_entered_outside_a_task_yields_first():
+    async def enter():
+        async with timers.timeout(1):
+            pytest.fail("the timeout has no task to cancel")
+
+    coroutine = enter()
+    first_step = asyncio.get_running_loop().create_future()
+    asyncio.get_running_loop().call_soon(lambda: first_step.set_result(coroutine.send(None)))
+    assert await first_step is None
+    coroutine.close()

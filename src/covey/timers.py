@@ -140,6 +140,9 @@ class _Timeout:
         self._limit = asyncio.timeout_at(when)
 
     async def __aenter__(self) -> asyncio.Timeout:
+        if asyncio.current_task() is None:
+            # A timeout cancels its task, and `covey.blocking` gives a quick call one only when it first yields.
+            await asyncio.sleep(0)
         await self._limit.__aenter__()
         self._earlier_cancellations = _cancellations()
         return self._limit

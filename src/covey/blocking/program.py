@@ -284,8 +284,8 @@ class Program(Loop):
     ) -> Any:
         """Return the result of a coroutine function that rarely waits, such as `Node.publish`.
 
-        It runs without a task until it first waits, and must not use `asyncio.timeout` before that. With `can_wait`,
-        the callbacks that it schedules are left to a later call.
+        It gets a task only when it first waits, or enters a timeout of `covey.timers`. With `can_wait`, the callbacks
+        that it schedules are left to a later call.
         """
         self.check()
         try:
