@@ -23,6 +23,8 @@ HEADER_DETAILS = "X-COVEY-DETAILS"
 """Announcement header: the addresses of the sender's machine and ports. Over connections, they follow its services."""
 HEADER_REVOCATIONS = "X-COVEY-REVOCATIONS"
 """Announcement and HELLO header: the number of the sender's revocation list or next secret."""
+HEADER_MISSED_LIST = "X-COVEY-MISSED-LIST"
+"""Announcement and HELLO header: the number of a newer revocation list that the sender has heard of, but lacks."""
 HEADER_VERSION = "X-COVEY-VERSION"
 """Announcement and HELLO header: the sender's version of covey."""
 HEADER_WIFI = "X-COVEY-WIFI"
@@ -68,9 +70,9 @@ def size_of(headers: Mapping[str, str]) -> int:
     return sum(len(name) + len(value) for name, value in headers.items())
 
 
-def list_number_in(headers: Mapping[str, str]) -> int:
-    """Return the number in `HEADER_REVOCATIONS`; 0 if there is none."""
-    text = headers.get(HEADER_REVOCATIONS, "")
+def list_number_in(headers: Mapping[str, str], header: str = HEADER_REVOCATIONS) -> int:
+    """Return the number of a list in a header; 0 if there is none."""
+    text = headers.get(header, "")
     return int(text) if _is_number(text) else 0
 
 

@@ -57,6 +57,9 @@ class TrustListener:
     def list_changed(self) -> None:
         """Send the peers a new list that has not come from one of them."""
 
+    def list_missed(self, number: int) -> None:
+        """Handle the number of a newer list that other members use; 0 once this node no longer hears of one."""
+
     def sealing_key_added(self) -> None:
         """Handle a key with which the codecs may open records that they have refused so far."""
 

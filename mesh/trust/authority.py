@@ -452,6 +452,8 @@ class AuthorityTrust(KeyTrust):
             missing = self._epochs.missing()
             if missing == last_missing:
                 self._warn_if_list_withheld()
+            else:
+                listener.list_missed(missing)
             last_missing = missing
             before = expired
             expired = self._registry.expired(self._now())

@@ -314,8 +314,8 @@ class Lab:
     def __init__(self, world, folder):
         self.world = world
         self.security = Certificates(folder)
-        link = world.link()
-        self.hosts = {name: world.host(name, link) for name in ("server", "stolen", "cron")}
+        self.link = world.link()
+        self.hosts = {name: world.host(name, self.link) for name in ("server", "stolen", "cron")}
         for name in self.hosts:
             self.security.enroll(name, restricted=False)
         for name in ("server", "stolen"):
@@ -416,9 +416,13 @@ async def test_a_call_waits_for_a_provider_with_a_newer_list(world, tmp_path):
     assert got == {1}
 
 
+@pytest.mark.parametrize("stolen_nodes", [1, 2])
 @simulated
-async def test_a_listed_member_is_awaited_because_it_may_have_a_newer_list(world, tmp_path):
+async def test_a_listed_member_is_awaited_because_it_may_have_a_newer_list(world, tmp_path, stolen_nodes):
     lab = await Lab(world, tmp_path).start()
+    for _ in range(stolen_nodes - 1):
+        await lab.start_node("stolen")
+        await asyncio.sleep(3)
     got = set()
     for member in (lab.server, lab.stolen):
         member.run(keep_own_topic(member.node))
@@ -430,6 +434,70 @@ async def test_a_listed_member_is_awaited_because_it_may_have_a_newer_list(world
     lab.server.resume()
     await asyncio.sleep(4)
     assert got == {"server"}
+
+
+@simulated
+async def test_a_busy_member_is_awaited_if_the_revoked_one_has_heard_of_its_list(world, tmp_path):
+    lab = await Lab(world, tmp_path).start()
+    await lab.stolen.exit()
+    lab.security.revoke("stolen", lab.server)
+    await asyncio.sleep(12)
+    stolen = await lab.start_node("stolen")
+    got = set()
+    for member in (lab.server, stolen):
+        member.run(keep_own_topic(member.node))
+    await asyncio.sleep(5)
+    lab.server.stop()
+    cron = await lab.start_node("cron")
+    cron.run(subscribe_to_all(cron.node, got))
+    await asyncio.sleep(2)
+    lab.server.resume()
+    await asyncio.sleep(4)
+    assert got == {"server"}
+
+
+async def start_witness(lab):
+    """Start a third member, which has a key of its own."""
+    lab.security.enroll("witness", restricted=False)
+    lab.hosts["witness"] = lab.world.host("witness", lab.link)
+    await lab.start_node("witness")
+    await asyncio.sleep(3)
+
+
+async def receive_one(node):
+    async with node.subscribe("t/") as messages:
+        await anext(messages)
+
+
+@pytest.mark.parametrize("program", [call_once, receive_one])
+@simulated
+async def test_a_member_that_has_just_died_is_not_awaited_if_two_others_answer(world, tmp_path, program):
+    lab = await Lab(world, tmp_path).start()
+    lab.server.run(serve(lab.server.node, set()))
+    lab.server.run(keep_own_topic(lab.server.node))
+    await start_witness(lab)
+    lab.stolen.stop()
+    started = world.now
+    cron = await lab.start_node("cron")
+    await cron.run(program(cron.node))
+    assert world.now - started < 0.2
+
+
+@simulated
+async def test_a_seed_is_awaited_although_two_members_answer(world, tmp_path):
+    """Nothing tells a site whose machines were all revoked from one whose seed is down."""
+    lab = await Lab(world, tmp_path).start()
+    await start_witness(lab)
+    lab.server.stop()
+    seed = world.host("seed", lab.link)
+    world.drop(lambda _, host: host is seed)
+    cron = await lab.hosts["cron"].start_node(
+        mesh=MESH, seeds=[seed.address], **lab.security.credentials("cron")
+    )
+    await asyncio.sleep(2.5)
+    assert not cron.node.peers()
+    await asyncio.sleep(10)
+    assert cron.node.peers()
 
 
 @pytest.mark.parametrize("stops_one", [False, True])
