@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import sys
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -53,7 +54,7 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
         selection_error=selection_error,
         without_carrier=tuple(row.name for row in up if not row.has(Flag.RUNNING | Flag.LOOPBACK)),
         join_errors=_join_errors(used),
-        mtus={row.name: mtu for row in rows if (mtu := _read_int(_NET / row.name / "mtu")) is not None},
+        mtus=_mtus(rows),
         port=PORT,
         port_error=_port_error(PORT, {row.family for row in used}),
         port_owners=_port_owners(PORT),
@@ -74,6 +75,14 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
         tipc=tipc.describe(),
         tipc_available=tipc.available,
     )
+
+
+def _mtus(interfaces: Iterable[Interface]) -> dict[str, int]:
+    if sys.platform != "linux":
+        return {}
+    from covey.system.linux_interfaces import read_mtus
+
+    return read_mtus({row.name for row in interfaces})
 
 
 def _port_error(port: int, families: Collection[int]) -> str:

@@ -7,7 +7,7 @@ import errno
 import fcntl
 import socket
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from struct import Struct, calcsize
 
@@ -37,11 +37,13 @@ _MESSAGES_PER_STEP = 32
 _SIOCGIFCONF = 0x8912
 _SIOCGIFFLAGS = 0x8913
 _SIOCGIFNETMASK = 0x891B
+_SIOCGIFMTU = 0x8921
 _SIOCGIFHWADDR = 0x8927
 _NAME_SIZE = 16
 _RESULT = slice(16, 18)
+_MTU = slice(16, 20)
 _ADDRESS = slice(20, 24)
-"""In `struct ifreq` (netdevice(7)): the name's length, and the positions of a 16-bit result and an IPv4 address."""
+"""In `struct ifreq`: the name's length, and the positions of a 16-bit result, an MTU and an IPv4 address."""
 _IFREQ_SIZE = calcsize("@16sLLHBBB0L")
 """Size of `struct ifreq`, whose largest member is a `struct ifmap`."""
 _IFCONF = Struct("@iP")
@@ -231,6 +233,17 @@ class LinkTable:
         except OSError as error:
             self._contents.is_complete = False
             return b"" if error.errno == errno.ENOBUFS else None
+
+
+def read_mtus(names: Iterable[str]) -> dict[str, int]:
+    """Return the MTUs of interfaces. /sys would not do, because it may be hidden, or show another network namespace."""
+    mtus = {}
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        for name in names:
+            with suppress(OSError):  # It has just been removed.
+                answer = fcntl.ioctl(sock, _SIOCGIFMTU, name.encode().ljust(_IFREQ_SIZE, b"\0"))
+                mtus[name] = int.from_bytes(answer[_MTU], sys.byteorder)
+    return mtus
 
 
 def _query_ioctls() -> Iterator[Interface]:

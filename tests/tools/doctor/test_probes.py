@@ -10,12 +10,20 @@ import pytest
 
 from covey.discovery.etcd.gateway import EtcdStore
 from covey.tools.doctor.connections import connect_both_ways, listen_on_node_port, try_tcp
-from covey.tools.doctor.probe_host import look_up
+from covey.tools.doctor.probe_host import inspect_host, look_up
 from covey.tools.doctor.routes import asymmetric_routes, egress_interface
 from covey.tools.doctor.servers import check_etcd, check_hubs
 from tests.marks import linux_only
 
 HERE = "127.0.0.1"
+
+
+@pytest.mark.lan
+def test_the_mtu_is_that_of_this_network_namespace_whatever_sysfs_shows(lan) -> None:
+    (host,) = lan(1).hosts
+    host.shell("ip link set eth0 mtu 8765")
+    with host.inside():
+        assert inspect_host([]).mtus["eth0"] == 8765
 
 
 @pytest.mark.lan
