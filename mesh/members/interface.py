@@ -122,10 +122,10 @@ class Members:
         return self._table.round_trip(uuid)
 
     def fastest_round_trip(self, uuid: UUID) -> float:
-        """Like `round_trip`, but the fastest recent one, which includes no computation of either node."""
+        """Like `round_trip`, but the shortest measured one, which includes no computation of either node."""
         record = self._table.records.get(uuid)
-        fastest = 0.0 if record is None else record.path.timing.fastest
-        return fastest or self._table.round_trip(uuid)
+        shortest = 0.0 if record is None else record.path.timing.shortest
+        return shortest or self._table.round_trip(uuid)
 
     def longest_round_trip(self) -> float:
         """Return the seconds of the slowest round trip to any node or seed."""

@@ -52,6 +52,13 @@ class PathTiming:
         return sorted(self.round_trips)[(len(self.round_trips) - 1) // 2]
 
     @property
+    def shortest(self) -> float:
+        """The shortest measurement of any kind; 0 without one. On a link, the only sample may be from a busy start."""
+        if self.is_slow:
+            return self.rtt
+        return min(filter(None, (self.fastest, self._kernel_rtt, self.connect_time)), default=0.0)
+
+    @property
     def is_timed(self) -> bool:
         """Whether a round trip has been measured."""
         return bool(self.round_trips)

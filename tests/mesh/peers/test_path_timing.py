@@ -40,3 +40,22 @@ def test_the_kernel_confirms_a_slow_path_unless_a_sample_shows_a_lan(sample, exp
     timing.timed(sample, 0)
     timing.timed_by_kernel(1.3, 1)
     assert timing.rtt == expected
+
+
+@pytest.mark.parametrize(
+    ("samples", "connect_time", "kernel", "expected"),
+    [
+        ([], 0, 0, 0),
+        ([0.06], 0.03, 0.001, 0.001),
+        ([0.06], 0.002, 0, 0.002),
+        ([0.06, 0.02], 0, 0, 0.02),
+        ([1.0, 1.2], 0.002, 0.001, 1.0),
+    ],
+)
+def test_the_shortest_round_trip_ignores_a_busy_start(samples, connect_time, kernel, expected):
+    timing = PathTiming()
+    timing.accepted_after(connect_time)
+    timing.timed_by_kernel(kernel, 0)
+    for sample in samples:
+        timing.timed(sample, 0)
+    assert timing.shortest == expected
