@@ -15,7 +15,7 @@ from uuid import UUID
 from covey import timeouts
 from covey.timers import EarliestTimer
 
-from .failure_guard import MIN_STREAK
+from .failure_guard import MIN_STREAK, FailureBackoff
 from .messages import MAX_CAPACITY, MAX_TIMEOUT, Grant, Release, Request, Reserve
 from .runner import MAX_PREFETCH, Execution, Runner
 from .sender import Sender
@@ -24,7 +24,7 @@ _NEXT_CALL = timeouts.Timeout(0.002, 1.25)
 """The next call of a caller that has just been answered. Inviting another one would make a call move needlessly."""
 _FIRST_STEP = 0.001
 """Seconds after a call's arrival in which a handler that blocks has begun to do so."""
-_TURN_DELAY = 0.25
+_TURN_DELAY = 0.05
 """Seconds before an overdue reservation gets a turn. A caller that declines one asks again at once."""
 _READER_CHECK_INTERVAL = 1.0
 """Seconds between checks for streams with silent readers. The silence itself lasts a minute by default."""
@@ -66,8 +66,7 @@ class Admission:
         """The peers that take this provider for open, as all do at first."""
         self._wary: dict[int, UUID] = {}
         """The peers that have been told that the handler blocks."""
-        self._failures = 0
-        """The calls that have failed in a row."""
+        self._failures = FailureBackoff()
         self._silent_until = -inf
         """The loop time before which nothing is granted, because the handler is about to block."""
         self._timer = EarliestTimer(self._review)
@@ -97,7 +96,7 @@ class Admission:
 
     def introduce(self, uuid: UUID) -> None:
         """Tell a newly connected peer if its calls would have to wait."""
-        if self._free_slots() <= 0 or self.blocks(uuid):
+        if self._free_slots() <= 0 or self.blocks(uuid) or self._failures.is_active:
             self._report_full(uuid)
         else:
             self._hopeful[uuid.int] = uuid
@@ -165,7 +164,8 @@ class Admission:
             capacity = max(capacity, min(depth, runner.slots + MAX_PREFETCH, MAX_CAPACITY))
         is_full = len(runner.running) + len(runner.waiting) >= depth
 
-        self._failures = 0
+        if self._failures.length:
+            self._failures = FailureBackoff()
         if self._wary and not must_ask:
             self._wary.pop(uuid.int, None)
             self._reassure_wary()
@@ -181,12 +181,16 @@ class Admission:
             self._grant_turn(duration)
         return (0 if must_ask else capacity), is_full
 
-    def handle_failure(self, duration: float, *, is_request_at_fault: bool) -> None:
+    def handle_failure(
+        self, uuid: UUID, request: Request, duration: float, *, is_request_at_fault: bool
+    ) -> None:
         """Count a call whose handler has failed after `duration` seconds."""
         if not is_request_at_fault:
-            self._failures += 1
-            if self._failures == MIN_STREAK:
+            self._failures.note_failure(uuid, self._loop.time(), was_invited=request.is_granted)
+            if self._failures.length == MIN_STREAK:
                 self._reassure_wary()
+            if self._failures.is_active:
+                self._warn_hopeful()
         if self._runner.waiting:
             self._grant_turn(duration)
 
@@ -221,7 +225,7 @@ class Admission:
         if runner.has_waited or runner.peak_duration < timeouts.QUEUED_WORK.seconds:
             return False
         # One that keeps failing has usually not got far enough to wait.
-        return self._failures < MIN_STREAK and self._depth(uuid) == runner.slots
+        return self._failures.length < MIN_STREAK and self._depth(uuid) == runner.slots
 
     def _warn_hopeful(self, but: UUID | None = None) -> None:
         others = [uuid for uuid in self._hopeful.values() if uuid != but]
@@ -261,13 +265,17 @@ class Admission:
             if free <= 0:
                 return
             reservation = next(iter(self._reservations.values()))
-            if self._failures >= MIN_STREAK and not self.blocks(reservation.uuid):
-                # This provider may only be free because it is broken, which a new caller cannot know.
-                if not self._overdue:
-                    return
-                reservation = next(iter(self._overdue.values()))
             uuid = reservation.uuid
-            if self.blocks(uuid):
+            if self._failures.is_active and not self.blocks(uuid):
+                # This provider may only be free because it is broken, so it invites a single call now and then.
+                if self._promises:
+                    return
+                grants_at = self._failures.grants_at(reservation.made_at)
+                if self._loop.time() < grants_at:
+                    self._timer.set(grants_at)
+                    return
+                free = 1
+            elif self.blocks(uuid):
                 # A second call would wait behind the first, however many slots there are.
                 if self._promises:
                     return

@@ -1,9 +1,14 @@
-"""Keeps calls from a provider that fails them. One that fails at once is always free, and would get most. No I/O."""
+"""Keeps calls from a provider that fails them. One that fails at once is always free, and would get most. No I/O.
+
+A caller compares the providers by its own calls. Many callers with few calls each would learn too slowly, so a provider
+also holds back by itself once it has failed several of them in a row.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from math import inf
+from uuid import UUID
 
 from covey.logs import get_logger
 
@@ -20,8 +25,14 @@ _TRIAL_DELAY = 2.0
 _TRIAL_RESULTS = 4
 """A failing provider gets one call after that many seconds, or this many results of others, but at least one for each
 of them. Both double with each trial that counts against it."""
+_MIN_TRIAL_DELAY = 0.02
+"""Until a trial has counted against it, it pauses for as long as it has been failing, from this up to `_TRIAL_DELAY`.
+A few bad requests thus hardly delay a good one."""
 _MAX_DOUBLINGS = 8
 """Caps that doubling, so that a provider that was repaired gets a trial within ten minutes."""
+_FIRST_BACKOFF = 0.1
+"""Seconds for which a provider that has begun to fail several callers lets a reservation wait."""
+_MAX_BACKOFF = 300.0
 
 
 @dataclass(slots=True)
@@ -29,13 +40,14 @@ class _Streak:
     """The calls that a provider has failed in a row.
 
     Attributes:
-        successes_before, successes_at_trial: the number of all answers before the streak, and at its latest trial.
+        began_at: the loop time of its first failure.
+        successes_before: the number of all answers before the streak.
         trials: the calls that it has got one at a time since it counts as failing, as far as they count against it.
         due_at, due_after: the loop time, and the number of all results, from which it gets the next trial.
     """
 
+    began_at: float
     successes_before: int
-    successes_at_trial: int
     length: int = 0
     is_failing: bool = False
     trials: int = 0
@@ -66,6 +78,10 @@ class FailureGuard:
         self._proven.discard(candidate)
         self._warned.discard(candidate)
 
+    def has_failed(self, candidate: Candidate) -> bool:
+        """Whether a provider has failed a call since its latest answer."""
+        return candidate in self._streaks
+
     def is_failing(self, candidate: Candidate) -> bool:
         """Whether a provider has failed more calls in a row than bad requests explain."""
         streak = self._streaks.get(candidate)
@@ -83,9 +99,8 @@ class FailureGuard:
         the next good one behind a long call, and it protects nothing if no further call waits.
         """
         streak = self._streaks[candidate]
-        have_others_answered = self._successes > streak.successes_at_trial
-        streak.successes_at_trial = self._successes
-        if have_others_answered or not is_only_call or candidate not in self._proven:
+        have_others_answered = self._successes > streak.successes_before
+        if have_others_answered or not is_only_call:
             streak.trials += 1
 
     def note_success(self, candidate: Candidate) -> list[Candidate]:
@@ -109,13 +124,16 @@ class FailureGuard:
         due = self._count_result()
         if is_rejection and candidate in self._proven:
             return due
-        streak = self._streaks.setdefault(candidate, _Streak(self._successes, self._successes))
+        streak = self._streaks.setdefault(candidate, _Streak(now, self._successes))
         streak.length += 1
         streak.is_failing |= streak.length >= MIN_STREAK and self._bad_share**streak.length < _BY_CHANCE
         if not streak.is_failing:
             return due
         factor = 2 ** min(streak.trials, _MAX_DOUBLINGS)
-        streak.due_at = now + factor * _TRIAL_DELAY
+        if streak.trials:
+            streak.due_at = now + factor * _TRIAL_DELAY
+        else:
+            streak.due_at = now + min(max(_MIN_TRIAL_DELAY, now - streak.began_at), _TRIAL_DELAY)
         streak.due_after = self._results + factor * max(_TRIAL_RESULTS, providers - 1)
         self._due.setdefault(streak.due_after, []).append(candidate)
         if streak.trials and self._successes > streak.successes_before and candidate not in self._warned:
@@ -138,3 +156,31 @@ class FailureGuard:
     def _count_result(self) -> list[Candidate]:
         self._results += 1
         return self._due.pop(self._results, [])
+
+
+class FailureBackoff:
+    """A provider's record of the calls that it has failed in a row, of which there are `length`."""
+
+    def __init__(self) -> None:
+        self.length = 0
+        self._callers: set[UUID] = set()
+        self._delay = _FIRST_BACKOFF
+        self._invited_at = -inf
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the failures are too widespread for the bad requests of one or two callers."""
+        return len(self._callers) >= MIN_STREAK
+
+    def grants_at(self, reserved_at: float) -> float:
+        """Return the loop time before which a reservation is left to the other providers."""
+        return max(reserved_at, self._invited_at) + self._delay
+
+    def note_failure(self, caller: UUID, now: float, *, was_invited: bool) -> None:
+        """Count a failure. Each invited call that fails doubles the delay, so few are lost however long it lasts."""
+        self.length += 1
+        if not self.is_active:
+            self._callers.add(caller)
+        elif was_invited:
+            self._delay = min(2 * self._delay, _MAX_BACKOFF)
+            self._invited_at = now

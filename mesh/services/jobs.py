@@ -39,7 +39,7 @@ from .job_queue import JobQueue
 from .job_source import JobSource
 from .job_state import Attempt, Job, Worker
 from .messages import MAX_TIMEOUT, WITHDRAWN, Answer
-from .open_call import PATIENCE, NotStarted
+from .open_call import NotStarted
 from .scheduler import REVIEW_INTERVAL
 from .values import encode_content
 from .worker_pool import WorkerPool
@@ -58,6 +58,8 @@ _log = get_logger(__name__)
 DEFAULT_ATTEMPTS: Final = 3
 """With this many attempts, a job survives the loss of two workers, and a job that kills its workers kills at most
 three."""
+_START_TIME = 1.0
+"""Seconds in which a worker with a free slot reports the start of a job."""
 _SPARE_JOBS = 2
 """Jobs that are read beyond the free slots. They detect the end of the source early, and are at hand while a slow
 source replaces a job that has been sent."""
@@ -439,7 +441,7 @@ class Jobs(Generic[J, R]):
         room_at = max((now if one.spare_capacity else one.assigned_at for one in responsive), default=-inf)
         for worker in [worker for worker in self._pool.workers if worker.is_evasive]:
             for attempt in reversed(list(worker.running)):
-                is_overdue = attempt.awaits_start and attempt.sent_at + PATIENCE <= room_at
+                is_overdue = attempt.awaits_start and attempt.sent_at + _START_TIME <= room_at
                 if is_overdue and not attempt.is_replaced:
                     # The attempt keeps its slot, because its handler may have started unnoticed.
                     attempt.is_replaced = True
@@ -462,10 +464,10 @@ class Jobs(Generic[J, R]):
             f"no provider has started a job for {self._stalled_for:.0f} s; they are all occupied or silent"
             f"{self._pool.scheduler.describe_limits()}"
         )
-        waiting = [attempt.job for attempt in self._attempts if attempt.sent_at + PATIENCE <= now]
+        waiting = [attempt.job for attempt in self._attempts if attempt.sent_at + _START_TIME <= now]
         _, free_slots = self._pool.scheduler.free_capacity(now)
         for index, job in enumerate(self._queue):
-            if index >= free_slots or job.read_at + PATIENCE <= now:
+            if index >= free_slots or job.read_at + _START_TIME <= now:
                 waiting.append(job)
         for job in waiting:
             if job in self._open:

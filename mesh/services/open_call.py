@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 
@@ -14,9 +14,6 @@ from covey.errors import CallFailed
 from ..peer import Peer
 from .directory import Load
 from .messages import Answer, Items
-
-PATIENCE: Final = 1.0
-"""Seconds for which a call waits at one provider before it may move to the shorter queue of another."""
 
 ItemHandler: TypeAlias = "Callable[[OpenCall, Items], None]"
 """Receives the items of a stream."""

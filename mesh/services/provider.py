@@ -563,7 +563,9 @@ class Provider:
         if outcome is not None:
             if (admission := self._admissions.get(serving)) is not None:
                 is_request_at_fault = outcome.handler_code == INVALID_REQUEST and serving.answered > 0
-                admission.handle_failure(call.duration, is_request_at_fault=is_request_at_fault)
+                admission.handle_failure(
+                    client.uuid, request, call.duration, is_request_at_fault=is_request_at_fault
+                )
             failure = Failure(request.number, FAILED, outcome.reason, outcome.handler_code)
             self.sender.send(client.uuid, failure)
         elif is_awaited:

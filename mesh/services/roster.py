@@ -165,8 +165,9 @@ class Roster(Generic[C]):
             is_preferred = self._prefers_connected or candidate.connect_until < inf
             return (_OPEN, calls, 0 if is_preferred else 1)
         if calls < candidate.capacity or self._may_overfill:
-            # A provider that has not answered a reservation is certainly full.
-            return (_UNCERTAIN, calls / candidate.capacity, bool(candidate.reservation))
+            is_certainly_full = bool(candidate.reservation)
+            has_failed = self.guard.has_failed(candidate)
+            return (_UNCERTAIN, has_failed, calls / candidate.capacity, is_certainly_full)
         return None
 
     def _exclude(self, candidate: C) -> None:

@@ -11,11 +11,12 @@ Keeping workers busy comes first, and the order of waiting second:
 6. A provider grants a free slot to its oldest reservation, and after a few round trips to the next, but gives it to
    whichever call arrives first.
 7. A grant is used for a call that has not been sent, or else for one that waits elsewhere, which is recalled first.
-8. A provider that is never free offers a turn in its queue to calls that have waited for a second, which they take if
-   they have waited much longer than that turn would take.
+8. A provider that is never free offers a turn in its queue to calls that have waited unusually long, which they
+   take if that turn would come much sooner.
 9. A call is sent again only after its provider has returned it, so it runs at most once, and each move makes it wait
    longer before the next, so it cannot starve.
-10. A provider that keeps failing while others do not gets only an occasional trial.
+10. A provider that keeps failing while others do not gets only an occasional trial, and one that fails several
+    callers in a row grants ever more rarely.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from covey.timers import EarliestTimer
 from ..peer import Liveness, Peer
 from .directory import Load, Providers
 from .messages import INVALID_REQUEST, MAX_CAPACITY, MAX_TIMEOUT, Answer, Grant, Release, Reserve
-from .open_call import PATIENCE, Candidate, NotStarted, OpenCall, Returned, describe_limits
+from .open_call import Candidate, NotStarted, OpenCall, Returned, describe_limits
 from .roster import MAY_BE_FREE, Roster
 from .sender import BUNDLE_SIZE, Sender
 
@@ -45,6 +46,8 @@ REVIEW_INTERVAL: Final = 0.5
 """Seconds between checks of what no event reports, such as offers that do not arrive. Idle callers skip them."""
 _REFUSAL_PAUSE = 0.1
 """Seconds for which a provider that has refused a call gets no other, which it would refuse too."""
+_PATIENCE = 0.4
+"""Seconds beyond two quick calls for which a call waits at one provider before it may move to another's queue."""
 _WIDENING = 2
 """Further providers that are asked for each one that had no slot. A free one among a hundred is found in five round
 trips."""
@@ -146,6 +149,8 @@ class Scheduler(Generic[C]):
         """The providers whose answer to a reservation is due, with the loop time at which it is late."""
         self._misses = 0
         """The reservations that have brought no slot since calls began to wait."""
+        self._quick_call = 0.0
+        """The seconds that the quicker ones of the recent calls have taken; 0 before the first answer."""
         self._stated_timeout = 0.0
         self._granted: dict[C, None] = {}
         self._targets: deque[C] = deque()
@@ -439,7 +444,7 @@ class Scheduler(Generic[C]):
         if self._stated_timeout < backlog.longest_timeout:
             self._release_all()  # The providers must keep this node as a peer for longer.
             self._stated_timeout = backlog.longest_timeout
-        if now >= self._renew_at and self._longest_wait(now) >= PATIENCE:
+        if now >= self._renew_at and self._longest_wait(now) >= self._patience:
             self._renew_at = now + REVIEW_INTERVAL
             self._mark_one_overdue(now)
         wanted = demand + _WIDENING * self._misses
@@ -464,6 +469,11 @@ class Scheduler(Generic[C]):
             since = min(since, next(iter(self.waiting)).sent_at)
         return min(max(0.0, now - since), MAX_TIMEOUT)
 
+    @property
+    def _patience(self) -> float:
+        """The seconds of a wait that ordinary calls cannot explain. Turns that came earlier would be declined."""
+        return _PATIENCE + 2 * self._quick_call
+
     def _mark_one_overdue(self, now: float) -> None:
         """Replace a reservation, so that its provider offers a turn even if it is never free."""
         candidate = next((one for one, is_overdue in self._reserved.items() if not is_overdue), None)
@@ -477,7 +487,7 @@ class Scheduler(Generic[C]):
         candidate.is_asked_ahead = False
         candidate.reservation = self._caller.open_reservation(self)
         waited = self._longest_wait(now)
-        self._reserved[candidate] = waited >= PATIENCE
+        self._reserved[candidate] = waited >= self._patience
         self._needed_at = now
         self._timer.set(now + _RESERVATION_LIFE)
         self.roster.place(candidate, now)
@@ -546,7 +556,7 @@ class Scheduler(Generic[C]):
             has_unsent = self._backlog.waiting_since() <= candidate.asked_at
         oldest = next((call for call in self.waiting if call.candidate is not candidate), None)
         if oldest is not None:
-            is_overdue = now - oldest.sent_at > PATIENCE * 2**oldest.moves + 2 * candidate.grant_delay
+            is_overdue = now - oldest.sent_at > self._patience * 2**oldest.moves + 2 * candidate.grant_delay
             if is_overdue or not (has_unsent or is_turn):
                 del self.waiting[oldest]
                 oldest.target = candidate
@@ -645,7 +655,10 @@ class Scheduler(Generic[C]):
                 return
             candidate.has_large_answers = len(outcome.data) > BUNDLE_SIZE
         now = self._loop.time()
+        self.roster.advance(now)  # Providers that have become available meanwhile get their turn first.
         candidate.stuck.discard(call)
+        if type(outcome) is Answer:
+            self._quick_call = min(now - call.sent_at, 2 * self._quick_call or inf)
         if isinstance(outcome, Returned):
             self._keep_target(call, now)
         elif isinstance(outcome, NotStarted) and (self._has_choice or not self._backlog.may_overfill):

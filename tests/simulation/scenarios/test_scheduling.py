@@ -746,7 +746,7 @@ async def start_judges(world, broken, callers, seconds=0.2):
 
 
 async def call_in_turn(callers, requests):
-    """Make calls from eight tasks; return the answers, with None for each failure."""
+    """Make calls from a task for each caller, and at least eight; return the answers, with None for each failure."""
     requests, answers = iter(requests), []
 
     async def loop(node):
@@ -756,12 +756,12 @@ async def call_in_turn(callers, requests):
             except covey.ServiceError:
                 answers.append(None)
 
-    chosen = [callers[number % len(callers)] for number in range(8)]
+    chosen = [callers[number % len(callers)] for number in range(max(8, len(callers)))]
     await asyncio.gather(*[caller.run(loop(caller.node)) for caller in chosen])
     return answers
 
 
-@pytest.mark.parametrize(("callers", "seconds"), [(1, 0.2), (8, 0.2), (1, 5)])
+@pytest.mark.parametrize(("callers", "seconds"), [(1, 0.2), (8, 0.2), (1, 5), (12, 2)])
 @simulated
 async def test_a_provider_that_fails_at_once_gets_no_more_than_its_share(world, callers, seconds):
     answers = await call_in_turn(await start_judges(world, 1, callers, seconds), [1] * 200)
@@ -799,6 +799,16 @@ async def test_idle_providers_share_a_loop_of_calls_evenly(world, handler, secon
 
 
 @simulated
+async def test_a_provider_that_needs_grants_shares_the_calls_with_one_that_does_not(world):
+    cluster = Cluster(world)
+    await cluster.worker(blocks=True)
+    await cluster.worker()
+    caller = await cluster.caller()
+    answers = [await cluster.ask(caller, "call", 0.1) for _ in range(10)]
+    assert Counter(answers[2:]) == {"worker0": 4, "worker1": 4}, answers
+
+
+@simulated
 async def test_programs_that_make_one_call_do_not_move_to_a_broken_provider(world):
     (regular,) = await start_judges(world, 1, 1)
     lan = regular.host.interface.link
@@ -822,8 +832,8 @@ async def test_programs_that_make_one_call_do_not_move_to_a_broken_provider(worl
     assert calling.result().count(None) <= 5
 
 
-async def start_pair(world, code):
-    """Start two workers that sleep for the requested seconds, and fail negative requests; return two callers."""
+async def start_pair(world, code, callers="cd"):
+    """Start two workers that sleep for the requested seconds, and fail negative requests; return their callers."""
     lan = world.link()
 
     async def work(call):
@@ -834,15 +844,15 @@ async def start_pair(world, code):
     for name in "ab":
         worker = await world.host(name, lan).start_node(name)
         await worker.enter(worker.node.serve("work", work, limit=1, drain=0))
-    callers = [await world.host(name, lan).start_node() for name in "cd"]
-    for caller in callers:
+    started = [await world.host(name, lan).start_node() for name in callers]
+    for caller in started:
         await caller.run(caller.node.wait_for_service("work", 2))
         await call_in_turn([caller], [0.1] * 4)
-    return callers
+    return started
 
 
 @pytest.mark.parametrize("whose", ["own", "other"])
-@pytest.mark.parametrize(("code", "seconds"), [("invalid-request", SOON), ("not-found", 2 + SOON)])
+@pytest.mark.parametrize(("code", "seconds"), [("invalid-request", SOON), ("not-found", 1)])
 @simulated
 async def test_bad_requests_do_not_keep_a_good_one_behind_a_long_call(world, code, seconds, whose):
     caller, other = await start_pair(world, code)
@@ -853,6 +863,19 @@ async def test_bad_requests_do_not_keep_a_good_one_behind_a_long_call(world, cod
         with pytest.raises(covey.ServiceError):
             await caller.run(caller.node.call("work", -1, timeout=seconds))
     await caller.run(caller.node.call("work", 0, timeout=seconds))
+    await occupying
+
+
+@pytest.mark.parametrize("is_other_busy", [False, True])
+@simulated
+async def test_a_provider_that_has_failed_many_callers_still_serves_them(world, is_other_busy):
+    other, *callers = await start_pair(world, "not-found", "cdefgh")
+    occupying = other.run(other.node.call("work", LONG * is_other_busy, peer="a"))
+    await asyncio.sleep(0.1)
+    for caller in callers * (1 if is_other_busy else 4):
+        with pytest.raises(covey.ServiceError):
+            await caller.run(caller.node.call("work", -1, timeout=1))
+    await callers[0].run(callers[0].node.call("work", 0, timeout=1))
     await occupying
 
 
