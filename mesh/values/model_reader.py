@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 from covey.logs import get_logger
 
 from .models import SCALAR_TYPES, derived_fields, is_binary
-from .parts import all_parts, fits_json, parts_of
+from .parts import all_parts, parts_of
 from .schemas import (
     ANY,
     RECORDS,
@@ -43,6 +43,7 @@ from .schemas import (
     runs_application_code,
     schemas_in,
 )
+from .shortcut import Shortcut
 from .unions import UNIONS, Alternatives
 
 _log = get_logger(__name__)
@@ -83,34 +84,33 @@ class ModelReader:
         schemas = list(schemas_in(self._schema))
         definitions = {schema["ref"]: schema for schema in schemas if "ref" in schema}
         unions = [schema for schema in schemas if schema["type"] in UNIONS]
-        self._index = _SchemaIndex(
-            definitions=definitions,
-            records={id(schema): _Structure(schema) for schema in schemas if schema["type"] in RECORDS},
-            unions={id(union): Alternatives(union, definitions) for union in unions},
-        )
+        self._index = _SchemaIndex(schemas, definitions)
         ambiguous = [union for union in unions if not self._index.unions[id(union)].is_unambiguous]
-        self._validator = Validator(adapter, has_rivals=not all(map(is_plain, ambiguous)))
+        self._validator = Validator(adapter, definitions, has_rivals=not all(map(is_plain, ambiguous)))
         self._has_bytes = any(schema["type"] == "bytes" for schema in schemas)
-        has_aliases = any("validation_alias" in schema for schema in schemas)
-        is_renamed = has_aliases and not self._validator.reads_all_names
+        is_renamed = self._validator.needs_aliases
         custom = list(filter(runs_application_code, schemas))
         validators = [schema for schema in custom if isinstance(schema["function"], dict)]
         self._parses_input = any(parses_input(schema) or _asks_for_mode(schema) for schema in validators)
         has_serializers = len(validators) < len(custom)
         self._may_undo_serializers = has_serializers and any(map(_asks_for_mode, validators))
-        is_trimmed = any(
-            schema["type"] == "dataclass" and derived_fields(schema["cls"]) for schema in schemas
-        )
+        classes = [schema["cls"] for schema in schemas if schema["type"] == "dataclass"]
+        derived = [name for kind in classes for name in derived_fields(kind)]
         has_modes = bool(ambiguous) or any(map(_depends_on_mode, schemas))
         self._depends_on_mode = self._may_undo_serializers or has_modes
-        self._is_simple = not (is_renamed or is_trimmed or self._depends_on_mode)
+        self._is_simple = not (is_renamed or derived or self._depends_on_mode)
         """Whether pydantic can read every decoded value as it is."""
-        may_take_text_for_bytes = self._has_bytes and bool(ambiguous)
-        self._takes_pure_json = self._depends_on_mode and not (
-            is_renamed or is_trimmed or may_take_text_for_bytes
+        walked_keys = set(derived)
+        walked_types = {"bytes"} if ambiguous else set()  # In JSON, a union may take text for bytes.
+        if is_renamed:
+            walked_keys.update(
+                name for name, field in all_fields(schemas) if alias_of(field) not in (None, name)
+            )
+        if is_renamed or derived:
+            walked_types.add("json")  # Its keys are hidden in text.
+        self._shortcut = Shortcut(
+            self._schema, definitions, walked_keys=walked_keys, walked_types=walked_types
         )
-        """Whether a value that is pure JSON is best read as JSON, and needs no change."""
-        self._time_keys = frozenset() if self._parses_input else _time_keys(schemas)
         has_choices = any(schema["type"] in ("union", "dataclass", "json-or-python") for schema in schemas)
         self._may_need_json = self._parses_input or has_choices
         """Whether a simple model may accept as JSON what it has refused as Python objects."""
@@ -154,7 +154,7 @@ class ModelReader:
             yield partial(validate_python, value)
             if not self._may_need_json:
                 return
-        needs_no_walk = self._takes_pure_json and not has_base64 and fits_json(value, self._time_keys)
+        needs_no_walk = not has_base64 and self._shortcut.fits(value)
         adapted = _Adapted(value) if needs_no_walk else adapter.adapt(self._schema, value)
         as_json = partial(self._validate_json, adapted)
         validators: list[Callable[..., Any]] = [validate_python, self._validator.validate_in_json_mode]
@@ -201,23 +201,6 @@ def _is_sequence(schema: Schema) -> bool:
     """Return whether a schema is that of `Sequence[...]`, whose two halves read a list alike."""
     steps = schema.get("python_schema", {}).get("steps", [{}])
     return steps[0].get("cls") in (Sequence, typing.Sequence)
-
-
-def _time_keys(schemas: list[Schema]) -> frozenset[str]:
-    """Return the keys under which the text of a `datetime` certainly becomes a `datetime` again."""
-    has_extras = any(
-        "allow" in (schema.get("extra_behavior"), schema.get("config", {}).get("extra_fields_behavior"))
-        for schema in schemas
-    )
-    if has_extras or any(schema["type"] in ("any", "dict") for schema in schemas):
-        return frozenset()  # Such a part may have any key.
-    times: set[str] = set()
-    others: set[str] = set()
-    for name, field in all_fields(schemas):
-        kinds = {part["type"] for part in schemas_in(field["schema"], enters_records=False)}
-        is_time = kinds - {"default", "nullable"} == {"datetime"}
-        (times if is_time else others).update((name, alias_of(field) or name))
-    return frozenset(times - others)
 
 
 def _asks_for_mode(schema: Schema) -> bool:
@@ -290,13 +273,47 @@ class _Structure:
         }
 
 
-class _SchemaIndex(NamedTuple):
-    definitions: dict[str, Schema]
-    """The schemas to which others refer."""
-    records: dict[int, _Structure]
-    """By the IDs of their schemas."""
-    unions: dict[int, Alternatives]
-    """By the IDs of their schemas."""
+class _Wrappers(NamedTuple):
+    """The schemas that hand a value on, such as defaults, validators and classes, and the one that finally reads it."""
+
+    inner: Schema
+    is_nullable: bool = False
+    config: dict[str, Any] | None = None
+    model: type | None = None
+    is_parsed: bool = False
+    derived: tuple[str, ...] = ()
+
+
+class _SchemaIndex:
+    """What a walk needs to know about the parts of a schema, by their IDs."""
+
+    def __init__(self, schemas: list[Schema], definitions: dict[str, Schema]) -> None:
+        self._definitions = definitions
+        self._wrappers: dict[int, _Wrappers] = {}
+        self.records = {id(one): _Structure(one) for one in schemas if one["type"] in RECORDS}
+        self.unions = {id(one): Alternatives(one, definitions) for one in schemas if one["type"] in UNIONS}
+
+    def wrappers(self, schema: Schema) -> _Wrappers:
+        if id(schema) not in self._wrappers:
+            self._wrappers[id(schema)] = self._unwrap(schema)
+        return self._wrappers[id(schema)]
+
+    def _unwrap(self, schema: Schema) -> _Wrappers:
+        found = _Wrappers(schema)
+        while (
+            schema["type"] not in _SCALARS and (inner := inner_schema(schema, self._definitions)) is not None
+        ):
+            if schema["type"] == "nullable":
+                found = found._replace(is_nullable=True)
+            if "config" in schema:
+                model = schema["cls"] if schema["type"] == "model" else found.model
+                found = found._replace(config=schema["config"], model=model)
+            if "function" in schema and (parses_input(schema) or decodes_text(schema)):
+                found = found._replace(is_parsed=True)
+            if schema["type"] == "dataclass":
+                found = found._replace(derived=derived_fields(schema["cls"]))
+            schema = inner
+        return found._replace(inner=schema)
 
 
 class _Adapted:
@@ -364,24 +381,20 @@ class _Adapter:
 
     def adapt(self, schema: Schema, value: Any, outer: _Scope | None = None) -> _Adapted:
         found = _Adapted()
-        scope = outer._replace(found=found) if outer else _Scope(found, {}, is_parsed=False)
+        scope = _Scope(found, *outer[1:]) if outer else _Scope(found, {}, is_parsed=False)
         found.value = self._part(schema, value, scope)
         return found
 
     def _part(self, schema: Schema, value: Any, scope: _Scope) -> Any:
-        definitions = self._index.definitions
-        while schema["type"] not in _SCALARS and (inner := inner_schema(schema, definitions)) is not None:
-            if value is None and schema["type"] == "nullable":
-                return None
-            if "config" in schema:
-                model = schema["cls"] if schema["type"] == "model" else scope.model
-                scope = _Scope(scope.found, schema["config"], scope.is_parsed, model)
-            if "function" in schema and (parses_input(schema) or decodes_text(schema)):
-                scope = scope._replace(is_parsed=True)
-            if schema["type"] == "dataclass" and isinstance(value, dict):
-                # `__post_init__` computes these again, and `extra="forbid"` would reject them.
-                value = {key: part for key, part in value.items() if key not in derived_fields(schema["cls"])}
-            schema = inner
+        schema, is_nullable, config, model, is_parsed, derived = self._index.wrappers(schema)
+        if value is None and is_nullable:
+            return None
+        if config is not None or is_parsed:
+            config = scope.config if config is None else config
+            scope = _Scope(scope.found, config, scope.is_parsed or is_parsed, model or scope.model)
+        if derived and isinstance(value, dict):
+            # `__post_init__` computes these again, and `extra="forbid"` would reject them.
+            value = {key: part for key, part in value.items() if key not in derived}
 
         kind = schema["type"]
         if kind in UNIONS:

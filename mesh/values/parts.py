@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import gc
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator
-from datetime import datetime
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from itertools import chain
 from operator import is_
 from typing import Any
 
@@ -53,28 +51,6 @@ def all_parts(value: Any) -> Iterator[Any]:
 def types_in(value: Any) -> frozenset[type]:
     """Return the types of `all_parts`."""
     return frozenset(map(type, all_parts(value)))
-
-
-def fits_json(value: Any, time_keys: Collection[str]) -> bool:
-    """Return whether a decoded value has only the types of JSON, apart from a `datetime` under one of these keys.
-
-    The search is breadth-first, for the reasons that `may_hold_dataclass` gives.
-    """
-    allowed = {dict, list, datetime} if time_keys else {dict, list}
-    level = [value]
-    dicts: list[dict[Any, Any]] = []
-    while kinds := set(map(type, level)) - SCALAR_TYPES:
-        if not kinds <= allowed:
-            return False
-        if datetime in kinds:
-            under_keys = [type(items[key]) for items in dicts for key in time_keys if key in items]
-            if under_keys.count(datetime) < list(map(type, level)).count(datetime):
-                return False
-        dicts = [part for part in level if type(part) is dict]
-        if not {str}.issuperset(map(type, chain.from_iterable(dicts))):
-            return False
-        level = gc.get_referents(*level)
-    return True
 
 
 def may_hold_dataclass(value: Any) -> bool:

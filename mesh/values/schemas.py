@@ -33,15 +33,17 @@ class Validator:
 
     Args:
         adapter: the type's `TypeAdapter`.
+        definitions: the schemas to which others refer.
         has_rivals: whether several classes of a union may accept the same value.
     """
 
-    def __init__(self, adapter: Any, *, has_rivals: bool) -> None:
+    def __init__(self, adapter: Any, definitions: dict[str, Schema], *, has_rivals: bool) -> None:
         # With `by_name`, a key that is the alias of one field and the name of another would fill both.
         schemas = list(schemas_in(adapter.core_schema))
         accepts_names = not _has_ambiguous_keys(schemas, has_rivals=has_rivals)
-        self.reads_all_names = accepts_names and not any(map(_needs_aliases, schemas))
-        """Whether no name of a field has to be replaced with its alias first."""
+        has_aliases = any("validation_alias" in schema for schema in schemas)
+        self.needs_aliases = has_aliases and (not accepts_names or _loses_names(schemas, definitions))
+        """Whether the names of fields have to be replaced with their aliases first."""
         major, minor = sys.modules["pydantic"].VERSION.split(".")[:2]
         has_option = (int(major), int(minor)) >= (2, 11)
         options = {"by_name": True} if accepts_names and has_option else {}
@@ -94,6 +96,23 @@ def schemas_in(
     if type(part) in (list, tuple):
         for item in part:
             yield from schemas_in(item, enters_records=enters_records, skips=skips)
+
+
+def reachable_schemas(
+    schema: Schema, definitions: dict[str, Schema], *, enters_records: bool = True
+) -> Iterator[Schema]:
+    """Yield the schemas that may get the input of a schema or a part of it, also through references."""
+    skips = (*_DATA_KEYS, "definitions", "serialization")
+    followed = set()
+    pending = [schema]
+    while pending:
+        for part in schemas_in(pending.pop(), enters_records=enters_records, skips=skips):
+            yield part
+            is_indirect = part["type"] in ("definition-ref", "function-plain")
+            inner = inner_schema(part, definitions) if is_indirect else part.get("extras_schema")
+            if inner is not None and id(inner) not in followed:
+                followed.add(id(inner))
+                pending.append(inner)
 
 
 def input_schemas(field: Schema) -> list[Schema]:
@@ -151,10 +170,14 @@ def alias_of(field: Schema) -> str | None:
     )
 
 
-def _needs_aliases(schema: Schema) -> bool:
-    """Return whether a schema gives its input to code that expects aliases, or to a validation without `by_name`."""
-    restarts = schema["type"] in ("function-before", "function-wrap", "function-plain", "generator")
-    return restarts or bool(schema.get("custom_init")) or callable(schema.get("discriminator"))
+def _loses_names(schemas: list[Schema], definitions: dict[str, Schema]) -> bool:
+    """Return whether a field with an alias is given to code that expects the alias, or that loses `by_name`."""
+    for schema in schemas:
+        restarts = schema["type"] in ("function-before", "function-wrap", "function-plain", "generator")
+        runs_code = restarts or schema.get("custom_init") or callable(schema.get("discriminator"))
+        if runs_code and any("validation_alias" in part for part in reachable_schemas(schema, definitions)):
+            return True
+    return False
 
 
 def _has_ambiguous_keys(schemas: list[Schema], *, has_rivals: bool) -> bool:

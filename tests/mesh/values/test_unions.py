@@ -39,6 +39,12 @@ def kind_with(config=None, **fields):
     )
 
 
+def root_with(kind):
+    import pydantic
+
+    return pydantic.RootModel[kind]
+
+
 def chat(*, has_discriminator, config=None, **fields):
     """Return a model with one message of two parts, each of which has these fields."""
     import pydantic
@@ -81,6 +87,31 @@ def test_aliases_need_no_walk_in_tagged_models(walked):
     assert not walked
 
 
+def test_a_validator_of_one_field_leaves_the_aliases_of_the_others_to_pydantic(walked):
+    import pydantic
+    from pydantic.alias_generators import to_camel
+
+    count = Annotated[int, pydantic.BeforeValidator(lambda part: part)], 1
+    value = chat(has_discriminator=True, config={"alias_generator": to_camel}, word_count=count)
+    assert round_trip(value, type(value)) == value
+    assert not walked
+
+
+def test_only_the_classes_in_a_value_decide_whether_it_is_walked(walked):
+    import pydantic
+
+    text = kind_with(at=datetime.datetime, price=float | decimal.Decimal, details=Any)
+    image = pydantic.create_model(
+        "Image", data=(bytes | str, ...), media_type=(str, pydantic.Field(alias="mediaType"))
+    )
+    part = Annotated[text | image, pydantic.BeforeValidator(lambda part: part)]
+    value = model(parts=(list[part], [text(at=NOW, price=1.5, details={"a": [1]})]))
+    assert round_trip(value, type(value)) == value
+    assert not walked
+    value.parts.append(image(data="text", mediaType="png"))
+    assert round_trip(value, type(value)) == value
+
+
 def test_classes_with_different_required_fields_are_read_without_a_walk(walked):
     opened = kind_with(at=datetime.datetime, by=str)
     closed = dataclasses.make_dataclass("Closed", [("at", datetime.datetime), ("price", decimal.Decimal)])
@@ -111,6 +142,8 @@ def test_times_in_their_own_fields_need_no_walk_beside_an_ambiguous_union(walked
         lambda: (dict[str, str | datetime.datetime], {"at": NOW}),
         lambda: (list[str | datetime.datetime], [NOW]),
         lambda: (kind_with(at=str | datetime.datetime), {"at": NOW}),
+        lambda: (kind_with(part=Any), {"part": [{"at": NOW}]}),
+        lambda: (root_with(Any), {"at": NOW}),
         lambda: (kind_with({"extra": "allow"}), {"at": NOW}),
     ],
 )
