@@ -31,7 +31,7 @@ import msgspec
 from covey.logs import get_logger
 
 from .iterators import replayed
-from .models import is_binary, is_root_model, pydantic_fields
+from .models import SCALAR_TYPES, is_binary, is_root_model, pydantic_fields
 from .parts import replace_parts, types_in
 from .serializers import Serializers, dump_with_hook, has_own_json, serializers_of
 
@@ -213,10 +213,43 @@ class Mask:
         if isinstance(shown, dict):
             return self._merge_dict(dumped if isinstance(dumped, dict) else {}, shown, field)
         if isinstance(shown, list):
-            is_aligned = isinstance(dumped, list) and _is_aligned(dumped, shown)
-            pairs = zip(dumped if is_aligned else [None] * len(shown), shown, strict=True)
+            pairs = zip(self._align_items(dumped, shown, field), shown, strict=True)
             return [self._merge(part, item, field) for part, item in pairs]
         return shown
+
+    def _align_items(self, dumped: Any, shown: list[Any], field: _Field) -> list[Any]:
+        """Return the items of a list if they are at the same places in its JSON, and otherwise None for each.
+
+        If a serializer has sorted a list, an item would otherwise get the time of another item.
+        """
+        if not isinstance(dumped, list) or len(dumped) != len(shown):
+            return [None] * len(shown)
+        if not _has_moved_records(dumped, shown) and not self._has_moved_items(dumped, shown):
+            return dumped
+        texts = set(map(repr, _leaves_of(shown)))
+        times = [part for part in _leaves_of(dumped) if isinstance(part, _FORMATTED)]
+        if not field.is_parsed and any(texts.isdisjoint(self._forms_of(part)) for part in times):
+            _warn_of_reordering(self._kind, field.path)
+        return [None] * len(shown)
+
+    def _has_moved_items(self, dumped: list[Any], shown: list[Any]) -> bool:
+        """Return whether a list mixes times with other items, and its JSON shows an item at the place of another."""
+        if not any(issubclass(kind, _FORMATTED) for kind in set(map(type, dumped))):
+            return False
+        pairs = zip(dumped, shown, strict=True)
+        changed = [(part, item) for part, item in pairs if type(part) not in SCALAR_TYPES or part != item]
+        if all(_is_formatted(part, item) for part, item in changed):
+            return False  # All are sent as values, so their order in the JSON does not matter.
+        displaced = [(part, item) for part, item in changed if repr(item) not in self._forms_of(part)]
+        texts = {repr(item) for _, item in displaced}
+        return any(not texts.isdisjoint(self._forms_of(part)) for part, _ in displaced)
+
+    def _forms_of(self, part: Any) -> set[str]:
+        """Return the `repr` of each form by which a part is recognized in JSON."""
+        forms = [self._to_json(part), *_standard_forms(part)]
+        if isinstance(part, (date, time)):
+            forms.append(part.isoformat())
+        return set(map(repr, forms))
 
     def _align_members(self, members: Collection[Any], shown: list[Any]) -> list[Any]:
         """Return the members of a set in the order of its JSON, with None for those that are not recognized."""
@@ -347,26 +380,21 @@ def _are_formatted(parts: Collection[Any], shown: Collection[Any]) -> bool:
     return len(parts) == len(shown) and all(map(_is_formatted, parts, shown))
 
 
-def _is_aligned(dumped: list[Any], shown: list[Any]) -> bool:
-    """Return whether the items of a list are at the same places in its JSON.
-
-    If a serializer has sorted the records of a list, each would otherwise get the times of another record.
-    """
-    if len(dumped) != len(shown):
-        return False
+def _has_moved_records(dumped: list[Any], shown: list[Any]) -> bool:
+    """Return whether the JSON of a list has its records in another order."""
     if len(dumped) < 2 or not isinstance(dumped[0], (dict, list, tuple)):
-        return True
+        return False
     first = dumped[0]
     if not isinstance(first, dict) and _NUMBERS.issuperset(map(type, first)):
-        return True  # A matrix has no times, and would be slow to search.
+        return False  # A matrix has no times, and would be slow to search.
     keys = first if isinstance(first, dict) else range(len(first))
     for key in keys:
         with suppress(LookupError, TypeError):  # The records may differ in shape.
             before = [record[key] for record in dumped if isinstance(record[key], _LABELS)]
             after = [record[key] for record in shown]
             if len(before) == len(after) and before != after and _is_reordering(before, after):
-                return False
-    return True
+                return True
+    return False
 
 
 def _is_reordering(before: list[Any], after: list[Any]) -> bool:
@@ -394,6 +422,15 @@ def _warn_of_bypass(model: type, path: tuple[str, ...]) -> None:
 
 
 @lru_cache(maxsize=_MAX_WARNINGS)
+def _warn_of_reordering(model: type, path: tuple[str, ...]) -> None:
+    _log.warning(
+        "%s is sent as its JSON shows it, and not with its exact times and decimals, because a serializer reorders"
+        " its items; to send the exact values, sort the items in a validator instead",
+        ".".join((model.__name__, *path)),
+    )
+
+
+@lru_cache(maxsize=_MAX_WARNINGS)
 def _warn_of_merged_keys(model: type, path: tuple[str, ...]) -> None:
     _log.warning(
         "%s is sent with only the entries that its JSON shows; if several keys have the same text there, give the"
@@ -416,9 +453,9 @@ def _is_within(shown: Any, usual: Any) -> bool:
 
 
 def _leaves_of(shown: Any, *, with_keys: bool = False) -> list[Any]:
-    """Return the texts, numbers and truth values in JSON."""
+    """Return the texts, numbers and truth values in JSON, or the innermost parts of a dump."""
     if isinstance(shown, dict):
         shown = [*shown, *shown.values()] if with_keys else list(shown.values())
-    if isinstance(shown, list):
+    if isinstance(shown, (list, tuple)):
         return [leaf for part in shown for leaf in _leaves_of(part, with_keys=with_keys)]
     return [] if shown is None else [shown]

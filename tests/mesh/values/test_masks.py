@@ -162,6 +162,28 @@ def test_records_that_a_serializer_has_sorted_keep_their_own_times(shape, write)
     assert sent(model(events=(kind, [shape(*item) for item in times.items()]))) == {"events": expected}
 
 
+@pytest.mark.parametrize("other", ["a1", "a", 5, None, {"a": 1}])
+@pytest.mark.parametrize("pattern", ["%Y-%m-%d", "%d.%m."])
+def test_a_mixed_list_that_a_serializer_has_reordered_is_sent_as_its_json(other, pattern, caplog):
+    first = datetime.date(2026, 1, 1)
+    second = datetime.date(2026, 1, 2)
+    expected = [other, second.strftime(pattern), first.strftime(pattern)]
+    kind = in_json(list, lambda _: expected)
+    assert sent(model(items=(kind, [first, other, second]))) == {"items": expected}
+    assert caplog.text.count("a serializer reorders") == (pattern == "%d.%m.")
+
+
+def test_a_masked_time_is_not_sent_in_the_place_of_another():
+    days = [datetime.date(2026, 1, 1), datetime.date(2026, 1, 2)]
+    kind = in_json(list, lambda items: ["***", items[0].isoformat()])
+    assert sent(model(days=(kind, days))) == {"days": ["***", "2026-01-01"]}
+
+
+def test_a_time_beside_a_rounded_number_is_sent_as_its_value():
+    kind = in_json(tuple, lambda pair: [f"{pair[0]:%H:%M}", f"{pair[1]:.1f}"])
+    assert sent(model(sample=(kind, (NOW, 1.25)))) == {"sample": [NOW, "1.2"]}
+
+
 def test_keys_that_a_format_merges_cause_one_warning(caplog):
     kind = dict[in_json(datetime.datetime, lambda at: f"{at:%d.%m.}"), int]
     series = model(series=(kind, {NOW: 1, NOW + datetime.timedelta(hours=1): 2}))
