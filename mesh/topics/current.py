@@ -199,7 +199,8 @@ def may_have_died_later(will: _Message, other: _Message) -> bool:
 def is_deletable(value: _Message) -> bool:
     """Return whether a later deletion by another node ends a value. What a running program keeps stays."""
     properties = all_properties(value)
-    return value.stored or is_last_words(value) or MQTT_RETAIN in properties or RETAINED in properties
+    is_retained = MQTT_RETAIN in properties or RETAINED in properties
+    return value.stored or is_last_words(value) or is_retained
 
 
 def is_hidden(value: _Message, current: _Message) -> bool:

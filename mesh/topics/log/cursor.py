@@ -268,7 +268,8 @@ class Cursor:
         if self.max_age and self.unsent[0].until < arrival - self.max_age:
             self.compact(Reason.EXPIRED, self._end_of_expired(arrival - self.max_age))
         has_new_messages = self._loose_batches > 0 or self.waited_bytes > 0
-        may_skip = self.latest and not defers_latest and has_new_messages and len(self.unsent) > 1
+        wants_only_latest = self.latest and not defers_latest
+        may_skip = wants_only_latest and has_new_messages and len(self.unsent) > 1
         if may_skip and not self._is_in_round(self.unsent[0]):
             self.compact(Reason.SKIPPED, self.end)
 

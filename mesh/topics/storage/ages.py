@@ -159,7 +159,8 @@ class Dates:
         # A message is at least as old as the time for which keepers have run since they stored it.
         is_too_young = (time.time_ns() - date) // _MS < held_for - held_for // _MAX_DRIFT - _TOLERANCE
         is_earlier = not self.is_from_this_run(message_id)
-        if not is_undated(date) and (is_too_young or (is_earlier and self.last_run_ended() is None)):
+        clock_is_behind_its_run = is_earlier and self.last_run_ended() is None
+        if not is_undated(date) and (is_too_young or clock_is_behind_its_run):
             date = undated(published)
         elif is_earlier:  # Within the tolerance, it could still outrank what was published since.
             date = min(date, self._started_at * _MS + self.steps.total())

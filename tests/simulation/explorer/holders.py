@@ -49,7 +49,7 @@ class HolderHistory:
 
     def add(self, topic, value, now, *, is_presumed):
         """Record a change. If it is a return to a replaced value, return the value before it; otherwise None."""
-        # Deletions cannot be told apart, but all other values are unique.
+        # Deletions are indistinguishable, but all other values are unique.
         has_returned = value and self.has_seen_replaced(topic, value)
         self._held[topic].append(_Held(value, now, is_presumed))
         return self._held[topic][-2].value if has_returned else None
