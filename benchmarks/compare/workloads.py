@@ -323,81 +323,128 @@ async def farm(world: World, link: Link, spec: Spec) -> Figures:
     return figures
 
 
-async def topics(world: World, link: Link, spec: Spec) -> Figures:
-    value = value_of(spec["value"], spec["size"])
-    typed = {"type": type(value)} if isinstance(value, BaseModel) else {}
-    wire_size = (spec["size"] + 50) * spec["subscribers"]
-    # Other values than bytes cost far more CPU time for their size.
-    max_bytes = _MAX_BYTES if spec["value"] == "bytes" else _MAX_BYTES / 60
-    count = max(12, min(_MAX_MESSAGES // spec["subscribers"], int(max_bytes / wire_size)))
-    burst = min(spec["burst"], count // 4)
-    bursts = min(_MAX_BURSTS, count // burst)
-    interval = max(0.001, burst * wire_size / (spec["load"] * spec["mbit"] * 1e6 / 8))
-    publisher = await start(world, link, "publisher", spec["mbit"])
-    expected = bursts * burst * spec["subscribers"]
-    complete = asyncio.Event()
-    delays: list[float] = []
-    arrivals: list[float] = []
-    sent_at: list[float] = []
+class Publisher:
+    """A program that publishes bursts, at the share of its link that the workload asks for.
 
-    async def publish() -> None:
-        while True:
-            for _ in range(burst):
-                number = len(sent_at)
-                sent_at.append(world.now)
-                topic = f"data/{number % spec['topics']}"
-                await publisher.node.publish(topic, numbered(value, number), keep=spec["keep"])
-            await asyncio.sleep(interval)
-            if len(sent_at) >= end:
-                return
+    Attributes:
+        measured: the numbers of the messages that count. It publishes until it has sent the last of them.
+        sent_at: the time of each message so far.
+        seconds: how long the messages that count take to publish.
+    """
 
-    async def read(subscription: covey.Subscription, *, is_measured: bool) -> None:
+    def __init__(self, world: World, spec: Spec, process: Process) -> None:
+        self.process = process
+        self.value = value_of(spec["value"], spec["size"])
+        self.measured = range(sys.maxsize, sys.maxsize)
+        self.sent_at: list[float] = []
+        self._world = world
+        self._spec = spec
+        wire_size = (spec["size"] + 50) * spec["subscribers"]
+        # Other values than bytes cost far more CPU time for their size.
+        max_bytes = _MAX_BYTES if spec["value"] == "bytes" else _MAX_BYTES / 60
+        count = max(12, min(_MAX_MESSAGES // spec["subscribers"], int(max_bytes / wire_size)))
+        self._burst = min(spec["burst"], count // 4)
+        self._bursts = min(_MAX_BURSTS, count // self._burst)
+        self._interval = max(0.001, self._burst * wire_size / (spec["load"] * spec["mbit"] * 1e6 / 8))
+        self.seconds = self._interval * self._bursts
+
+    def begin_measuring(self) -> None:
+        """Let the next messages count."""
+        first = len(self.sent_at)
+        self.measured = range(first, first + self._bursts * self._burst)
+
+    async def run(self) -> None:
+        """Publish all messages."""
+        while len(self.sent_at) < self.measured.stop:
+            for _ in range(self._burst):
+                number = len(self.sent_at)
+                self.sent_at.append(self._world.now)
+                topic = f"data/{number % self._spec['topics']}"
+                await self.process.node.publish(topic, numbered(self.value, number), keep=self._spec["keep"])
+            await asyncio.sleep(self._interval)
+
+
+class Subscribers:
+    """Programs that all subscribe to the publisher's topics in the same way."""
+
+    def __init__(self, world: World, link: Link, spec: Spec, publisher: Publisher) -> None:
+        self._world = world
+        self._link = link
+        self._spec = spec
+        self._publisher = publisher
+        self._delays: list[float] = []
+        self._last_arrival = math.inf
+        self._complete = asyncio.Event()
+
+    @property
+    def expected(self) -> int:
+        """The number of measured messages that all of them together should get."""
+        return len(self._publisher.measured) * self._spec["subscribers"]
+
+    async def start(self) -> None:
+        """Start the programs, and open their subscriptions."""
+        await asyncio.gather(*(self._start(f"reader{n}") for n in range(self._spec["subscribers"])))
+
+    async def _start(self, name: str) -> None:
+        if self._spec["one_machine"]:
+            reader = await self._publisher.process.host.start_node(name)
+        else:
+            reader = await start(self._world, self._link, name, self._spec["mbit"])
+        value = self._publisher.value
+        typed = {"type": type(value)} if isinstance(value, BaseModel) else {}
+        subscription = await reader.enter(reader.call(reader.node.subscribe, "data/", **typed))
+        reader.run(self._read(subscription, is_measured=True))
+        if (options := self._spec["overlap"]) is not None:
+            subscription = await reader.enter(reader.call(reader.node.subscribe, "data/", **options))
+            reader.run(self._read(subscription, is_measured=False))
+
+    async def _read(self, subscription: covey.Subscription, *, is_measured: bool) -> None:
         async for message in subscription:
             number = number_of(message.value)
-            if is_measured and number >= first:
-                delays.append(world.now - sent_at[number])
-                arrivals.append(world.now)
-                if len(delays) == expected:
-                    complete.set()
+            if is_measured and number in self._publisher.measured:
+                self._last_arrival = self._world.now
+                self._delays.append(self._world.now - self._publisher.sent_at[number])
+                if len(self._delays) == self.expected:
+                    self._complete.set()
 
-    async def subscribe(name: str) -> None:
-        if spec["one_machine"]:
-            reader = await publisher.host.start_node(name)
-        else:
-            reader = await start(world, link, name, spec["mbit"])
-        subscription = await reader.enter(reader.call(reader.node.subscribe, "data/", **typed))
-        reader.run(read(subscription, is_measured=True))
-        if spec["overlap"] is not None:
-            subscription = await reader.enter(reader.call(reader.node.subscribe, "data/", **spec["overlap"]))
-            reader.run(read(subscription, is_measured=False))
+    async def drain(self) -> None:
+        """Wait for the messages that are still on their way."""
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._complete.wait(), _DRAIN)
 
-    first = end = sys.maxsize
+    def figures(self, began: float) -> Figures:
+        """Return what these programs experienced since the measurement began."""
+        return {
+            "delay, ms": 1000 * fmean(self._delays or [0]),
+            "throughput, 1/s": len(self._delays) / (self._last_arrival - began),
+            "losses": self.expected - len(self._delays),
+        }
+
+
+async def topics(world: World, link: Link, spec: Spec) -> Figures:
+    publisher = Publisher(world, spec, await start(world, link, "publisher", spec["mbit"]))
+    subscribers = Subscribers(world, link, spec, publisher)
     await asyncio.sleep(_SETTLE)
     if spec["subscribes"] == "during":
-        publishing = publisher.run(publish())
-        await asyncio.sleep(min(_SETTLE, interval * bursts / 4))
-    await asyncio.gather(*(subscribe(f"reader{number}") for number in range(spec["subscribers"])))
-    if spec["subscribes"] == "during":
-        await asyncio.sleep(min(_SETTLE, interval * bursts / 4))
+        pause = min(_SETTLE, publisher.seconds / 4)
+        publishing = publisher.process.run(publisher.run())
+        await asyncio.sleep(pause)
+        await subscribers.start()
+        await asyncio.sleep(pause)
     else:
+        await subscribers.start()
         await asyncio.sleep(_SETTLE)
-        publishing = publisher.run(publish())
+        publishing = publisher.process.run(publisher.run())
 
-    first = len(sent_at)
-    end = first + bursts * burst
+    publisher.begin_measuring()
     began = world.now
     meter = Meter(world)
     await publishing
-    with suppress(TimeoutError):
-        await asyncio.wait_for(complete.wait(), _DRAIN)
+    await subscribers.drain()
     meter.stop()
-    figures = meter.figures(expected) | {
-        "delay, ms": 1000 * fmean(delays or [0]),
-        "throughput, 1/s": len(delays) / (max(arrivals, default=math.inf) - began),
-        "losses": expected - len(delays),
-    }
+    figures = meter.figures(subscribers.expected) | subscribers.figures(began)
     if spec["keep"]:
-        count = min(spec["late_subscriptions"], spec["topics"], len(sent_at))
+        count = min(spec["late_subscriptions"], spec["topics"], len(publisher.sent_at))
         figures |= await subscribe_late(world, await start(world, link, "dashboard", spec["mbit"]), count)
     return figures
 
@@ -426,7 +473,7 @@ def measure(seed: int) -> dict[str, Any]:
     workload = farm if "workers" in spec else topics
 
     async def scenario(world: World) -> Figures:
-        # The simulator counts jitter as time in the switch's queue, so its default would lose packets on long paths.
+        # Earlier simulators count jitter as time in the switch's queue, so their default loses packets on long paths.
         link = world.link(latency=spec["rtt"] / 2, jitter=1e-4)
         return await workload(world, link, spec)
 
