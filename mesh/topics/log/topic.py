@@ -22,6 +22,7 @@ class Topic:
     Attributes:
         born: a timestamp before its first message.
         number, last_time: those of its last message; 0 before the first.
+        last_unkept_time: the timestamp of its last message without `keep`, or of a later forget notice.
         size_bytes: the total size of its messages.
         kept: the kept values, oldest first.
         kept_since: those up to this timestamp were deleted.
@@ -35,6 +36,7 @@ class Topic:
         "kept",
         "kept_since",
         "last_time",
+        "last_unkept_time",
         "name",
         "number",
         "size_bytes",
@@ -46,6 +48,7 @@ class Topic:
         self.born = born
         self.number = 0
         self.last_time = 0
+        self.last_unkept_time = 0
         self.size_bytes = 0
         self.kept: Sequence[Row] = ()
         self.kept_since = 0

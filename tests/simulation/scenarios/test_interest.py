@@ -946,3 +946,23 @@ async def test_new_subscriptions_decode_little_of_the_earlier_traffic(world, mon
         assert subscription.missed == 0
         assert values[0] <= began / 1e9
         assert all(0.04 < later - earlier < 0.06 for earlier, later in pairwise(values))
+
+
+@pytest.mark.parametrize("small_mesh", [16, 0], ids=["connected", "solicited"])
+@simulated
+async def test_a_new_node_gets_recent_events_without_a_search_of_replaced_values(
+    world, monkeypatch, small_mesh
+):
+    lan = world.link()
+    gateway = await start(world.host("gateway", lan), small_mesh=small_mesh)
+    await publish(gateway, "event", "started")
+    for number in range(200):
+        await publish(gateway, "level", number, keep=True)
+        await asyncio.sleep(0.001)
+    decoded, columns = [], Batch.columns
+    monkeypatch.setattr(Batch, "columns", lambda batch: decoded.append(batch) or columns(batch))
+    dashboard = await start(world.host("dashboard", lan), small_mesh=small_mesh)
+    (_, events), (_, levels) = [await listen(dashboard, topic) for topic in ("event", "level")]
+    await asyncio.sleep(3)
+    assert (events, levels) == (["started"], [199])
+    assert len(decoded) < 10
