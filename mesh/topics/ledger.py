@@ -246,6 +246,9 @@ class Ledger:
             return not is_newer(message, current)
         if current is message or is_same(current, message):
             return False
+        # Most values of a burst are replaced by their own publisher, which needs no ranking.
+        if current.publisher.uuid == message.publisher.uuid and follows(current, message):
+            return True
         return current_of([message, *state.values], self._present) is not message
 
     def admit_history(self, message: _Message) -> bool:

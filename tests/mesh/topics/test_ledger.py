@@ -72,6 +72,14 @@ def test_a_full_ledger_warns_once_and_forgets_the_values_updated_longest_ago(
     caplog.clear()
 
 
+def test_a_value_that_its_publisher_has_replaced_is_outdated_without_ranking(monkeypatch):
+    ledger = Ledger()
+    older, newer = [message(ROBOT, published, keep=True) for published in (1, 2)]
+    ledger.note_all_kept([newer])
+    monkeypatch.delattr("covey.mesh.topics.ledger.current_of")
+    assert (ledger.is_outdated(older), ledger.is_outdated(newer)) == (True, False)
+
+
 def test_last_words_lapse_while_a_successor_keeps_the_topic():
     for successor_stays in (True, False):
         ledger = Ledger()
