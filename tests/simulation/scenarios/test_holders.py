@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 import time
+from contextlib import ExitStack
 from dataclasses import dataclass
 
 import pytest
@@ -443,6 +444,65 @@ async def test_a_will_stays_current_when_a_broker_restores_the_message_before_it
     assert await museum.get() == [b"offline"]
     for broker in brokers:
         assert await museum.retained(broker) == [b"offline"]
+
+
+async def guarded_museum(world, tmp_path, message):
+    """Return a museum in which a panel and a client of "broker1" have last words on one topic, and the panel."""
+    museum = Museum(world, tmp_path)
+    _, broker = await museum.broker("broker0"), await museum.broker("broker1")
+    panel = await museum.node("panel")
+    await panel.run(panel.node.last_words(TOPIC, b"unguarded"))
+    device = await museum.clients.run(Device.connect(broker, "device", will=(TOPIC, b"offline", 1, True)))
+    if message:
+        await museum.clients.run(device.publish(TOPIC, message, retain=True))
+    return museum, panel
+
+
+@pytest.mark.parametrize("by", ["last words", "a kept value"])
+@simulated
+async def test_a_will_and_the_message_before_it_stay_replaced(world, tmp_path, by):
+    museum, panel = await guarded_museum(world, tmp_path, b"online")
+    keeper = await museum.keeper() if by == "last words" else None
+    await asyncio.sleep(3)
+    museum.host("broker1").crash()
+    await asyncio.sleep(15)
+    if by == "last words":
+        panel.kill()
+        await asyncio.sleep(5)
+    else:
+        await museum.publish(panel, b"unguarded", keep=True)
+    survivor = museum.host("broker0").processes[-1]
+    assert await museum.retained(survivor) == await museum.get() == [b"unguarded"]
+    await (keeper or panel).exit()
+    assert await museum.retained(survivor) == await museum.get() == []
+    assert await museum.retained(await museum.restart("broker1")) == await museum.get() == []
+
+
+@pytest.mark.parametrize("message", [b"online", None])
+@pytest.mark.parametrize("first_back", ["broker1", "panel"])
+@simulated
+async def test_a_false_will_does_not_outlast_the_false_last_words_that_replaced_it(
+    world, tmp_path, message, first_back
+):
+    museum, _ = await guarded_museum(world, tmp_path, message)
+    await museum.keeper()
+    await asyncio.sleep(3)
+    brokers = [museum.host(name).processes[-1] for name in ("broker0", "broker1")]
+    names = ("keeper", "broker0", "broker1", "panel", "reader")
+    cuts = {}
+    for name, current in (("broker1", b"offline"), ("panel", b"unguarded")):
+        others = [museum.host(other) for other in names if other != name]
+        cuts[name] = ExitStack()
+        cuts[name].enter_context(world.cut(museum.host(name), others))
+        await asyncio.sleep(15)
+        assert await museum.retained(brokers[0]) == [current]
+    cuts.pop(first_back).close()
+    await asyncio.sleep(20)
+    assert await museum.retained(brokers[0]) == [b"offline" if first_back == "panel" else b"unguarded"]
+    cuts.popitem()[1].close()
+    await asyncio.sleep(20)
+    for broker in brokers:
+        assert await museum.retained(broker) == await museum.get() == ([message] if message else [])
 
 
 @simulated

@@ -607,6 +607,13 @@ class Retention:
 
     def withdraw_wills(self, broker: UUID) -> None:
         """Restore what the wills of a broker's clients have replaced, because that broker is alive."""
+        for topic, replaced in [*self._replaced.items()]:
+            if replaced.message.presumed_dead != broker:
+                continue
+            if replaced.message.displaced is None:
+                del self._replaced[topic]
+            else:
+                self._replaced[topic] = replaced._replace(message=replaced.message.displaced)
         false_wills = [known for known in self.messages.all() if known.presumed_dead == broker]
         for will in false_wills:
             topic = will.batch.topic
@@ -706,16 +713,21 @@ class Retention:
         ours = self._as_value(topic, known.dating, _marks_of(known))
         is_later = current.sent_of(value) > current.rank(current.sent_of(ours)) + margin * 1e9
         # Brokers settle the wills of their clients among themselves.
-        has_client_will = current.MQTT_RETAIN in all_properties(value) or known.presumed_dead is not None
-        is_between_wills = current.is_last_words(value) and has_client_will
+        is_client_will = current.is_last_words(value) and current.MQTT_RETAIN in all_properties(value)
         # The keeper of the message may know the date that this broker lacks.
         is_for_keeper = value.kept and known.keeper != self._uuid and known.dating.sent == UNKNOWN_DATE
-        if not is_later or is_between_wills or is_for_keeper or self.supersedes(value):
+        if not is_later or is_client_will or is_for_keeper or self.supersedes(value):
             return
 
         outlasts = (value.stored or RETAINED in all_properties(value)) and not current.is_presumed(value)
         has_content = bool(batch.payloads[0] and value.sent) and not batch.has_expired()
         at = math.nextafter(known.at, math.inf)  # Every change by a client is later.
+        if known.presumed_dead is not None:
+            at += (
+                HALF_TICK  # The value also replaces the message before the will, which a file may still have.
+            )
+            if known.keeper == self._uuid:  # Keepers must not fall back on a will that may yet prove false.
+                self._forget(topic)
         if outlasts and has_content and self.messages.has_room(batch):
             batch.retain = True
             sent = min(value.sent, time.time()) - _COPY_LAG
@@ -744,8 +756,15 @@ class Retention:
         del self._replaced[topic]
         message = replaced.message
         is_unchanged = self.messages.known_at(topic) == replaced.at
-        if is_unchanged and message.ends > time.monotonic() and self.messages.has_room(message.batch):
-            self._adopt(message._replace(at=math.nextafter(replaced.at, math.inf)))
+        if not is_unchanged or message.ends <= time.monotonic() or not self.messages.has_room(message.batch):
+            return
+        at = math.nextafter(replaced.at, math.inf)
+        self.messages.remove(topic)
+        if (
+            displaced := message.displaced
+        ) is not None:  # The will must displace it again, in case its broker returns.
+            self.messages.put(displaced.batch, at + HALF_TICK, displaced.keeper, dating=displaced.dating)
+        self._adopt(message._replace(at=at))
 
     def _learn_deletion(self, deletion: TopicMessage[Any]) -> None:
         topic = deletion.topic
