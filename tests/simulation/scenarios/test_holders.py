@@ -520,6 +520,20 @@ async def test_a_subscription_follows_the_order_of_brokers_that_do_not_know_thei
     assert data(received)[-1:] == await museum.get() == [b"closed"]
 
 
+@simulated
+async def test_a_broker_whose_clock_has_just_stepped_tells_another_the_true_ages(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("broker1", IN_1970)
+    first, second = await museum.broker("broker0"), await museum.broker("broker1")
+    await museum.device(second, b"open")
+    second.kill()
+    await museum.device(first, b"closed")
+    await asyncio.sleep(10.1)
+    museum.set_clock("broker0", 30)
+    second = await museum.restart("broker1", museum.host("broker1").clock_offset)
+    assert await museum.retained(first) == await museum.retained(second) == [b"closed"]
+
+
 @pytest.mark.parametrize("misdated", ["a copy", "after a step"])
 @pytest.mark.parametrize("is_set_again", [False, True])
 @simulated

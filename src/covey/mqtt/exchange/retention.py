@@ -264,6 +264,7 @@ class Retention:
             self._keep_in_mesh(known)
 
     def _follow_clock(self) -> None:
+        """Move the dates if the clock was set. That must happen before any date is given, compared or told."""
         step = self._dates.follow_clock()
         if not step:
             return
@@ -303,6 +304,7 @@ class Retention:
 
     def statements(self) -> Iterator[Retained | LastWill]:
         """Yield what a broker that has just met this one must learn from it."""
+        self._follow_clock()
         for wills in self._wills.values():
             newest = next(reversed(wills))
             # Subscribers get wills from the mesh, as last words, so brokers need only those that they must retain.
@@ -514,6 +516,7 @@ class Retention:
 
     def broker_lost(self, broker: UUID, wills: Iterable[Retained], last_seen: float) -> None:
         """Take over the wills and retained messages of a broker that was last heard from at a Unix time."""
+        self._follow_clock()
         for will in wills:
             known = self.messages.get(will.topic)
             if will.will_of:
@@ -594,6 +597,7 @@ class Retention:
             self._adopt_orphans()
 
     def _adopt_orphans(self) -> None:
+        self._follow_clock()
         orphans = [known for known in self.messages.all() if not self._is_present(known.keeper)]
         for message in orphans:
             self._adopt(message)
