@@ -1,14 +1,16 @@
 """Records which messages of a keeper's file are current.
 
 A message is compared with its topic's current value once, when it arrives, and the table `heads` has the result.
-Dates are compared again only when a topic has lost its current value. `current_of` makes every decision.
+Dates are compared again only when a topic has lost its current value. `current.py` has the rule for every decision.
 """
 
 from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -17,12 +19,12 @@ from covey.bounded import BoundedTable
 from ..current import (
     SAME_TIME_NS,
     current_of,
-    is_backdated,
     is_same,
     is_undated,
     may_have_died_later,
     origin_of,
     outline,
+    rank,
     sent_of,
     silent_since,
     timestamp_of,
@@ -30,9 +32,10 @@ from ..current import (
 from ..message import StoredMessage, TopicMessage
 from ..properties import KEEP, split
 from .ages import Dates
+from .schema import in_lists
 
-_MAX_CACHED = 10_000
-"""The number of cached topics, so that memory does not grow with the file."""
+_MAX_POSTPONED = 10_000
+"""The values whose postponements are counted, so that memory does not grow with the file."""
 _MAX_SUCCESSORS = 8
 """The newest values that last words are compared with. Any one of them is enough to make them lose."""
 _MAX_REPLACED = 8
@@ -57,12 +60,24 @@ _Content = tuple[int, bytes]
 """A message's encoding byte, and its data with its properties."""
 
 
-class Candidate(NamedTuple):
-    """The state of a series, or its newest message without `keep`."""
+@dataclass
+class Candidate:
+    """The state of a series, or its newest message without `keep`. Dates are by the present clock."""
 
     series: int
     id: int
-    outline: TopicMessage[Any]
+    publisher: bytes
+    published: int
+    date: int
+    silent_since: int | None
+    keep: bool
+    is_backdated: bool
+
+    @cached_property
+    def outline(self) -> TopicMessage[Any]:
+        """The message as `current_of` reads it."""
+        dates = self.published, self.date, self.silent_since
+        return outline(UUID(bytes=self.publisher), *dates, keep=self.keep, is_backdated=self.is_backdated)
 
 
 class Selected(NamedTuple):
@@ -73,11 +88,26 @@ class Selected(NamedTuple):
     id: int
 
 
+class Change(NamedTuple):
+    """What a series has just got."""
+
+    topic: str
+    series: int
+    has_state: bool
+    """Whether it has a new kept value, last words or deletion."""
+    has_plain: bool
+    """Whether its newest message is none of those."""
+
+
 class _Head(NamedTuple):
     """The series of a topic's current value, and that of a newer message without `keep`."""
 
     value: int | None = None
     plain: int | None = None
+
+
+_Rivals = Mapping[int | None, Candidate]
+"""Messages by the ID of their series."""
 
 
 class Heads:
@@ -97,13 +127,9 @@ class Heads:
     def __init__(self, database: sqlite3.Connection, dates: Dates) -> None:
         self.unannounced: set[str] = set()
         self._execute = database.execute
+        self._execute_many = database.executemany
         self._dates = dates
-        self._cache: dict[str, _Head] = {}
-        self._postponements: BoundedTable[int, int] = BoundedTable(_MAX_CACHED)
-
-    def clear_cache(self) -> None:
-        """Forget what was read, because a transaction was rolled back."""
-        self._cache = {}
+        self._postponements: BoundedTable[int, int] = BoundedTable(_MAX_POSTPONED)
 
     # -- reading
 
@@ -133,18 +159,20 @@ class Heads:
         where = "topic = ? AND publisher IN (SELECT id FROM publishers WHERE uuid = ?)"
         return next(iter(self._candidates("state", where, topic, publisher.bytes)), None)
 
-    def _head(self, topic: str) -> _Head:
-        head = self._cache.get(topic)
-        if head is None:
-            select = "SELECT value_series, plain_series FROM heads WHERE topic = ?"
-            head = _Head(*self._execute(select, (topic,)).fetchone() or ())
-            self._remember(topic, head)
-        return head
+    def _read_heads(self, topics: Sequence[str]) -> dict[str, _Head]:
+        heads = dict.fromkeys(topics, _Head())
+        for variables, listed in in_lists(topics):
+            select = f"SELECT topic, value_series, plain_series FROM heads WHERE topic IN ({variables})"
+            for topic, value, plain in self._execute(select, listed).fetchall():
+                heads[topic] = _Head(value, plain)
+        return heads
 
-    def _remember(self, topic: str, head: _Head) -> None:
-        if len(self._cache) >= _MAX_CACHED:
-            self._cache = {}
-        self._cache[topic] = head
+    def _read_rivals(self, column: str, series: Sequence[int]) -> _Rivals:
+        return {
+            candidate.series: candidate
+            for variables, listed in in_lists(series)
+            for candidate in self._candidates(column, f"series.id IN ({variables})", *listed)
+        }
 
     def _candidate(self, column: str, series: int | None) -> Candidate | None:
         if series is None:
@@ -155,65 +183,54 @@ class Heads:
         """Return the messages that a column names, in the order of storing."""
         found = []
         for row in self._execute(f"{_SELECT} {column} WHERE {where}", values).fetchall():
-            series, message_id, uuid, published, sent, stored, encoding, silent, has_earlier_date = row
+            series, message_id, uuid, published, sent, stored, encoding, silent, is_restored = row
             date = self._dates.of_value(message_id, published, sent, stored)
-            message = outline(
-                UUID(bytes=uuid),
-                published,
-                date,
-                None if silent is None else date - (sent - silent),
-                keep=bool(encoding & KEEP),
-                is_backdated=bool(has_earlier_date),
-            )
-            found.append(Candidate(series, message_id, message))
+            if silent is not None:
+                silent += date - sent
+            keep = bool(encoding & KEEP)
+            found.append(Candidate(series, message_id, uuid, published, date, silent, keep, bool(is_restored)))
         return sorted(found, key=lambda candidate: candidate.id)
 
     # -- new messages
 
-    def add_topic(self, topic: str) -> None:
-        """Note that a topic is about to get its first message."""
-        self._remember(topic, _Head())
+    def challenge(self, changes: Sequence[Change]) -> None:
+        """Compare what series have just got with the current values and the newest messages of their topics.
 
-    def challenge(self, topic: str, series: int, *, has_state: bool, has_plain: bool) -> None:
-        """Compare what a series has just got with the current value and the newest message of its topic.
-
-        Args:
-            topic: that of the series.
-            series: its ID.
-            has_state: whether it has a new kept value, last words or deletion.
-            has_plain: whether its newest message is none of those.
+        The changes must be in the order of storing. They share their queries, which cost more than the comparisons.
         """
-        previous = self._head(topic)
-        value, plain = previous
-        if has_state and (value in (None, series) or self._replaces_value(topic, series, value)):
+        previous = self._read_heads([change.topic for change in changes])
+        contested = _contested(changes, previous)
+        states = self._read_rivals("state", contested)
+        plains = self._read_rivals("plain", contested)
+        heads = dict(previous)
+        for change in changes:
+            heads[change.topic] = self._next_head(heads[change.topic], change, states, plains)
+        self._write({topic: head for topic, head in heads.items() if head != previous[topic]})
+
+    def _next_head(self, head: _Head, change: Change, states: _Rivals, plains: _Rivals) -> _Head:
+        topic, series, has_state, has_plain = change
+        value, plain = head
+        if has_state and (value in (None, series) or self._replaces(topic, states[series], states.get(value))):
             value = series
-            if plain not in (None, series) and self._is_newer(("state", series), ("plain", plain)):
+            if plain not in (None, series) and _is_newer(states[series], plains.get(plain)):
                 plain = None
         if not has_plain and plain == series:
             plain = None
         elif has_plain and plain != series:
-            rival = ("state", value) if plain is None else ("plain", plain)
-            if rival[1] in (None, series) or self._is_newer(("plain", series), rival):
+            rival, rivals = (value, states) if plain is None else (plain, plains)
+            if rival in (None, series) or _is_newer(plains[series], rivals.get(rival)):
                 plain = series
-        if (value, plain) != previous:
-            self._set(topic, _Head(value, plain))
+        return _Head(value, plain)
 
-    def _set(self, topic: str, head: _Head) -> None:
-        self._execute("INSERT OR REPLACE INTO heads VALUES (?, ?, ?)", (topic, *head))
-        self._remember(topic, head)
+    def _write(self, heads: Mapping[str, _Head]) -> None:
+        rows = [(topic, *head) for topic, head in heads.items()]
+        self._execute_many("INSERT OR REPLACE INTO heads VALUES (?, ?, ?)", rows)
 
-    def _is_newer(self, new: tuple[str, int], old: tuple[str, int | None]) -> bool:
-        """Compare two messages, each given by its column and series."""
-        first = self._candidate(*old)
-        second = self._candidate(*new)
-        assert second is not None
-        return first is None or current_of([first.outline, second.outline]) is second.outline
-
-    def _replaces_value(self, topic: str, series: int, value: int | None) -> bool:
-        challenger = self._candidate("state", series)
-        assert challenger is not None
-        content = self._content(challenger.id) if is_backdated(challenger.outline) else None
-        return self._wins(topic, challenger.outline, content, self._candidate("state", value))
+    def _replaces(self, topic: str, challenger: Candidate, current: Candidate | None) -> bool:
+        if challenger.silent_since is None and not challenger.is_backdated:
+            return _is_newer(challenger, current)
+        content = self._content(challenger.id) if challenger.is_backdated else None
+        return self._wins(topic, challenger.outline, content, current)
 
     def _content(self, message_id: int) -> _Content:
         select = "SELECT encoding, data FROM messages WHERE id = ?"
@@ -353,11 +370,28 @@ class Heads:
                 None if current is None else current.series,
                 None if newest is None or newest is current else newest.series,
             )
-            self._set(name, head)
-        if topic is None:
-            self._cache = {}
-        else:
-            self._cache.pop(topic, None)
+            self._write({name: head})
+
+
+def _contested(changes: Sequence[Change], heads: Mapping[str, _Head]) -> list[int]:
+    """Return the series whose messages may have to be compared with those of another series."""
+    last_changed: dict[str, int] = {}
+    contested = set()
+    for topic, series, _, _ in changes:
+        for rival in (*heads[topic], last_changed.get(topic)):
+            if rival is not None and rival != series:
+                contested.update((series, rival))
+        last_changed[topic] = series
+    return [*contested]
+
+
+def _is_newer(new: Candidate, old: Candidate | None) -> bool:
+    if old is None:
+        return True
+    # The usual case needs no outlines, which take most of the time when publishers alternate on many topics.
+    if new.silent_since is None and old.silent_since is None and new.publisher != old.publisher:
+        return rank(new.date) >= rank(old.date)
+    return current_of([old.outline, new.outline]) is new.outline
 
 
 def _data_of(content: _Content) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import count
 
@@ -22,6 +22,8 @@ _APPLICATION = 0x636F7679
 """Marks the files as covey's (SQLite's application_id)."""
 _VERSION = 4
 """The format that this release writes (SQLite's user_version). Earlier ones are migrated."""
+_MAX_LISTED = 500
+"""The values that one query names. SQLite before 3.32 takes only 999 variables."""
 _VERSION_2_TABLES = (
     "CREATE TABLE publishers (id INTEGER PRIMARY KEY, uuid BLOB NOT NULL, name TEXT NOT NULL, certificate BLOB)",
     "CREATE INDEX by_uuid ON publishers (uuid)",
@@ -63,6 +65,13 @@ _FROM_VERSION_1 = (
     f"ALTER TABLE messages RENAME TO {VERSION_1_TABLE}",
 )
 """Makes room for the current tables. `MessageStore` then migrates the messages."""
+
+
+def in_lists(values: Sequence[object]) -> Iterator[tuple[str, Sequence[object]]]:
+    """Yield parts of some values that fit into one query, each with the variables for its `IN (...)`."""
+    for begin in range(0, len(values), _MAX_LISTED):
+        listed = values[begin : begin + _MAX_LISTED]
+        yield ", ".join("?" * len(listed)), listed
 
 
 @contextmanager
