@@ -376,7 +376,7 @@ class Heads:
 def _contested(changes: Sequence[Change], heads: Mapping[str, _Head]) -> list[int]:
     """Return the series whose messages may have to be compared with those of another series."""
     last_changed: dict[str, int] = {}
-    contested = set()
+    contested: set[int] = set()
     for topic, series, _, _ in changes:
         for rival in (*heads[topic], last_changed.get(topic)):
             if rival is not None and rival != series:
