@@ -188,7 +188,8 @@ class Heads:
             if silent is not None:
                 silent += date - sent
             keep = bool(encoding & KEEP)
-            found.append(Candidate(series, message_id, uuid, published, date, silent, keep, bool(is_restored)))
+            details = published, date, silent, keep, bool(is_restored)
+            found.append(Candidate(series, message_id, uuid, *details))
         return sorted(found, key=lambda candidate: candidate.id)
 
     # -- new messages
@@ -210,7 +211,8 @@ class Heads:
     def _next_head(self, head: _Head, change: Change, states: _Rivals, plains: _Rivals) -> _Head:
         topic, series, has_state, has_plain = change
         value, plain = head
-        if has_state and (value in (None, series) or self._replaces(topic, states[series], states.get(value))):
+        is_unopposed = value in (None, series)
+        if has_state and (is_unopposed or self._replaces(topic, states[series], states.get(value))):
             value = series
             if plain not in (None, series) and _is_newer(states[series], plains.get(plain)):
                 plain = None
