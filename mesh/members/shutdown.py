@@ -176,7 +176,7 @@ class Shutdown:
         pauses = Pauses(publication.socket.changed, _POLL_INTERVAL)
         while True:
             now = self._loop.time()
-            subscribers = table.subscribers(now, includes_evasive=is_reliable)
+            subscribers = table.subscribers(includes_evasive=is_reliable)
             subscribers += counted.intersection(publication.solicited(), table.peers)
             unconnected = peers.intersection(connections.topics.unconnected(subscribers))
             for uuid in self._awaited.keys() - unconnected:
@@ -196,7 +196,7 @@ class Shutdown:
 
     def _warn_of_unconnected(self, connections: Connections) -> None:
         table = connections.table
-        subscribers = table.subscribers(self._loop.time(), includes_evasive=True)
+        subscribers = table.subscribers(includes_evasive=True)
         unconnected = connections.topics.unconnected(subscribers)
         for uuid, (name, _) in self._awaited.items():
             if uuid in unconnected or _is_lost(connections, uuid):

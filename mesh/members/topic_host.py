@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -81,12 +80,12 @@ class NodeTopicHost(TopicHost):
     def is_subscribing(self, uuid: UUID) -> bool:
         table = self._connections.table
         record = table.peers.get(uuid)
-        if record is not None and table.subscribes(record, asyncio.get_running_loop().time()):
+        if record is not None and table.subscribes(record):
             return True
         return uuid in self._connections.arrivals
 
     def subscribing_peers(self) -> Collection[UUID]:
-        peers = self._connections.table.subscribers(asyncio.get_running_loop().time())
+        peers = self._connections.table.subscribers()
         # Nodes that are not reached yet may subscribe, too.
         return [*peers, *self._connections.arrivals.expected()]
 

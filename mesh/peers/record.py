@@ -212,8 +212,6 @@ class PeerRecord:
     """Whether it announced that it subscribes to no topic."""
     sends_subscription_flag = False
     """Whether its connection carries `has_no_subscriptions`, which then overrides possibly older announcements."""
-    subscriptions_unknown_since = inf
-    """When its HELLO arrived, if it says neither there nor in announcements whether it subscribes."""
     session: PeerSession
     """The message counters; set as soon as there is a connection."""
 

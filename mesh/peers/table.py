@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Mapping
-from math import inf
 from types import MappingProxyType
 from uuid import UUID
 
@@ -65,8 +64,6 @@ _MAX_EARLY = 10_000
 _MAX_EARLY_BYTES = 16 << 20
 """Maximum messages and bytes buffered from a node that we have not reached yet. Beyond that, it enters anyway, because
 its messages may neither be dropped nor precede `Entered`."""
-_UNKNOWN_SUBSCRIBER_GRACE = 1.0
-"""Seconds for which a peer that does not say whether it subscribes is waited for. A subscriber connects by then."""
 _NOBODY = UUID(int=0)
 _ALIVE = Liveness.ALIVE
 _GONE = PeerState.GONE
@@ -158,20 +155,18 @@ class PeerTable:
         found = [one.uuid for one in self.peers.values() if peer in (one.name, str(one.uuid), one.uuid.hex)]
         return found[0] if len(found) == 1 else None
 
-    def subscribers(self, now: float = -inf, *, includes_evasive: bool = False) -> list[UUID]:
-        """Return the peers that subscribe to topics, and those that do not say whether they do but are new `now`."""
+    def subscribers(self, *, includes_evasive: bool = False) -> list[UUID]:
+        """Return the peers that subscribe to topics."""
         records = self.peers.values()
-        return [one.uuid for one in records if self.subscribes(one, now, includes_evasive=includes_evasive)]
+        return [one.uuid for one in records if self.subscribes(one, includes_evasive=includes_evasive)]
 
-    def subscribes(self, record: PeerRecord, now: float, *, includes_evasive: bool = False) -> bool:
+    def subscribes(self, record: PeerRecord, *, includes_evasive: bool = False) -> bool:
         """Return whether a peer is among the `subscribers`."""
         if record.has_no_subscriptions or HEADER_TOPICS not in record.headers:
             return False
         if record.uuid in self.outdated:
             return False
-        if record.is_evasive and not includes_evasive:
-            return False
-        return now < record.subscriptions_unknown_since + _UNKNOWN_SUBSCRIBER_GRACE
+        return includes_evasive or not record.is_evasive
 
     def round_trip(self, uuid: UUID) -> float:
         """Return the seconds of a round trip to a node, from which `covey.timeouts` derives every wait for it.
@@ -310,8 +305,6 @@ class PeerTable:
         record.headers = MappingProxyType(dict(headers))
         if record.announced_wifi is None:  # Its announcements are more recent than its HELLO.
             record.announced_evasive, record.announced_expired = silence_in(headers)
-        if not record.is_announcing and not record.sends_subscription_flag:
-            record.subscriptions_unknown_since = now
 
     def set_subscription_flag(self, record: PeerRecord, flag: bool | None) -> None:  # noqa: FBT001
         """Store `has_no_subscriptions` from a HELLO or PING; None if the message lacks it."""

@@ -55,13 +55,12 @@ async def test_a_publisher_waits_only_for_peers_that_subscribe(pair):
 
 @pytest.mark.parametrize("secret", [None])
 @pytest.mark.parametrize("path", ["relayed"])
+@pytest.mark.parametrize("omitted", [{"has_no_subscriptions": None}, {"session": 0}])
 async def test_a_peer_that_does_not_say_whether_it_subscribes_is_outdated_and_not_waited_for(
-    pair, monkeypatch
+    pair, monkeypatch, omitted
 ):
     encode = messages._encode_hello
-    monkeypatch.setattr(
-        messages, "_encode_hello", lambda hello: encode(replace(hello, has_no_subscriptions=None))
-    )
+    monkeypatch.setattr(messages, "_encode_hello", lambda hello: encode(replace(hello, **omitted)))
     first, second = await pair()
     table = first._running.connections.table
     assert second.uuid in table.outdated
