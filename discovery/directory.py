@@ -95,6 +95,8 @@ class Directory:
         self._others: OrderedDict[UUID, NodeRecord] = OrderedDict()
         self._by_endpoint: dict[str, UUID] = {}
         """The node that was last seen at each endpoint."""
+        self._by_name: dict[str, set[UUID]] = {}
+        """The connected nodes with each name."""
 
     def __len__(self) -> int:
         return len(self._connected) + len(self._others)
@@ -136,6 +138,7 @@ class Directory:
             return []
         record = replace(record, is_connected=True, name=name)
         self._connected[uuid] = record
+        self._by_name.setdefault(name, set()).add(uuid)
         return [Change(ChangeKind.NAMESAKE, record)] if self.has_namesake(uuid) else []
 
     def has_namesake(self, uuid: UUID) -> bool:
@@ -146,19 +149,19 @@ class Directory:
         record = self._connected.get(uuid)
         if record is None or not record.name:
             return False
-        others = (one for one in self._connected.values() if one.name == record.name and one is not record)
+        others = (self._connected[other] for other in self._by_name[record.name] if other != uuid)
         return any(one.public_key is None or one.public_key != record.public_key for one in others)
 
     def node_disconnected(self, uuid: UUID, now: float) -> None:
         """Mark a node as no longer connected; the record stays for `timeout`."""
-        if (record := self._connected.pop(uuid, None)) is not None:
+        if (record := self._pop_connected(uuid)) is not None:
             is_long = sum(map(len, record.headers.values())) > _MAX_KEPT_HEADERS
             headers = {} if is_long else record.headers
             self._others[uuid] = replace(record, is_connected=False, last_seen=now, headers=headers)
 
     def node_departed(self, uuid: UUID) -> list[Change]:
         """Remove a node that left."""
-        record = self._connected.pop(uuid, None) or self._others.pop(uuid, None)
+        record = self._pop_connected(uuid) or self._others.pop(uuid, None)
         if record is None:
             return []
         self._unindex(record.uuid, record.endpoints)
@@ -177,6 +180,14 @@ class Directory:
             return None
         oldest = next(iter(self._others.values()))
         return oldest.last_seen + self._timeout
+
+    def _pop_connected(self, uuid: UUID) -> NodeRecord | None:
+        record = self._connected.pop(uuid, None)
+        if record is not None:
+            self._by_name[record.name].remove(uuid)
+            if not self._by_name[record.name]:
+                del self._by_name[record.name]
+        return record
 
     def _evict_oldest(self) -> Change:
         _, record = self._others.popitem(last=False)

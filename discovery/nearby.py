@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from covey.bounded import MAX_NODES
 from covey.errors import ProtocolError
 from covey.security.member_files import membership_advice
 from covey.security.mesh_seals import BEACON_MAGIC as SEALED
@@ -25,7 +26,6 @@ from .sighting import Place, announces
 if TYPE_CHECKING:
     from .beacon.udp import Datagram
 
-_MAX_NODES = 1024
 _MAX_LISTED = 5
 """Maximum number of addresses or names in a message."""
 _COVEY = b"CV"
@@ -120,7 +120,7 @@ def format_addresses(nodes: Iterable[NearbyNode]) -> str:
 
 
 class NearbyNodes:
-    """Keeps one entry for each node, up to `_MAX_NODES`.
+    """Keeps one entry for each node, up to `MAX_NODES`.
 
     Args:
         codec: codec of our protected mesh, to recognize members; None in an open mesh.
@@ -149,12 +149,12 @@ class NearbyNodes:
         is_covey_beacon = beacon is not None and beacon.port and announces(beacon.uuid)
         if is_covey_beacon or datagram.data.startswith(_COVEY):
             self.modes[datagram.mode.value] += 1
-            if len(self.covey_ports) < _MAX_NODES:
+            if len(self.covey_ports) < MAX_NODES:
                 self.covey_ports.add((datagram.source, datagram.port))
         found = self._identify(datagram, place.interface)
         if found is None:
             return
-        has_room = found.key in self._nodes or len(self._nodes) < _MAX_NODES
+        has_room = found.key in self._nodes or len(self._nodes) < MAX_NODES
         if not has_room:
             return
         known = self._nodes.get(found.key, found)

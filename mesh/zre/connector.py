@@ -24,6 +24,7 @@ from ..peers.actions import Connect, Introduce, Redial
 from ..peers.meeting import MeetingStep
 from ..peers.record import ConnectionState, PeerRecord, PeerState
 from ..peers.session import PeerSession
+from ..peers.timer_heap import TimerHeap
 from .outbound import Outbound
 
 _log = get_logger(__name__)
@@ -38,11 +39,11 @@ connection, so they do not prove that ours has survived a NAT timeout or address
 _HEAD_START = 0.05
 """Seconds by which one node of a pair checks earlier, so that their PINGs do not cross."""
 _SCAN_INTERVAL = 0.25
-"""Minimum seconds between scans of all connections while none is due. The detector's timers are far more frequent."""
+"""Minimum seconds between scans of all connections. Between them, a timer examines only those that are due."""
 _STALE_INTRODUCTION = 0.5
 """Seconds of connecting after which offers are repeated. An old reading of the clock would shorten the first calls."""
 MAX_CANDIDATES = 256
-"""Maximum nodes that are sighted but not yet peers; beyond that, the oldest is evicted."""
+"""Maximum nodes that have a connection but are not yet peers; beyond that, the oldest is evicted."""
 
 
 class Connector:
@@ -51,6 +52,7 @@ class Connector:
     def __init__(self, outbound: Outbound, timings: Timings) -> None:
         self.scan_at = inf
         self._scanned_at = -inf
+        self._timers = TimerHeap()
         self._outbound = outbound
         self._table = outbound.table
         self._timings = timings
@@ -60,14 +62,21 @@ class Connector:
 
     def greet(self, record: PeerRecord, now: float, session: int = 0) -> PeerRecord:
         """Add a new record, connect to its node and send HELLO; `session` is the peer's, if this answers its HELLO."""
-        candidates = [other for other in self._table.records.values() if other.state is PeerState.SIGHTED]
-        if len(candidates) >= MAX_CANDIDATES:
-            unreached = (one for one in candidates if one.connection.state is ConnectionState.CONNECTING)
-            self._table.drop(next(unreached, candidates[0]))
+        self._limit_candidates()
         self._table.add(record)
         self._table.detector.watch(record, now)
         self._open(record, now, session)
         return record
+
+    def _limit_candidates(self) -> None:
+        records = self._table.records
+        if len(records) - len(self._table.peers) < MAX_CANDIDATES:
+            return
+        # In a large mesh, hundreds of nodes wait for their port check. They have no connection, and are about to enter.
+        candidates = [one for one in records.values() if one.state is PeerState.SIGHTED and one.is_connected]
+        if len(candidates) >= MAX_CANDIDATES:
+            unreached = (one for one in candidates if one.connection.state is ConnectionState.CONNECTING)
+            self._table.drop(next(unreached, candidates[0]))
 
     def connect(self, uuid: UUID, now: float, session: int = 0) -> None:
         """Connect to a node that has a record, unless it has a connection."""
@@ -245,7 +254,10 @@ class Connector:
 
     def wake_for(self, record: PeerRecord) -> None:
         """Bring `scan_at` forward to a connection's next deadline."""
-        self.scan_at = min(self.scan_at, self._check_at(record), self._redirect_at(record))
+        due = min(self._check_at(record), self._redirect_at(record))
+        if due < self._timers.due.get(record, inf):
+            self._timers.set(record, due)
+            self.scan_at = min(self.scan_at, due)
 
     def _check_at(self, record: PeerRecord) -> float:
         connection = record.connection
@@ -284,11 +296,16 @@ class Connector:
 
     def handle_timeout(self, now: float) -> None:
         """Try further endpoints, check idle connections, and act on checks that have timed out."""
-        if now < min(self.scan_at, self._scanned_at + _SCAN_INTERVAL):
+        if now >= self._scanned_at + _SCAN_INTERVAL:
+            self._scanned_at = now
+            self._timers = TimerHeap()
+            records = [*self._table.records.values()]
+        elif now >= self.scan_at:
+            records = self._timers.pop_due(now)
+        else:
             return
-        self.scan_at = inf
-        self._scanned_at = now
-        for record in [record for record in self._table.records.values() if record.is_connected]:
+        self.scan_at = self._timers.next_due()
+        for record in [one for one in records if one.is_connected and one.state is not PeerState.GONE]:
             try:
                 self._advance(record, now)
             except Exception as error:  # An error with one peer must not stop the checks of others.

@@ -337,7 +337,8 @@ class ZreCore:
         """Handle the first HELLO of a node; `previous` is its session if it was a peer until it restarted."""
         record = self.table.records.get(uuid)
         if record is None:
-            if sum(1 for _ in self.outbound.connected()) >= MAX_PEERS:
+            may_be_full = len(self.table.peers) >= MAX_PEERS
+            if may_be_full and sum(1 for _ in self.outbound.connected()) >= MAX_PEERS:
                 return
             self._departures.replace(self.table.record_at(hello.endpoint), now, unless_up=self._own.secret)
             record = self.connector.greet(PeerRecord(uuid, hello.endpoint, now, key=key), now, hello.session)

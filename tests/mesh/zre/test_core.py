@@ -12,6 +12,7 @@ from covey.mesh.events import Entered, Evasive, Event, Exited, Joined, Left, Sho
 from covey.mesh.medium import ClusterEndpoints
 from covey.mesh.peer import Liveness
 from covey.mesh.peers.actions import Connect, Disconnect, Send
+from covey.mesh.peers.record import PeerRecord
 from covey.mesh.zre.connector import MAX_CANDIDATES
 from covey.mesh.zre.messages import (
     Goodbye,
@@ -722,3 +723,13 @@ def test_connections_to_unknown_nodes_are_rate_limited_per_address() -> None:
             a.sighted(Sighting(uuid, "beacon", f"tcp://10.9.9.9:{port}", source="10.9.9.9"), net.now)
         net.now += 1.0
     assert sum(isinstance(action, Connect) for action in drain(a)) == 150 + 2 * 25
+
+
+def test_nodes_that_wait_for_their_port_check_are_not_evicted_as_candidates() -> None:
+    a, _b, net = met()
+    table = a.core.table
+    waiting = [UUID(int=number) for number in range(100, 100 + 2 * MAX_CANDIDATES)]
+    for uuid in waiting:
+        table.add(PeerRecord(uuid, f"tcp://10.9.9.9:{uuid.int}", net.now))
+    a.sighted(Sighting(UUID(int=9999), "beacon", "tcp://10.9.9.8:9999", source="10.9.9.8"), net.now)
+    assert table.records.keys() >= {*waiting, UUID(int=9999)}
