@@ -921,14 +921,15 @@ class Announcer:
         self._post(uuid, place, self._body(wire.KIND_ADVERTISEMENT, flags, echo, content, now))
 
     def _handshake_frames(self, uuid: UUID) -> bytes:
-        """Return the encoded frames about topics for an advertisement, if that is part of a proof of presence."""
-        was_met_before = uuid in self._known and uuid != self._meeting
-        if was_met_before:
-            return b""
+        """Return the encoded frames about topics for an advertisement, if that may be part of a proof of presence."""
         room = wire.frames_room(self._content, self._room) - len(self._unsent_answer)
         if room < 0:
             return b""
-        offer = self._host.topics_listener().offer(uuid, room)
+        listener = self._host.topics_listener()
+        if uuid in self._known and uuid != self._meeting:
+            repeated = listener.repeat(uuid, room)
+            return b"" if repeated is None else wire.encode_frames((repeated,))
+        offer = listener.offer(uuid, room)
         if offer is None:
             return b""
         answer = self._unsent_answer

@@ -17,6 +17,10 @@ class TopicsListener:
         """Return a frame of at most `room` bytes for a node that is being met; empty for none, None in a small mesh."""
         return None
 
+    def repeat(self, uuid: UUID, room: int) -> bytes | None:
+        """Return the same for a known node that has yet to answer it, and may have missed the proof; otherwise None."""
+        return None
+
     def met(self, uuid: UUID, frames: Sequence[bytes], *, is_silent: bool) -> bytes:
         """Handle a node that has proved its presence, with the frames of that datagram. Return the answer, if any."""
         return b""

@@ -255,6 +255,9 @@ class TopicDatagrams(TopicsListener):
     def offer(self, uuid: UUID, room: int) -> bytes | None:
         return self._topics.offer_interest(uuid, room)
 
+    def repeat(self, uuid: UUID, room: int) -> bytes | None:
+        return self._topics.unanswered_interest(uuid, room)
+
     def met(self, uuid: UUID, frames: Sequence[bytes], *, is_silent: bool) -> bytes:
         with contained("an interest or a solicitation"):
             return self._topics.handle_meeting(uuid, frames, is_silent=is_silent)

@@ -29,6 +29,9 @@ _MAX_OWED = 64
 """The number of digests that still leaves a solicitation small enough for any datagram."""
 _MAX_RETRY_DELAY = 1.0
 """The seconds at which the backoff ends. Messages may be waiting, so a path that recovers must be noticed soon."""
+_TIME_PER_ANSWER = 0.001
+"""Seconds that each unanswered peer adds to a timeout. A node that has asked a thousand needs seconds to handle their
+answers, and retries would only add to its load."""
 _REVIEW_INTERVAL = 2.0
 """Seconds after which a long timeout is computed again, because the overload that has prolonged it may be over."""
 
@@ -144,7 +147,8 @@ class RetryTimers:
 
     def _schedule(self, uuid: UUID, attempt: int, delay: float, sent_at: float) -> None:
         loop = asyncio.get_running_loop()
-        due = sent_at + delay + self._host.reply_time(uuid)
+        others = len(self._timers) - (uuid in self._timers)
+        due = sent_at + delay + self._host.reply_time(uuid) + _TIME_PER_ANSWER * others
         review_at = loop.time() + _REVIEW_INTERVAL
         if due <= review_at:
             self._timers[uuid] = loop.call_at(due, self._expire, uuid, attempt, delay)

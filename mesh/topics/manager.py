@@ -456,6 +456,11 @@ class Topics:
         """Implement `TopicsListener.offer`."""
         return self._subscribing.interests.offer(uuid, room) if self._host.is_mesh_large() else None
 
+    def unanswered_interest(self, uuid: UUID, room: int) -> bytes | None:
+        """Implement `TopicsListener.repeat`."""
+        frame = self._subscribing.interests.unanswered(uuid, room)
+        return frame if frame and self._host.is_mesh_large() else None
+
     def handle_meeting(self, uuid: UUID, frames: Sequence[bytes], *, is_silent: bool) -> bytes:
         """Implement `TopicsListener.met`. A silent node ignores offers, and is asked once it publishes."""
         if is_silent:

@@ -146,6 +146,11 @@ class Interests:
         self._offered[uuid] = self.version
         return self.frame()
 
+    def unanswered(self, uuid: UUID, room: int) -> bytes:
+        """Return the frame if a publisher has yet to answer it; empty for none."""
+        is_due = uuid in self._unanswered and self._size <= room and self._is_expressible()
+        return self.frame() if is_due else b""
+
     def forget_offer(self, uuid: UUID) -> None:
         """Expect no answer to an offer."""
         self._offered.pop(uuid, None)

@@ -8,12 +8,16 @@ import asyncio
 import os
 import time
 from itertools import pairwise
+from uuid import UUID
 
 import pytest
 
 import covey
+from covey.discovery.announce import wire
 from covey.mesh.connections.publishers import topics_endpoint
 from covey.mesh.members.topic_host import NodeTopicHost
+from covey.mesh.topics.host import TopicHost
+from covey.mesh.topics.interest import RetryTimers
 from covey.mesh.topics.log.batch import Batch
 from covey.security.trust.authority import Authority
 from covey.security.trust.patterns import Patterns
@@ -966,3 +970,41 @@ async def test_a_new_node_gets_recent_events_without_a_search_of_replaced_values
     await asyncio.sleep(3)
     assert (events, levels) == (["started"], [199])
     assert len(decoded) < 10
+
+
+@simulated
+async def test_a_reply_repeats_the_interest_that_was_lost_with_the_proof_of_presence(world):
+    (member,) = await mesh(world, 1)
+    host = neighbour(world, member, "new")
+    replies = []
+
+    def is_lost(packet, receiver):
+        if packet.protocol is TCP or receiver is packet.sender:
+            return False
+        if (body := wire.OpenSealing().open(packet.data)) is None:
+            return True  # A plain beacon would begin the meeting in another way.
+        notice = wire.decode_notice(body)
+        if packet.sender is host:
+            return notice.is_for_all  # So it is the new node that asks.
+        if not notice.is_for_all:
+            replies.append(notice)
+        return notice.kind == wire.KIND_TOPICS or replies == [notice]
+
+    world.drop(is_lost)
+    new = await start(host)
+    await publish(new, "other")
+    await new.run(new.node.wait_for_peers(1))
+    await new.run(new.node.wait_for_listeners(timeout=0.1))
+
+
+@simulated
+async def test_a_node_that_has_asked_a_thousand_peers_spreads_its_retries(world):
+    retried_at = []
+    retries = RetryTimers(TopicHost(), 0.1, lambda *_: retried_at.append(world.now))
+    began = world.now
+    for number in range(1000):
+        retries.start(UUID(int=number))
+    await asyncio.sleep(0.6)
+    retries.close()
+    assert retried_at[0] - began == pytest.approx(0.1, abs=0.001)
+    assert 400 < len(retried_at) < 600
