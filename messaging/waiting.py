@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from itertools import cycle
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from covey.internals import ResumingFuture
 
+T = TypeVar("T")
+
+_CHECKS_PER_EVENT = 8
+"""The pending items that are examined after an event. A check may also advance its item, as by asking a subscriber for
+an acknowledgement, so one alone would make the others wait for their turn."""
 _YIELD_INTERVAL = 256
 """One in this many calls yields although it need not wait. A tight loop would otherwise starve other tasks, and
 yielding each time would cost more than the call."""
@@ -86,6 +91,40 @@ class WaitQueue:
             if not waiter.done():
                 waiter.set_exception(error)
         self._waiters.clear()
+
+
+class Pending(Generic[T]):
+    """The items that a wait has found unfinished. As long as one remains, an event is no reason to search again.
+
+    Args:
+        is_pending: returns whether an item is still unfinished.
+    """
+
+    def __init__(self, items: Iterable[T], is_pending: Callable[[T], bool]) -> None:
+        self._items = deque(items)
+        self._is_pending = is_pending
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def __iter__(self) -> Iterator[T]:
+        return iter(self._items)
+
+    def remains(self) -> bool:
+        """Examine the next few items, drop the finished ones, and return whether any is left."""
+        unfinished: list[T] = []
+        while self._items and len(unfinished) < _CHECKS_PER_EVENT:
+            item = self._items.popleft()
+            if self._is_pending(item):
+                unfinished.append(item)
+        self._items += unfinished
+        return bool(unfinished)
+
+    async def wait(self, changed: WaitQueue) -> None:
+        """Wait for an event after which no item is left."""
+        await changed.wait()
+        while self.remains():
+            await changed.wait()
 
 
 class ResumingQueue(WaitQueue):

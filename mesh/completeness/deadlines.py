@@ -61,6 +61,7 @@ class DiscoveryDeadlines:
         self._member_entered_at = -inf
         self._census = connections.announcer.census
         self._stall_timer = StallTimer(_STALL_CHECK_INTERVAL, self._postpone, until=self._new_until)
+        connections.arrivals.expected_until = self.answers
 
     def start(self, now: float) -> None:
         """Record that the node is about to announce itself."""
@@ -94,9 +95,7 @@ class DiscoveryDeadlines:
     def allow_for_further_members(self, now: float) -> None:
         """Record that a member of the census has entered, so that others may be about to answer."""
         self._member_entered_at = now
-        until = self.answers()
-        self._census.wanted_until = max(self._census.wanted_until, until)
-        self._connections.arrivals.expected_until = until
+        self._census.wanted_until = max(self._census.wanted_until, self.answers())
 
     def allow_for_neighbour(self, peer: Peer, round_trip: float) -> None:
         """Allow for a peer that has entered on the link."""
@@ -128,7 +127,7 @@ class DiscoveryDeadlines:
     def answers(self) -> float:
         """Return until when further members are expected to answer, because others just have."""
         answered_at = max(self._member_entered_at, self._census.answered_at)
-        return min(answered_at + timeouts.ANSWER_GAP, self.started_at + timeouts.MAX_ANSWER_TIME)
+        return timeouts.answers_until(answered_at, self.started_at)
 
     def neighbours(self) -> float:
         """Return until when the neighbours, and the members that they list, are waited for."""

@@ -33,11 +33,11 @@ class Arrivals:
         timeout: the time without progress after which a node or seed is no longer waited for.
 
     Attributes:
-        expected_until: the loop time before which no node is given up, because others keep entering.
+        expected_until: returns the loop time before which no node is given up, because others keep entering.
     """
 
     def __init__(self, round_trip: Callable[[UUID], float], timeout: Timeout) -> None:
-        self.expected_until = -inf
+        self.expected_until: Callable[[], float] = lambda: -inf
         self._round_trip = round_trip
         self._timeout = timeout
         self._loop = asyncio.get_running_loop()
@@ -61,7 +61,7 @@ class Arrivals:
     def _deadline(self, key: UUID) -> float:
         if key not in self._progress_at:
             return -inf
-        return max(self._progress_at[key] + self._seconds_for(key), self.expected_until)
+        return max(self._progress_at[key] + self._seconds_for(key), self.expected_until())
 
     def _seconds_for(self, key: UUID) -> float:
         return self._timeout.at(max(self._round_trip(key), self._reported_round_trips.get(key, 0.0)))
@@ -89,6 +89,8 @@ class Arrivals:
 
     def _mark_overdue(self) -> None:
         """Stop expecting the nodes that have run out of time."""
+        if self._loop.time() < self.expected_until():
+            return
         for key in list(self._progress_at):
             if key in self._seeds:
                 continue  # A seed's time grows once its round trip is known.

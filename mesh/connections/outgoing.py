@@ -19,6 +19,7 @@ from covey.logs import get_logger
 from covey.messaging import Dealer
 from covey.messaging.events import SocketEvent
 from covey.messaging.pipe import Pipe
+from covey.messaging.waiting import Pending, WaitQueue
 from covey.security.mechanism import Security
 from covey.timers import EarliestTimer
 from covey.transports.stream import StreamLink
@@ -482,7 +483,7 @@ class OutgoingConnections:
         self.readdress = readdress
         self._connections: dict[UUID, OutgoingConnection] = {}
         self._running: set[asyncio.Task[None]] = set()
-        self._changed = asyncio.Event()
+        self._changed = WaitQueue()
         self._shouted = 0
         """The bytes of shouts since the last pause."""
 
@@ -503,7 +504,7 @@ class OutgoingConnections:
             case Disconnect(uuid=uuid, unconfirmed=unconfirmed) if connection:
                 self.undelivered += max(unconfirmed, connection.undelivered)
                 self._connections.pop(uuid).close()
-                self._changed.set()
+                self._changed.wake_all()
 
     def post(self, uuid: UUID, frames: list[bytes]) -> None:
         """Send a message to a peer, or queue it."""
@@ -536,7 +537,7 @@ class OutgoingConnections:
         """Report whether a connection works. A replaced one may still break, which says nothing about the new one."""
         if self._connections.get(connection.uuid) is connection:
             self._on_change(connection.uuid, is_up)
-            self._changed.set()
+            self._changed.wake_all()
 
     def sent(self) -> dict[bytes, tuple[int, int]]:
         """Return the number of whispers, shouts and calls to each peer, by uuid, and their bytes."""
@@ -574,9 +575,13 @@ class OutgoingConnections:
 
     async def wait_reached(self, is_alive: Callable[[UUID], bool]) -> None:
         """Wait for the connections to current peers that have whispers or shouts queued."""
-        while any(one.is_unreached and is_alive(uuid) for uuid, one in self._connections.items()):
-            self._changed.clear()
-            await self._changed.wait()
+
+        def is_pending(uuid: UUID) -> bool:
+            connection = self._connections.get(uuid)
+            return connection is not None and connection.is_unreached and is_alive(uuid)
+
+        while pending := Pending(filter(is_pending, self._connections), is_pending):
+            await pending.wait(self._changed)
 
     async def close(self, linger: float = _LINGER) -> None:
         """Send the last messages, for at most `linger` seconds, and close everything."""

@@ -171,6 +171,7 @@ class Shutdown:
         peers.update(publication.solicited())
         # A subscriber that computes for a second is evasive. With a connection, its kernel would take the messages.
         counted = set(publication.solicited(with_messages=True))
+        began = self._loop.time()
         fewest = inf
         answers_until = -inf
         pauses = Pauses(publication.socket.changed, _POLL_INTERVAL)
@@ -183,16 +184,16 @@ class Shutdown:
                 if not _is_lost(connections, uuid):
                     del self._awaited[uuid]
             if len(unconnected) < fewest < inf:  # Many subscribers take longer to connect than one.
-                answers_until = now + timeouts.ANSWER_GAP
+                answers_until = timeouts.answers_until(now, began)
             fewest = min(fewest, len(unconnected))
-            is_waiting = False
+            awaited = []
             for uuid in unconnected:
                 _, since = self._awaited.setdefault(uuid, (table.peers[uuid].name, now))
                 if now < answers_until or now < since + timeouts.SUBSCRIBE.at(table.round_trip(uuid)):
-                    is_waiting = True
-            if not is_waiting:
+                    awaited.append(uuid)
+            if not awaited:
                 return
-            await pauses.next()
+            await pauses.next(pending=publication.socket.recipients.connecting(awaited))
 
     def _warn_of_unconnected(self, connections: Connections) -> None:
         table = connections.table

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 from uuid import UUID
 
 from covey import timeouts
@@ -14,6 +14,7 @@ from covey.errors import CallRefused, CallTimeout, NoRoute, NoService, OptionErr
 from covey.unexpected import run_until_one_ends
 
 from ..config import as_tags, checked_group, checked_timeout
+from ..events import AnyEvent, Entered, Exited, Offered
 from ..headers import HEADER_MESH
 from ..members.interface import Members
 from ..peer import Peer
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
     from .stream_reader import AnswerStream
 
 J = TypeVar("J")
+_Search: TypeAlias = Callable[[Callable[[], Sequence[Peer]]], list[Peer]]
+"""Returns the matches among the peers that its argument lists."""
 
 
 class Services:
@@ -180,18 +183,17 @@ class Services:
         def details_of(known: Peer) -> str:
             return self._members.details_of(known.uuid)
 
-        def search() -> list[Peer]:
+        def search(among: Callable[[], Sequence[Peer]]) -> list[Peer]:
             if isinstance(peer, str):
-                peers = self._members.peers()
-                return matching(peers, peer, service, self._authority, details_of, suffix)
+                return matching(among(), peer, service, self._authority, details_of, suffix)
             known = self._members.peer(peer.uuid if isinstance(peer, Peer) else peer)
             return [] if known is None else [known]
 
-        found = search()
+        found = search(self._members.peers)
         is_offered = bool(found) and service in found[0].services
         if not is_offered:
-            await self._wait_for(lambda: any(service in one.services for one in search()), timeout, patience)
-            found = search()
+            await self._wait_for_match(search, service, timeout, patience)
+            found = search(self._members.peers)
         if len(found) == 1:
             return found[0]
         config = self._members.config
@@ -204,6 +206,33 @@ class Services:
         if not found:
             reasons += self._discovery.unheard().reasons
         raise NoRoute(peer, "; ".join(reasons))
+
+    async def _wait_for_match(
+        self, search: _Search, service: str, timeout: float | None, patience: float
+    ) -> None:
+        """Wait until a peer that `search` finds offers a service. Only a change to a match repeats the whole search."""
+        members = self._members
+        changed: set[UUID] = set()
+        found = search(members.peers)
+
+        def note(event: AnyEvent) -> bool:
+            if isinstance(event, Entered | Offered | Exited):
+                changed.add(event.peer.uuid)
+            return False
+
+        def is_offered() -> bool:
+            nonlocal found
+            has_match_changed = any(one.uuid in changed for one in found)
+            if has_match_changed or search(lambda: [*filter(None, map(members.peer, changed))]):
+                found = search(members.peers)
+            changed.clear()
+            return any(service in one.services for one in found)
+
+        self._bus.add_interceptor(note)
+        try:
+            await self._wait_for(is_offered, timeout, patience)
+        finally:
+            self._bus.remove_interceptor(note)
 
     async def _wait_for(
         self, is_found: Callable[[], object], timeout: float | None, patience: float = 0.0

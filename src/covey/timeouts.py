@@ -135,3 +135,8 @@ LATE_GOODBYE = Timeout(1.8, 2)
 """The end of the connection from a peer that has closed its port. That allows for three retransmissions."""
 GOODBYE = Timeout(1.0, 3)
 """The hubs' confirmation of the goodbyes, even after a retransmission. A reset would discard them."""
+
+
+def answers_until(answered_at: float, began: float) -> float:
+    """Return until when a wait for many nodes goes on after an answer, even if its timeout has expired."""
+    return min(answered_at + ANSWER_GAP, began + MAX_ANSWER_TIME)

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from covey.errors import SocketClosed
-from covey.messaging.waiting import ResumingQueue, WaitQueue
+from covey.messaging.waiting import Pending, ResumingQueue, WaitQueue
 
 
 async def settle() -> None:
@@ -120,3 +120,25 @@ def test_a_resumed_task_that_ends_the_program_does_not_interrupt_the_caller() ->
     with pytest.raises(SystemExit, match="3"):
         asyncio.run(main())
     assert log == ["returned"]
+
+
+@pytest.mark.parametrize("order", [list, reversed])
+async def test_a_wait_for_many_items_examines_only_a_few_after_each_event(order) -> None:
+    unfinished, checks, changed = set(range(1000)), [], WaitQueue()
+    pending = Pending(range(1000), lambda item: checks.append(item) or item in unfinished)
+    waiting = asyncio.create_task(pending.wait(changed))
+    for item in order(range(1000)):
+        await settle()
+        assert not waiting.done()
+        unfinished.remove(item)
+        changed.wake_all()
+    await settle()
+    assert waiting.done()
+    assert len(checks) < 10_000
+
+
+def test_all_pending_items_get_their_turn() -> None:
+    checks = []
+    pending = Pending(range(20), lambda item: checks.append(item) or True)
+    assert all(pending.remains() for _ in range(3))
+    assert set(checks) == set(range(20))

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection
 
 from covey.logs import get_logger
 from covey.messaging.pipe import Pipe
-from covey.messaging.waiting import WaitQueue
+from covey.messaging.waiting import Pending, WaitQueue
 from covey.transports.stream import StreamLink
 
 from ..log.batch import Reason
@@ -55,19 +55,20 @@ class Barrier:
         """The cursors of each subscriber that were behind when it last had any."""
         self._answer_after = recipients.now() if needs_answer else 0
 
-    def poll(self) -> list[Recipient]:
+    def poll(self) -> Pending[Recipient]:
         """Ask for the acknowledgements that are due, and return the subscribers that are behind."""
         self._recipients.flush()
-        behind = []
-        for recipient in self._recipients:
-            lacking = [cursor for cursor in recipient.cursors.values() if self._is_behind(recipient, cursor)]
-            if lacking:
-                behind.append(recipient)
-                self._lacking[recipient] = lacking
-            sent = [one for one in lacking if one.outlet is not None and one.position >= self._targets[one]]
-            if sent:
-                recipient.confirm(sent)
-        return behind
+        return Pending(filter(self._poll_one, self._recipients), self._poll_one)
+
+    def _poll_one(self, recipient: Recipient) -> bool:
+        lacking = [cursor for cursor in recipient.cursors.values() if self._is_behind(recipient, cursor)]
+        if not lacking:
+            return False
+        self._lacking[recipient] = lacking
+        sent = [one for one in lacking if one.outlet is not None and one.position >= self._targets[one]]
+        if sent:
+            recipient.confirm(sent)
+        return True
 
     def warn_of_abandoned(self) -> None:
         """Name the subscribers that were cut off before they had confirmed everything."""
@@ -86,7 +87,7 @@ class Barrier:
 
 
 async def wait_while_progressing(
-    pending: Callable[[], Collection[Recipient]], stall_timeout: float, changed: WaitQueue
+    pending: Callable[[], Pending[Recipient]], stall_timeout: float, changed: WaitQueue
 ) -> None:
     """Wait until no subscriber is pending, or none of them has made progress for some seconds."""
     clock = asyncio.get_running_loop().time
@@ -102,7 +103,7 @@ async def wait_while_progressing(
             last_progress = now
         if now >= last_progress + stall_timeout:
             return
-        await pauses.next(last_progress + stall_timeout)
+        await pauses.next(last_progress + stall_timeout, recipients)
 
 
 def _progress_of(recipient: Recipient, started_at: float, now: float) -> tuple[int, int]:
@@ -153,16 +154,15 @@ async def close_in_order(
 async def _finish(connected: Collection[Recipient], changed: WaitQueue, deadline: float) -> None:
     clock = asyncio.get_running_loop().time
 
-    def behind() -> list[Recipient]:
-        return [one for one in connected if _is_behind(one) or one.is_blocked()]
+    def is_slow(recipient: Recipient) -> bool:
+        return recipient.pipe is not None and (_is_behind(recipient) or recipient.is_blocked())
 
     if clock() < deadline:
         for recipient in [*connected]:
             recipient.begin_closing()
     pauses = Pauses(changed, _FIRST_PAUSE)
-    while behind() and clock() < deadline:
-        await pauses.next(deadline)
-    slow = behind()
+    while (slow := [*filter(is_slow, connected)]) and clock() < deadline:
+        await pauses.next(deadline, Pending(slow, is_slow))
     for recipient in slow:
         _drop_unsent(recipient)
     for recipient in [*connected]:
@@ -188,8 +188,11 @@ async def _wait_for_final_numbers(slow: Collection[Recipient], changed: WaitQueu
     """Wait until the kernel has the final numbers, except for subscribers that do not read or are cut off."""
     clock = asyncio.get_running_loop().time
 
-    def pending() -> list[Recipient]:
-        return [one for one in slow if one.pipe is not None and one.pipe.unsent and clock() < deadline]
+    def is_pending(recipient: Recipient) -> bool:
+        return recipient.pipe is not None and recipient.pipe.unsent > 0 and clock() < deadline
+
+    def pending() -> Pending[Recipient]:
+        return Pending(filter(is_pending, slow), is_pending)
 
     while True:
         await wait_while_progressing(pending, _FINAL_STALL_TIMEOUT, changed)
@@ -205,13 +208,14 @@ def _waits_for_network(recipient: Recipient) -> bool:
     return not (link.is_retransmitting and link.is_unacknowledged)
 
 
-async def _wait_acknowledged(pipes: Iterable[Pipe], changed: WaitQueue, deadline: float) -> None:
+async def _wait_acknowledged(pipes: Collection[Pipe], changed: WaitQueue, deadline: float) -> None:
     """Wait until the subscribers' machines have acknowledged everything, or until the deadline (loop time)."""
     clock = asyncio.get_running_loop().time
 
     def is_in_transit(pipe: Pipe) -> bool:
-        return isinstance(pipe.link, StreamLink) and pipe.link.reports_silence and has_unsent(pipe)
+        is_watched = pipe in pipes and isinstance(pipe.link, StreamLink) and pipe.link.reports_silence
+        return is_watched and has_unsent(pipe)
 
     pauses = Pauses(changed, _FIRST_PAUSE)
-    while any(map(is_in_transit, pipes)) and clock() < deadline:
-        await pauses.next(deadline)
+    while (in_transit := [*filter(is_in_transit, pipes)]) and clock() < deadline:
+        await pauses.next(deadline, Pending(in_transit, is_in_transit))

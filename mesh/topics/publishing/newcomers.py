@@ -7,6 +7,7 @@ from typing import Final
 from uuid import UUID
 
 from covey import timeouts
+from covey.messaging.waiting import Pending
 
 from ..host import TopicHost
 from .xpub import PublisherSocket
@@ -52,11 +53,11 @@ class Newcomers:
         released = self._recent.added_bytes - self._recent.max_size
         self._topics = {name: added for name, added in self._topics.items() if added >= released}
         began = self._clock()
-        if self._must_wait(size, began):
-            await self._socket.wait_while(lambda: self._must_wait(size, began))
+        if self._endangered(size, began):
+            await self._socket.wait_while(lambda: self._endangered(size, began))
         self._checked_bytes = self._recent.added_bytes
 
-    def _must_wait(self, size: int, began: float) -> bool:
+    def _endangered(self, size: int, began: float) -> Pending[UUID]:
         recent = self._recent
         newcomers = self._find()
         if newcomers.difference(self._needs_from):
@@ -67,13 +68,14 @@ class Newcomers:
             for uuid, deadline in self._deadlines.items()
             if uuid in newcomers or self._is_still_unreachable(uuid, deadline)
         }
-        must_wait = False
+        awaited = []
         for uuid, needs_from in self._needs_from.items():
             if 2 * (recent.added_bytes + size - needs_from) > recent.max_size:
                 # Counting from the start of the wait keeps a series of newcomers from prolonging it.
                 timeout = timeouts.FIRST_SUBSCRIBERS.at(self._host.round_trip(uuid))
-                must_wait |= self._clock() < self._deadlines.setdefault(uuid, began + timeout)
-        return must_wait
+                if self._clock() < self._deadlines.setdefault(uuid, began + timeout):
+                    awaited.append(uuid)
+        return self._recipients.connecting(awaited)
 
     def _find(self) -> set[UUID]:
         """Return the unconnected peers that may subscribe to a topic with recent `wait=True` messages."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from covey import timers
 from covey.errors import SocketClosed
-from covey.messaging.waiting import WaitQueue
+from covey.messaging.waiting import Pending, WaitQueue
 
 _PAUSE_SHARE: Final = 1 / 8
 _MAX_PAUSE: Final = 0.1
@@ -31,14 +31,19 @@ class Pauses:
         self._clock = asyncio.get_running_loop().time
         self._began = self._clock()
 
-    async def next(self, deadline: float = inf) -> None:
-        """Wait until the next check is due, at the latest until a loop time."""
+    async def next(self, deadline: float = inf, pending: Pending[Any] | None = None) -> None:
+        """Wait until the next check is due, at the latest until a loop time.
+
+        Args:
+            pending: what the last check has found. An event ends the pause only if none of it remains, because a check
+                visits all subscribers.
+        """
         now = self._clock()
         pause = max(self._shortest, min(_PAUSE_SHARE * (now - self._began), _MAX_PAUSE))
         due = min(now + pause, deadline)
         try:
             with suppress(TimeoutError):
                 async with timers.timeout_at(due):
-                    await self._changed.wait()
+                    await (self._changed.wait() if pending is None else pending.wait(self._changed))
         except SocketClosed:
             await asyncio.sleep(due - now)  # A closed socket has no further events.

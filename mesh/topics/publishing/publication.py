@@ -26,6 +26,7 @@ from uuid import UUID
 from covey import timeouts
 from covey.errors import ProtocolError
 from covey.logs import get_logger
+from covey.messaging.waiting import Pending
 
 from ..host import AccessPolicy, NodeCounters, TopicHost
 from ..interest import Interest, InterestAnswer
@@ -136,7 +137,12 @@ class Publication:
     async def flush(self) -> None:
         """Wait until all subscribers have what was published so far, including those that are connecting."""
         barrier = Barrier(self._recipients, lambda recipient, _: self._may_answer(recipient))
-        await self.socket.wait_while(lambda: bool(barrier.poll()) or self.count_unflushed() > 0)
+
+        def pending() -> Pending[UUID] | Pending[Recipient]:
+            behind = barrier.poll()
+            return self._recipients.connecting(self._unflushed()) or behind
+
+        await self.socket.wait_while(pending)
         barrier.warn_of_abandoned()
 
     def _may_answer(self, recipient: Recipient) -> bool:
@@ -146,6 +152,9 @@ class Publication:
 
     def count_unflushed(self) -> int:
         """Return the number of subscribers that may lack messages, and have no connection."""
+        return len(self._unflushed())
+
+    def _unflushed(self) -> set[UUID]:
         recipients = self._recipients
         unconnected = {*recipients.missing(includes_away=True), *self.unheard()}
         for uuid, session in recipients.sessions.items():
@@ -155,7 +164,7 @@ class Publication:
                 unconnected.add(uuid)
             elif session.solicited_at:
                 unconnected.discard(uuid)  # It is solicited for a tombstone, or for a topic without messages.
-        return len(unconnected)
+        return unconnected
 
     def forget(self, name: str) -> None:
         """Delete the kept values and the last words of a topic, and give some subscribers its tombstone."""
@@ -197,7 +206,7 @@ class Publication:
 
     async def wait_subscribed(self, name: str, count: int) -> None:
         """Wait until at least `count` connections get a topic."""
-        while self._recipients.count_connected(self._log.topic(name)) < count:
+        while not self._recipients.has_connected(self._log.topic(name), count):
             await self.socket.changed.wait()
 
     async def wait_for_listeners(self) -> None:
@@ -287,15 +296,21 @@ class Publication:
         """Before leaving, wait for subscribers that are still connecting; `may_join` says whether more may enter."""
         clock = self._loop.time
         deadline = clock() + _NEWCOMER_TIMEOUT
+        recipients = self._recipients
 
-        def expects_newcomer() -> bool:
+        def expects_newcomer() -> Pending[UUID] | bool:
+            if clock() >= deadline:
+                return False
             may_enter = clock() < self._expects_newcomers_until and may_join()
-            return clock() < deadline and (self.lacks_subscribers() or may_enter)
+            return recipients.connecting(recipients.missing()) or may_enter
+
+        def solicited() -> Pending[UUID]:
+            return recipients.connecting(filter(self._host.is_responsive, self.solicited()))
 
         self._log.flush()
         if self._log.recent.size and clock() < self._expects_newcomers_until:
             await self.socket.wait_while(expects_newcomer)
-        await self.socket.wait_while(lambda: any(map(self._host.is_responsive, self.solicited())))
+        await self.socket.wait_while(solicited)
         if self._published_wills:  # The goodbye makes subscribers discard their copy.
             await self.socket.wait_while(self._lacks_last_words)
 

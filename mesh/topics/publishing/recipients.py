@@ -7,6 +7,7 @@ from operator import attrgetter
 from uuid import UUID
 
 from covey.messaging.pipe import Pipe
+from covey.messaging.waiting import Pending
 
 from ..host import TopicHost
 from ..log.batch import ENCODING
@@ -47,7 +48,7 @@ class Recipients:
         self._host = host
         self._counted: set[Recipient] = set()
         """The subscribers that `publish` reports."""
-        self._expected: list[UUID] = []
+        self._expected = self.connecting(())
         """The nodes that `expects_listeners` has last found."""
 
     def __iter__(self) -> Iterator[Recipient]:
@@ -66,9 +67,11 @@ class Recipients:
         for topic in {topic for pattern in patterns for topic in self._log.index.matching(pattern)}:
             self.recount(topic)
 
-    def count_connected(self, topic: CountedTopic) -> int:
-        """Return the number of connections that get a topic."""
-        return len({owner for owner, cursor in recipients_of(topic) if cursor.outlet is not None})
+    def has_connected(self, topic: CountedTopic, count: int) -> bool:
+        """Return whether at least this many connections get a topic."""
+        if len(self.subscribers) < count:
+            return False
+        return len({owner for owner, cursor in recipients_of(topic) if cursor.outlet is not None}) >= count
 
     # -- traffic reports
 
@@ -115,11 +118,13 @@ class Recipients:
     def expects_listeners(self) -> bool:
         """Return whether a peer, or a node that is about to enter, has yet to connect."""
         # This is asked after each request, so all peers are examined only when those of the last time are done.
-        while self._expected and not self._is_expected(self._expected[-1]):
-            self._expected.pop()
-        if not self._expected:
-            self._expected = [*filter(self._is_expected, self.peers())]
+        if not self._expected.remains():
+            self._expected = self.connecting(filter(self._is_expected, self.peers()))
         return bool(self._expected)
+
+    def connecting(self, nodes: Iterable[UUID]) -> Pending[UUID]:
+        """Return these nodes as pending until each has connected, needs no connection, or is gone."""
+        return Pending(nodes, self._is_expected)
 
     def _is_expected(self, uuid: UUID) -> bool:
         if not self._is_unconnected(uuid, includes_away=True):

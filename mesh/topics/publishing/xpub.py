@@ -20,7 +20,7 @@ from covey.errors import OptionError, ProtocolError, SocketClosed
 from covey.logs import get_logger
 from covey.messaging.pipe import Pipe
 from covey.messaging.socket import Socket
-from covey.messaging.waiting import WaitQueue
+from covey.messaging.waiting import Pending, WaitQueue
 from covey.transports.link import Message
 from covey.transports.shared_memory import MemoryPool
 from covey.transports.stream import StreamLink
@@ -156,12 +156,15 @@ class PublisherSocket(Socket):
         reporter.keepers = self.content.stored.keepers
         return reporter
 
-    async def wait_while(self, condition: Callable[[], bool]) -> None:
-        """Check a condition after each request from a subscriber, and now and then because the peers may change too."""
+    async def wait_while(self, condition: Callable[[], Pending[Any] | bool]) -> None:
+        """Check a condition after each request from a subscriber, and now and then because the peers may change too.
+
+        If it returns what is pending, requests cause no further check while any of that remains.
+        """
         pauses = Pauses(self.changed, _FIRST_PAUSE)
-        while condition():
+        while pending := condition():
             self._check_open()
-            await pauses.next()
+            await pauses.next(pending=None if pending is True else pending)
 
     def _handle_new_topic(self, topic: CountedTopic) -> None:
         self.prospects.handle_new_topic(topic)

@@ -11,7 +11,7 @@ progress of each known peer is in one of three tables:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
@@ -19,7 +19,7 @@ from uuid import UUID
 
 from covey.bounded import MAX_NODES, BoundedTable
 from covey.logs import get_logger
-from covey.messaging.waiting import WaitQueue
+from covey.messaging.waiting import Pending, WaitQueue
 from covey.timers import EarliestTimer
 
 from ...peer import Peer
@@ -151,17 +151,27 @@ class SubscriptionManager(Registry):
 
     async def wait_complete(self, subscription: Inbox[Any]) -> None:
         """Wait until a subscription has the kept and stored messages of all peers, or this is closed."""
-        while not self._closed and any(self.incomplete(subscription)):
-            responsive = map(self.host.is_responsive, self.incomplete(subscription))
-            if subscription.spares_evasive and not any(responsive):
-                names = ", ".join(repr(self._peers[uuid][0].name) for uuid in self.incomplete(subscription))
-                _log.warning(
-                    "get(%r): not waiting for peers that have stopped answering: %s",
-                    subscription.pattern,
-                    names,
-                )
-                return
-            await self.changed.wait()
+
+        def is_needed(uuid: UUID) -> bool:
+            return not subscription.spares_evasive or self.host.is_responsive(uuid)
+
+        await self._wait_for_peers(subscription, is_needed)
+        if not self._closed and (evasive := [*self.incomplete(subscription)]):
+            names = ", ".join(repr(self._peers[uuid][0].name) for uuid in evasive)
+            _log.warning(
+                "get(%r): not waiting for peers that have stopped answering: %s", subscription.pattern, names
+            )
+
+    async def _wait_for_peers(self, subscription: Inbox[Any], is_needed: Callable[[UUID], bool]) -> None:
+        def is_pending(uuid: UUID) -> bool:
+            connection = self._connections.get(uuid)
+            progress = self._waiting.get(uuid) if connection is None else connection.progress
+            if self._closed or progress is None:
+                return False
+            return not progress.stream(subscription).is_complete and is_needed(uuid)
+
+        while pending := Pending(filter(is_pending, self.incomplete(subscription)), is_pending):
+            await pending.wait(self.changed)
 
     def keepers(self) -> set[UUID]:
         """Return the connected peers that have a keeper."""
@@ -169,8 +179,11 @@ class SubscriptionManager(Registry):
 
     async def wait_for_keepers(self, subscription: Inbox[Any]) -> None:
         """Wait until a subscription has the stored messages of those peers, or this is closed."""
-        while not self._closed and self.keepers().intersection(self.incomplete(subscription)):
-            await self.changed.wait()
+
+        def has_keeper(uuid: UUID) -> bool:
+            return uuid in self._connections and self._connections[uuid].has_keeper
+
+        await self._wait_for_peers(subscription, has_keeper)
 
     def warn_if_truncated(self, snapshot: Inbox[Any]) -> None:
         """Warn about the peers that began to answer a `get`, but exited before they had sent all their values."""

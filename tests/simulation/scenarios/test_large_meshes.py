@@ -5,12 +5,16 @@ import asyncio
 import pytest
 
 from covey.discovery.beacon.pace import BeaconSettings, Pace
+from covey.mesh.members.interface import Members
+from covey.mesh.topics.publishing.closing import Barrier
+from covey.mesh.topics.subscribing.manager import SubscriptionManager
 from covey.tools.commands import call, find, get, peers, pub
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.commands import run_command
 from tests.simulation.meshes import names
 
 MEMBERS = 8
+MANY = 24
 GAP = 1.2
 """Seconds between the members' answers. All together take longer than any fixed timeout of discovery."""
 
@@ -152,3 +156,50 @@ async def test_a_publisher_of_kept_values_does_not_prolong_get(world, has_new_to
     began = world.now
     assert await reader.run(reader.node.get("state/"))
     assert world.now - began < 7
+
+
+def count_calls(monkeypatch, owner, name):
+    calls, original = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *arguments: calls.append(None) or original(*arguments))
+    return calls
+
+
+async def many_members(world, lan):
+    """Return members whose replies over TCP arrive one by one, within a few milliseconds."""
+    members = [await world.host(f"m{number}", lan).start_node() for number in range(MANY)]
+    for member in members:
+        await member.enter(member.call(member.node.subscribe, "command"))
+        await member.run(member.node.publish(f"state/{member.name}", 1, keep=True))
+    delays = {member.host: 0.0002 * number for number, member in enumerate(members)}
+    for sender, seconds in delays.items():
+        world.delay(
+            seconds, lambda packet, _, sender=sender: packet.sender is sender and packet.protocol is TCP
+        )
+    await asyncio.sleep(3)
+    return members
+
+
+@simulated
+async def test_the_answer_of_one_peer_causes_no_scan_of_all(world, monkeypatch):
+    await many_members(world, lan := world.link())
+    new = await world.host("new", lan).start_node()
+    await new.run(new.node.wait_settled())
+
+    searches = count_calls(monkeypatch, SubscriptionManager, "incomplete")
+    assert len(await new.run(new.node.get("state/"))) == MANY
+    assert len(searches) < MANY / 3
+
+    polls = count_calls(monkeypatch, Barrier, "poll")
+    await new.run(new.node.publish("command", "go"))
+    await new.run(new.node.flush())
+    assert len(polls) < MANY / 3
+
+
+@simulated
+async def test_a_call_to_a_named_peer_searches_all_peers_only_when_that_one_enters(world, monkeypatch):
+    members = await members_on(world, lan := world.link())
+    answer_in_turn(world, members, host := world.host("new", lan))
+    new = await host.start_node()
+    searches = count_calls(monkeypatch, Members, "peers")
+    assert await new.run(new.node.call("work", peer=members[-1].name)) == 1
+    assert len(searches) < MEMBERS

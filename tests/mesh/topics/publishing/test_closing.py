@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from covey.mesh.topics.publishing import closing
-from covey.messaging.waiting import WaitQueue
+from covey.messaging.waiting import Pending, WaitQueue
 
 
 @pytest.fixture(autouse=True)
@@ -23,7 +23,7 @@ async def test_a_subscriber_that_keeps_reconnecting_is_not_waited_for_indefinite
     def reconnect():
         next(connections)
         subscriber.pipe = Mock(created_at=asyncio.get_running_loop().time())
-        return [subscriber]
+        return Pending([subscriber], bool)
 
     async with asyncio.timeout(60):
         await closing.wait_while_progressing(reconnect, 0.05, WaitQueue())
@@ -32,5 +32,5 @@ async def test_a_subscriber_that_keeps_reconnecting_is_not_waited_for_indefinite
 
 async def test_a_subscriber_that_makes_progress_is_waited_for_beyond_the_stall_timeout():
     polls = iter([[Mock(cursors={}, pipe=Mock(created_at=0))]] * 30 + [[]])
-    await closing.wait_while_progressing(lambda: next(polls), 0.05, WaitQueue())
+    await closing.wait_while_progressing(lambda: Pending(next(polls), bool), 0.05, WaitQueue())
     assert list(polls) == []
