@@ -426,7 +426,8 @@ class OutgoingConnection:
         was_blocked = self._warning_timer.was_late(_BLOCKED_AFTER)
         is_busy = self.pool.silent_for(self.uuid) >= _BUSY_AFTER
         has_slowed = self.pool.round_trip(self.uuid) > self._warning_round_trip + timeouts.DISTANT_ROUND_TRIP
-        is_explained = was_blocked or is_busy or has_slowed
+        has_accepted = self.is_handshaking_with(self.endpoint)
+        is_explained = was_blocked or is_busy or has_slowed or has_accepted
         if self.is_unreached and not is_explained:
             _log.warning(
                 "%s accepts no connections, and messages wait for it; "

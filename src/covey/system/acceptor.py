@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final
 
 from covey.forked import close_in_children
@@ -18,6 +19,11 @@ from .descriptors import ACCEPT_PAUSE, OUT_OF_RESOURCES, accept_socket
 from .readers import socket_watcher
 
 _ACCEPTS_PER_WAKE: Final = 16
+"""The usual limit, which keeps a flood of connections from delaying other work."""
+_MIN_RATE: Final = 500.0
+_MAX_ACCEPTS_PER_WAKE: Final = 256
+"""While connections are queued, this many are accepted per second, up to this many at once. An iteration of the event
+loop is slow among a thousand peers, and their handshakes would otherwise time out in the queue."""
 _MAX_REFUSALS: Final = 8
 """Accepting pauses once this many connections are refused in one event loop iteration."""
 
@@ -45,6 +51,8 @@ class Acceptor:
         self._loop = asyncio.get_running_loop()
         self._watcher = socket_watcher(self._loop)
         self._resume: asyncio.TimerHandle | None = None
+        self._queued_since = inf
+        """When the last wake-up has reached its limit without refusing a connection."""
         close_in_children(listening)
         self._watch()
 
@@ -58,8 +66,11 @@ class Acceptor:
         self._watcher.add_reader(self._listening.fileno(), self._on_readable)
 
     def _on_readable(self) -> None:
+        owed = _MIN_RATE * (self._loop.time() - self._queued_since)
+        limit = int(min(max(_ACCEPTS_PER_WAKE, owed), _MAX_ACCEPTS_PER_WAKE))
+        self._queued_since = inf
         refused = 0
-        for _ in range(_ACCEPTS_PER_WAKE):
+        for _ in range(limit):
             try:
                 sock, address = accept_socket(self._listening)
             except (BlockingIOError, InterruptedError, ConnectionError):
@@ -77,6 +88,10 @@ class Acceptor:
             except Exception as error:
                 note("an incoming connection, which is closed", error)
                 sock.close()
+            if refused >= _ACCEPTS_PER_WAKE:
+                break
+        else:
+            self._queued_since = inf if refused else self._loop.time()
         if refused >= _MAX_REFUSALS:
             self._pause(self._refusal_pause)
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import socket
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -24,15 +26,19 @@ async def test_a_diagnosis_is_logged_once(world, caplog):
     assert all("no other node found: 1 node nearby uses another secret" in text for text in caplog.messages)
 
 
-@pytest.mark.parametrize("accepts", [True, False])
+@pytest.mark.parametrize("accepts", [True, False, "without answering"])
 @simulated
 async def test_a_warning_is_logged_when_a_peer_accepts_no_connections(world, caplog, accepts):
     endpoint = "tcp://127.0.0.1:7000"
 
     async def program():
-        async with Router(linger=0) as router:
-            if accepts:
+        async with Router(linger=0) as router, AsyncExitStack() as stack:
+            if accepts is True:
                 await router.bind(endpoint)
+            elif accepts:
+                listening = stack.enter_context(socket.socket())
+                listening.bind(("127.0.0.1", 7000))
+                listening.listen(100)
             connection = connection_to(endpoint, Link())
             running = asyncio.create_task(connection.run())
             connection.post([b"hello", b"content"])

@@ -1,6 +1,9 @@
 """What a mesh of a thousand does to a node, reproduced with a few members that answer as late as the last would."""
 
 import asyncio
+import socket
+from collections import Counter
+from contextlib import ExitStack
 
 import pytest
 
@@ -8,6 +11,7 @@ from covey.discovery.beacon.pace import BeaconSettings, Pace
 from covey.mesh.members.interface import Members
 from covey.mesh.topics.publishing.closing import Barrier
 from covey.mesh.topics.subscribing.manager import SubscriptionManager
+from covey.system.acceptor import Acceptor
 from covey.tools.commands import call, find, get, peers, pub
 from tests.simulation import TCP, UDP, simulated
 from tests.simulation.commands import run_command
@@ -203,3 +207,35 @@ async def test_a_call_to_a_named_peer_searches_all_peers_only_when_that_one_ente
     searches = count_calls(monkeypatch, Members, "peers")
     assert await new.run(new.node.call("work", peer=members[-1].name)) == 1
     assert len(searches) < MEMBERS
+
+
+@pytest.mark.parametrize(("seconds", "most"), [(0.001, 16), (0.02, 160)])
+@simulated
+async def test_a_busy_event_loop_accepts_more_connections_at_a_time(world, seconds, most):
+    """Each connection blocks the process for these seconds."""
+    process = world.host("server", world.link()).process()
+    batches = Counter()
+
+    async def serve():
+        with ExitStack() as stack:
+            listening = stack.enter_context(socket.socket())
+            listening.bind(("127.0.0.1", 7000))
+            listening.listen(300)
+            listening.setblocking(False)
+            for _ in range(300):
+                caller = stack.enter_context(socket.socket())
+                caller.setblocking(False)
+                caller.connect_ex(("127.0.0.1", 7000))
+            await asyncio.sleep(0.1)
+
+            def accepted(sock, _address):
+                batches[round(world.now / seconds)] += 1
+                process.block(seconds)
+                return stack.enter_context(sock)
+
+            stack.callback(Acceptor(listening, accepted).stop)
+            await asyncio.sleep(3)
+
+    await process.run(serve())
+    assert batches.total() == 300
+    assert max(batches.values()) == pytest.approx(most, abs=1)
