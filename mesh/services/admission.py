@@ -135,6 +135,13 @@ class Admission:
 
     # -- calls
 
+    def should_return(self, request: Request) -> bool:
+        """Whether a call should try another provider, because its caller is too new to know that this one fails.
+
+        The call then comes with a higher number, so it is returned only once even if all providers are failing.
+        """
+        return request.number == 1 and request.has_choice and self._failures.is_pausing(self._loop.time())
+
     def handle_arrival(self, uuid: UUID) -> None:
         """Warn the other callers if a call takes the last slot. This comes before its handler, which may block."""
         runner = self._runner
@@ -164,8 +171,7 @@ class Admission:
             capacity = max(capacity, min(depth, runner.slots + MAX_PREFETCH, MAX_CAPACITY))
         is_full = len(runner.running) + len(runner.waiting) >= depth
 
-        if self._failures.length:
-            self._failures = FailureBackoff()
+        self._failures.note_success(duration)
         if self._wary and not must_ask:
             self._wary.pop(uuid.int, None)
             self._reassure_wary()
@@ -181,12 +187,16 @@ class Admission:
             self._grant_turn(duration)
         return (0 if must_ask else capacity), is_full
 
+    def handle_stream_stopped(self, duration: float) -> None:
+        """Count a stream that its reader has left as a success. One that is endless has no answer."""
+        self._failures.note_success(duration)
+
     def handle_failure(
         self, uuid: UUID, request: Request, duration: float, *, is_request_at_fault: bool
     ) -> None:
         """Count a call whose handler has failed after `duration` seconds."""
         if not is_request_at_fault:
-            self._failures.note_failure(uuid, self._loop.time(), was_invited=request.is_granted)
+            self._failures.note_failure(uuid, request, self._loop.time())
             if self._failures.length == MIN_STREAK:
                 self._reassure_wary()
             if self._failures.is_active:
@@ -270,7 +280,7 @@ class Admission:
                 # This provider may only be free because it is broken, so it invites a single call now and then.
                 if self._promises:
                     return
-                grants_at = self._failures.grants_at(reservation.made_at)
+                grants_at = self._failures.grants_at(reservation.made_at, reservation.message.timeout)
                 if self._loop.time() < grants_at:
                     self._timer.set(grants_at)
                     return

@@ -499,8 +499,14 @@ class Caller:
         call = self._waiting.get(items.number)
         if call is None or call.on_items is None or call.peer.uuid.int != peer.uuid.int:
             self.sender.send(peer.uuid, Forget(items.number))
-        else:
-            call.on_items(call, items)
+            return
+        if (
+            call.has_choice
+            and not call.is_established
+            and (scheduler := self._scheduler_of(call)) is not None
+        ):
+            scheduler.handle_items(call)
+        call.on_items(call, items)
 
     def handle_waiting(self, peer: Peer, number: int) -> None:
         """Note that a call waits for a slot; ignore that unless it comes from the called peer."""

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from covey.logs import get_logger
 
+from .messages import Request
 from .open_call import Candidate
 
 _log = get_logger(__name__)
@@ -26,13 +27,37 @@ _TRIAL_RESULTS = 4
 """A failing provider gets one call after that many seconds, or this many results of others, but at least one for each
 of them. Both double with each trial that counts against it."""
 _MIN_TRIAL_DELAY = 0.02
-"""Until a trial has counted against it, it pauses for as long as it has been failing, from this up to `_TRIAL_DELAY`.
-A few bad requests thus hardly delay a good one."""
+"""Unless its latest trial has counted against it, it pauses for as long as it has been failing, from this up to
+`_TRIAL_DELAY`. A few bad requests thus hardly delay a good one."""
 _MAX_DOUBLINGS = 8
 """Caps that doubling, so that a provider that was repaired gets a trial within ten minutes."""
-_FIRST_BACKOFF = 0.1
-"""Seconds for which a provider that has begun to fail several callers lets a reservation wait."""
-_MAX_BACKOFF = 300.0
+_FIRST_PAUSE = 0.1
+"""Seconds for which a provider that has begun to fail several callers grants nothing."""
+_MAX_HEAD_START = 1.0
+"""Even after its pause, it lets a reservation wait for as long, up to this, so that others can grant first."""
+_SLOW_GROWTH = 1.25
+"""The pause doubles until it is as long as a call used to take, and then grows by this factor. It thus stays near a
+fifth of an outage, and a dozen bad requests in a row delay a good one by about a second."""
+_MAX_PAUSE = 300.0
+
+
+class _BadRequests:
+    """Estimates the share of bad requests from the calls that followed a success at the same provider."""
+
+    def __init__(self) -> None:
+        self._samples = 0
+        self._share = 0.0
+
+    def sample(self, failures: float) -> None:
+        """Count such a call: 1 if it has failed, and 0 otherwise."""
+        if self._samples < _RATE_SAMPLES:
+            self._samples += 1
+        # The extra sample keeps a single failure from making all requests seem bad.
+        self._share += (failures - self._share) / (self._samples + 1)
+
+    def explain(self, streak: int) -> bool:
+        """Whether that many failures in a row may be chance."""
+        return streak < MIN_STREAK or self._share**streak >= _BY_CHANCE
 
 
 @dataclass(slots=True)
@@ -41,16 +66,19 @@ class _Streak:
 
     Attributes:
         began_at: the loop time of its first failure.
-        successes_before: the number of all answers before the streak.
+        successes_before, successes_at_trial: the number of all answers before the streak, and at its latest trial.
         trials: the calls that it has got one at a time since it counts as failing, as far as they count against it.
+        has_counted: whether the latest one was among those.
         due_at, due_after: the loop time, and the number of all results, from which it gets the next trial.
     """
 
     began_at: float
     successes_before: int
+    successes_at_trial: int
     length: int = 0
     is_failing: bool = False
     trials: int = 0
+    has_counted: bool = False
     due_at: float = inf
     due_after: int = 0
 
@@ -68,9 +96,7 @@ class FailureGuard:
         """By the number of all results, the providers whose trial may be due then."""
         self._results = 0
         self._successes = 0
-        self._samples = 0
-        self._bad_share = 0.0
-        """The share of failures among the calls that followed a success at the same provider."""
+        self._bad_requests = _BadRequests()
 
     def forget(self, candidate: Candidate) -> None:
         """Drop the record of a provider that is gone."""
@@ -99,8 +125,10 @@ class FailureGuard:
         the next good one behind a long call, and it protects nothing if no further call waits.
         """
         streak = self._streaks[candidate]
-        have_others_answered = self._successes > streak.successes_before
-        if have_others_answered or not is_only_call:
+        have_others_answered = self._successes > streak.successes_at_trial
+        streak.successes_at_trial = self._successes
+        streak.has_counted = have_others_answered or not is_only_call
+        if streak.has_counted:
             streak.trials += 1
 
     def note_success(self, candidate: Candidate) -> list[Candidate]:
@@ -124,13 +152,13 @@ class FailureGuard:
         due = self._count_result()
         if is_rejection and candidate in self._proven:
             return due
-        streak = self._streaks.setdefault(candidate, _Streak(now, self._successes))
+        streak = self._streaks.setdefault(candidate, _Streak(now, self._successes, self._successes))
         streak.length += 1
-        streak.is_failing |= streak.length >= MIN_STREAK and self._bad_share**streak.length < _BY_CHANCE
+        streak.is_failing |= not self._bad_requests.explain(streak.length)
         if not streak.is_failing:
             return due
         factor = 2 ** min(streak.trials, _MAX_DOUBLINGS)
-        if streak.trials:
+        if streak.has_counted:
             streak.due_at = now + factor * _TRIAL_DELAY
         else:
             streak.due_at = now + min(max(_MIN_TRIAL_DELAY, now - streak.began_at), _TRIAL_DELAY)
@@ -149,9 +177,7 @@ class FailureGuard:
 
     def _sample(self, candidate: Candidate, failures: float) -> None:
         if candidate in self._proven and candidate not in self._streaks:
-            self._samples = min(self._samples + 1, _RATE_SAMPLES)
-            # The extra sample keeps a single failure from making all requests seem bad.
-            self._bad_share += (failures - self._bad_share) / (self._samples + 1)
+            self._bad_requests.sample(failures)
 
     def _count_result(self) -> list[Candidate]:
         self._results += 1
@@ -159,28 +185,58 @@ class FailureGuard:
 
 
 class FailureBackoff:
-    """A provider's record of the calls that it has failed in a row, of which there are `length`."""
+    """A provider's record of its own results, and the pauses that it takes while it seems to be broken.
+
+    Attributes:
+        length: the calls that it has failed in a row.
+        is_active: whether those are too many for bad requests, and came from too many callers.
+    """
 
     def __init__(self) -> None:
         self.length = 0
+        self.is_active = False
         self._callers: set[UUID] = set()
-        self._delay = _FIRST_BACKOFF
-        self._invited_at = -inf
+        self._bad_requests = _BadRequests()
+        self._answers = 0
+        self._mean_duration = 0.0
+        self._pause = 0.0
+        self._paused_at = -inf
 
-    @property
-    def is_active(self) -> bool:
-        """Whether the failures are too widespread for the bad requests of one or two callers."""
-        return len(self._callers) >= MIN_STREAK
+    def is_pausing(self, now: float) -> bool:
+        """Whether it is too early for the next trial."""
+        return self.is_active and now < self._paused_at + self._pause
 
-    def grants_at(self, reserved_at: float) -> float:
-        """Return the loop time before which a reservation is left to the other providers."""
-        return max(reserved_at, self._invited_at) + self._delay
+    def grants_at(self, reserved_at: float, timeout: float) -> float:
+        """Return the loop time until which a reservation is left to the others. Its calls must not time out by then."""
+        pause = min(self._pause, timeout / 2)
+        return max(self._paused_at + pause, reserved_at + min(pause, _MAX_HEAD_START))
 
-    def note_failure(self, caller: UUID, now: float, *, was_invited: bool) -> None:
-        """Count a failure. Each invited call that fails doubles the delay, so few are lost however long it lasts."""
+    def note_success(self, duration: float) -> None:
+        """Count a call that was served in `duration` seconds."""
+        if self.length:
+            self.length = 0
+            self.is_active = False
+            self._callers.clear()
+        elif self._answers:
+            self._bad_requests.sample(0.0)
+        if self._answers < _RATE_SAMPLES:
+            self._answers += 1
+        self._mean_duration += (duration - self._mean_duration) / self._answers
+
+    def note_failure(self, caller: UUID, request: Request, now: float) -> None:
+        """Count a failure. Each trial that fails prolongs the pause, so few calls are lost however long that lasts."""
+        if self._answers and not self.length:
+            self._bad_requests.sample(1.0)
         self.length += 1
+        if not request.has_choice:
+            return  # Such a call cannot go elsewhere. That includes all calls of e159cee4, which wait for a grant.
         if not self.is_active:
             self._callers.add(caller)
-        elif was_invited:
-            self._delay = min(2 * self._delay, _MAX_BACKOFF)
-            self._invited_at = now
+            self.is_active = len(self._callers) >= MIN_STREAK and not self._bad_requests.explain(self.length)
+            self._pause = _FIRST_PAUSE
+            self._paused_at = now
+        elif request.is_granted or not self.is_pausing(now):
+            gets_fewer_calls_than_before = self._answers > 0 and self._pause >= self._mean_duration
+            growth = _SLOW_GROWTH if gets_fewer_calls_than_before else 2
+            self._pause = min(growth * self._pause, _MAX_PAUSE)
+            self._paused_at = now

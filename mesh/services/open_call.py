@@ -50,6 +50,7 @@ class OpenCall(msgspec.Struct, eq=False, kw_only=True):
         is_tracked: whether its provider reports the start of the handler in any case.
         is_waiting: whether its provider has reported that it waits for a slot, and not yet its start.
         is_recalled: whether its provider was asked to return it.
+        is_established: whether it is a stream that has lasted long enough to count as a success.
     """
 
     service: str
@@ -69,6 +70,7 @@ class OpenCall(msgspec.Struct, eq=False, kw_only=True):
     is_tracked: bool = False
     is_waiting: bool = False
     is_recalled: bool = False
+    is_established: bool = False
 
     def handle_start(self) -> None:
         """Called when the provider reports the start of the handler."""

@@ -427,6 +427,12 @@ class Provider:
             if refusal is not None:
                 self._refuse(serving, uuid, refusal)
                 return
+        admission = self._admissions.get(serving)
+        if admission is None:
+            admission = self._admission(serving)
+        if admission.should_return(request):
+            self._refuse(serving, uuid, Failure(number, NO_SLOT, "its provider has failed the latest calls"))
+            return
 
         state = self._state_of(client, request)
         call = Call(peer, request.service, request.data, request.encoding)
@@ -443,9 +449,6 @@ class Provider:
         if request.is_stream:
             incoming.writer = StreamWriter(number, request.service, partial(self.sender.send, uuid))
         client.calls[number] = incoming
-        admission = self._admissions.get(serving)
-        if admission is None:
-            admission = self._admission(serving)
         admission.handle_arrival(uuid)
         runner.submit(incoming, request.timeout, request.waited)
         if runner.waiting and incoming in runner.waiting:
@@ -560,8 +563,11 @@ class Provider:
         self.failed += 1
         serving.failed += 1
         is_awaited = request.is_tracked or not call.is_stopped
+        admission = self._admissions.get(serving)
+        if outcome is None and call.is_streaming and admission is not None:
+            admission.handle_stream_stopped(call.duration)
         if outcome is not None:
-            if (admission := self._admissions.get(serving)) is not None:
+            if admission is not None:
                 is_request_at_fault = outcome.handler_code == INVALID_REQUEST and serving.answered > 0
                 admission.handle_failure(
                     client.uuid, request, call.duration, is_request_at_fault=is_request_at_fault

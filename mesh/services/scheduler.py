@@ -16,7 +16,7 @@ Keeping workers busy comes first, and the order of waiting second:
 9. A call is sent again only after its provider has returned it, so it runs at most once, and each move makes it wait
    longer before the next, so it cannot starve.
 10. A provider that keeps failing while others do not gets only an occasional trial, and one that fails several
-    callers in a row grants ever more rarely.
+    callers in a row pauses between its grants, and returns a new caller's first call meanwhile.
 """
 
 from __future__ import annotations
@@ -48,6 +48,8 @@ _REFUSAL_PAUSE = 0.1
 """Seconds for which a provider that has refused a call gets no other, which it would refuse too."""
 _PATIENCE = 0.4
 """Seconds beyond two quick calls for which a call waits at one provider before it may move to another's queue."""
+_ESTABLISHED_AFTER = 0.5
+"""Seconds after which an item shows that a stream works. A broken handler may yield its first items before it fails."""
 _WIDENING = 2
 """Further providers that are asked for each one that had no slot. A free one among a hundred is found in five round
 trips."""
@@ -639,6 +641,14 @@ class Scheduler(Generic[C]):
         if call.target is not None:
             self._sender.send(call.target.peer.uuid, Release(0, self.service, 1))
             call.target = None
+
+    def handle_items(self, call: OpenCall) -> None:
+        """Count a stream as a success once it has lasted. An endless one would otherwise remain a trial for good."""
+        if self._loop.time() >= call.sent_at + _ESTABLISHED_AFTER:
+            call.is_established = True
+            self.note_result(call.candidate, None)
+            if len(self._backlog) or self.waiting:
+                self.wake()
 
     # -- the end of a call
 

@@ -10,6 +10,7 @@ from collections import Counter
 import pytest
 
 import covey
+from covey.mesh.services.failure_guard import FailureBackoff
 from covey.mesh.services.messages import Grant, Request, Reserve
 from covey.mesh.services.provider import Provider
 from covey.mesh.services.sender import Sender
@@ -877,6 +878,77 @@ async def test_a_provider_that_has_failed_many_callers_still_serves_them(world, 
             await caller.run(caller.node.call("work", -1, timeout=1))
     await callers[0].run(callers[0].node.call("work", 0, timeout=1))
     await occupying
+
+
+@simulated
+async def test_a_run_of_bad_requests_from_many_callers_hardly_delays_a_good_one(world):
+    other, *callers = await start_pair(world, "not-found", "cdefghi")
+    occupying = other.run(other.node.call("work", 15, peer="a"))
+    await asyncio.sleep(0.1)
+    for caller in callers * 2:
+        with pytest.raises(covey.ServiceError):
+            await caller.run(caller.node.call("work", -1, timeout=5))
+    began = world.now
+    await callers[0].run(callers[0].node.call("work", 0))
+    assert world.now - began < 1
+    await occupying
+
+
+@pytest.mark.parametrize("broken", [1, 2])
+@simulated
+async def test_a_provider_that_pauses_returns_the_first_call_of_a_program_once(world, broken):
+    lan = world.link()
+    for number in range(2):
+
+        async def work(_call, number=number):
+            if number < broken:
+                raise covey.ServiceError("no")
+            return number
+
+        worker = await world.host(f"worker{number}", lan).start_node()
+        await worker.enter(worker.node.serve("work", work))
+    # A single failure begins a long pause here, which would otherwise take many callers.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(FailureBackoff, "is_pausing", lambda backoff, _now: backoff.length > 0)
+        answers = []
+        for number in range(10):
+            caller = await world.host(f"once{number}", lan).start_node()
+            await caller.run(caller.node.wait_for_service("work", 2))
+            answers += await call_in_turn([caller], [1])
+            await caller.exit()
+    assert answers.count(None) == (1 if broken == 1 else 10)
+
+
+@simulated
+async def test_a_repaired_provider_gets_endless_streams_again(world):
+    lan, broken = world.link(), set()
+    for name in "ab":
+
+        async def items(_call, name=name):
+            if name in broken:
+                raise covey.ServiceError("no")
+            while True:
+                yield name
+                await asyncio.sleep(1)
+
+        worker = await world.host(name, lan).start_node()
+        await worker.enter(worker.node.serve("items", items, limit=4))
+    caller = await world.host("caller", lan).start_node()
+    await caller.run(caller.node.wait_for_service("items", 2))
+
+    async def read(count):
+        try:
+            async with caller.node.stream("items", timeout=4) as stream:
+                return [await anext(stream) for _ in range(count)][-1]
+        except covey.ServiceError:
+            return None
+
+    await asyncio.gather(*[caller.run(read(2)) for _ in range(8)])
+    broken.add("a")
+    assert [await caller.run(read(1)) for _ in range(8)].count(None) >= 3
+    broken.clear()
+    await asyncio.sleep(5)
+    assert Counter(await asyncio.gather(*[caller.run(read(6)) for _ in range(8)])) == {"a": 4, "b": 4}
 
 
 @simulated
