@@ -175,8 +175,10 @@ def has_successor(will: _Message, values: Sequence[_Message], running: Container
         if is_running and publisher.hex == presumed_dead:
             return True
         sent = rank(sent_of(value))
-        # A value from after the author fell silent describes a later state than its death does.
-        if sent > timing.silent_since and not is_backdated(value):
+        # A change from after the author fell silent describes a later state than its death does. A restored value may
+        # only be a copy of the author's own, which the last words were meant to replace.
+        may_be_copy = is_backdated(value) and not is_deletion(value)
+        if sent > timing.silent_since and not may_be_copy:
             return True
         # Two runs of a program may overlap. The later one has then replaced the author's value while both were alive.
         has_replaced_value = timing.value_sent is not None and sent > timing.value_sent
@@ -359,17 +361,26 @@ def postponed(will: _Message, sent: int) -> _Message:
 
 
 def outline(
-    publisher: UUID, published: int, sent: int, silent_since: int | None, *, keep: bool, is_backdated: bool
+    publisher: UUID,
+    published: int,
+    sent: int,
+    silent_since: int | None,
+    *,
+    keep: bool,
+    restored: tuple[int, bytes] | None,
 ) -> _Message:
-    """Return a stored message with only what the rule reads, so that a keeper need not load the data.
+    """Return a stored message with only what the rule reads, so that a keeper seldom needs to load the data.
 
-    A deletion needs no mark, because it outranks the same stored messages as a value does.
+    `restored` is the encoding byte and content of a backdated message. Any other deletion needs no mark, because it
+    outranks the same stored messages as a value does.
     """
     marks = {}
     if silent_since is not None:
         marks[LAST_WORDS] = str(sent - silent_since)
-    if is_backdated:
+    if restored is not None:
         marks[RESTORED] = "0"
+        if is_deletion_content(*restored):
+            marks[DELETED] = "1"
     sender = Peer(publisher, "", "")
     properties = encode_properties(marks)
     return TopicMessage(

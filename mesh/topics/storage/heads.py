@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -72,12 +72,18 @@ class Candidate:
     silent_since: int | None
     keep: bool
     is_backdated: bool
+    read_content: Callable[[int], _Content]
+    """Loads the message with an ID."""
+
+    def restored_content(self) -> _Content | None:
+        """Return its content if it is backdated. That is not cached, because a commit has many candidates."""
+        return self.read_content(self.id) if self.is_backdated else None
 
     @cached_property
     def outline(self) -> TopicMessage[Any]:
         """The message as `current_of` reads it."""
         dates = self.published, self.date, self.silent_since
-        return outline(UUID(bytes=self.publisher), *dates, keep=self.keep, is_backdated=self.is_backdated)
+        return outline(UUID(bytes=self.publisher), *dates, keep=self.keep, restored=self.restored_content())
 
 
 class Selected(NamedTuple):
@@ -189,7 +195,7 @@ class Heads:
                 silent += date - sent
             keep = bool(encoding & KEEP)
             details = published, date, silent, keep, bool(is_restored)
-            found.append(Candidate(series, message_id, uuid, *details))
+            found.append(Candidate(series, message_id, uuid, *details, self._content))
         return sorted(found, key=lambda candidate: candidate.id)
 
     # -- new messages
@@ -231,8 +237,7 @@ class Heads:
     def _replaces(self, topic: str, challenger: Candidate, current: Candidate | None) -> bool:
         if challenger.silent_since is None and not challenger.is_backdated:
             return _is_newer(challenger, current)
-        content = self._content(challenger.id) if challenger.is_backdated else None
-        return self._wins(topic, challenger.outline, content, current)
+        return self._wins(topic, challenger.outline, challenger.restored_content(), current)
 
     def _content(self, message_id: int) -> _Content:
         select = "SELECT encoding, data FROM messages WHERE id = ?"
@@ -297,9 +302,7 @@ class Heads:
         if (current is not None and _is_copy(message, current)) or self._has_seen(copy):
             self._defend(copy.topic, message, current)
             return False
-        return self._wins(
-            copy.topic, message, (copy.encoding, copy.data) if copy.is_backdated else None, current
-        )
+        return self._wins(copy.topic, message, _restored_content(copy), current)
 
     def _has_seen(self, copy: StoredMessage) -> bool:
         select = """SELECT kept_until, silent_since, (SELECT published FROM messages WHERE id = coalesce(state, newest))
@@ -347,9 +350,8 @@ class Heads:
         date = self._dates.of_arrival(message.published, message.sent)
         silent = None if message.silent_since is None else date - (message.sent - message.silent_since)
         keep = bool(message.encoding & KEEP)
-        return outline(
-            message.uuid, message.published, date, silent, keep=keep, is_backdated=message.is_backdated
-        )
+        restored = _restored_content(message)
+        return outline(message.uuid, message.published, date, silent, keep=keep, restored=restored)
 
     # -- deleted messages
 
@@ -394,6 +396,10 @@ def _is_newer(new: Candidate, old: Candidate | None) -> bool:
     if new.silent_since is None and old.silent_since is None and new.publisher != old.publisher:
         return rank(new.date) >= rank(old.date)
     return current_of([old.outline, new.outline]) is new.outline
+
+
+def _restored_content(message: StoredMessage) -> _Content | None:
+    return (message.encoding, message.data) if message.is_backdated else None
 
 
 def _data_of(content: _Content) -> bytes:

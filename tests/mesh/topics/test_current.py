@@ -62,6 +62,10 @@ CASES = {
     "later last words": (last_words(C, 9.2, died=8), last_words(A, 9, died=8, set_at=2)),
     "a deletion over a stored value": (deletion(A, 5), value(B, 3, stored=True)),
     "a deletion over last words": (deletion(A, 10), last_words(B, 9, died=8)),
+    "a restored deletion since the death": (
+        value(B, 5, {current.RESTORED: "0", current.DELETED: "1"}, data=b""),
+        last_words(A, 9, died=4, replaced=2),
+    ),
     "a running program over a deletion": (value(B, 3), deletion(A, 5)),
     "a value over an older deletion": (value(B, 7, stored=True), deletion(A, 5)),
 }

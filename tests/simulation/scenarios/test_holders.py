@@ -275,6 +275,30 @@ async def test_stored_last_words_do_not_count_after_their_end(world, tmp_path, e
     assert await museum.get() == {"withdraws": [b"online"], "has a successor": [b"moved"]}.get(end, [])
 
 
+@pytest.mark.parametrize("first_back", ["keeper", "broker"])
+@pytest.mark.parametrize("has_second_keeper", [False, True])
+@simulated
+async def test_a_will_that_was_deleted_while_its_keeper_was_off_stays_deleted(
+    world, tmp_path, first_back, has_second_keeper
+):
+    museum = Museum(world, tmp_path)
+    keeper, broker = await museum.keeper(), await museum.broker()
+    device = await museum.device(broker, b"online", will=(TOPIC, b"offline", 1, True))
+    await keeper.exit()
+    await museum.clients.run(device.abort())
+    await asyncio.sleep(1)
+    await museum.device(broker, b"")
+    broker.host.crash()
+    if has_second_keeper:
+        await museum.keeper("witness")
+    for name in sorted(["keeper", "broker"], key=lambda name: name != first_back):
+        await museum.restart(name)
+    broker = museum.host("broker").processes[-1]
+    assert await museum.retained(broker) == await museum.get() == []
+    await broker.exit()
+    assert await museum.get() == []
+
+
 @simulated
 async def test_the_last_words_of_a_keepers_own_node_do_not_follow_a_normal_exit(world, tmp_path):
     museum = Museum(world, tmp_path)
