@@ -450,6 +450,33 @@ async def test_a_retained_message_returns_only_if_what_replaced_it_is_withdrawn(
     assert await museum.retained(broker) == await museum.get() == ([] if end == "exits" else [b"open"])
 
 
+@wrong_clocks
+@pytest.mark.parametrize("by", ["last words", "a will"])
+@simulated
+async def test_a_message_that_returns_has_its_true_age_after_a_step_of_the_clock(world, tmp_path, error, by):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("broker", error)
+    broker = await museum.broker()
+    if by == "last words":
+        author = await museum.node("panel")
+        await author.run(author.node.last_words(TOPIC, b"unguarded"))
+    else:
+        author = await museum.broker("broker1")
+        await museum.clients.run(Device.connect(author, "guard", will=(TOPIC, b"unguarded", 1, True)))
+    lamp = await museum.clients.run(Device.connect(broker, "lamp"))
+    await museum.clients.run(lamp.subscribe(TOPIC))
+    await museum.device(broker, b"open")
+    retained_at = world.now - 1
+    await asyncio.sleep(3)
+    with world.cut(author.host, [broker.host]):
+        await asyncio.sleep(15)
+        assert b"open" not in await museum.retained(broker)
+        museum.set_clock("broker", 0)
+        await asyncio.sleep(3)
+    await asyncio.sleep(20)
+    assert await museum.ages() == [(b"open", about(world.now - retained_at))]
+
+
 @pytest.mark.parametrize("order", [("broker0", "broker1"), ("broker1", "broker0")])
 @simulated
 async def test_a_will_stays_current_when_a_broker_restores_the_message_before_it(world, tmp_path, order):

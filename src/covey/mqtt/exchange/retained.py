@@ -221,11 +221,11 @@ class RetainedMessages:
         self._note_change(topic)
         return message
 
-    def redate(self, message: RetainedMessage, dating: Dating) -> None:
-        """Change the dates of a message."""
+    def redate(self, message: RetainedMessage) -> None:
+        """Replace a topic's message with the same one that has other dates."""
         topic = message.batch.topic
-        self._by_topic[topic] = message._replace(dating=dating)
-        self._tree.add(topic, self._by_topic[topic])
+        self._by_topic[topic] = message
+        self._tree.add(topic, message)
         self._note_change(topic)
 
     def redate_deletion(self, topic: str, deleted_at: float) -> None:

@@ -10,7 +10,7 @@ import time
 
 from covey.system.clock import ClockSteps
 
-from .retained import UNKNOWN_DATE, RetainedMessages, moved
+from .retained import UNKNOWN_DATE, RetainedMessage, RetainedMessages, moved
 
 _TOLERANCE = 1.0
 """Seconds by which a clock may be off without counting as wrong."""
@@ -69,9 +69,17 @@ class RetainedDates:
         self._started_at += step
         self._estimates = {}
         for message in [*self._messages.all()]:
-            if self._recorded.get(message.batch.topic) != message.dating.sent:
-                self._messages.redate(message, message.dating.moved(step))
+            redated = self.after_step(message, step)
+            if redated != message:
+                self._messages.redate(redated)
         for topic, sent in [*self._messages.deleted.items()]:
             if self._recorded.get(topic) != sent:
                 self._messages.redate_deletion(topic, moved(sent, step))
         return step
+
+    def after_step(self, message: RetainedMessage, step: float) -> RetainedMessage:
+        """Return a message, and the one that it has displaced, with their dates after a step of some seconds."""
+        if message.displaced is not None:
+            message = message._replace(displaced=self.after_step(message.displaced, step))
+        is_from_file = self._recorded.get(message.batch.topic) == message.dating.sent
+        return message if is_from_file else message._replace(dating=message.dating.moved(step))

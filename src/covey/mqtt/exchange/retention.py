@@ -270,6 +270,8 @@ class Retention:
             return
         for key, seen in [*self._seen.items()]:
             self._seen[key] = seen._replace(sent=seen.sent + step)
+        for topic, replaced in [*self._replaced.items()]:
+            self._replaced[topic] = replaced._replace(message=self._dates.after_step(replaced.message, step))
         self.keep_restored()
         self._brokers.clock_changed()
 
@@ -727,9 +729,8 @@ class Retention:
         has_content = bool(batch.payloads[0] and value.sent) and not batch.has_expired()
         at = math.nextafter(known.at, math.inf)  # Every change by a client is later.
         if known.presumed_dead is not None:
-            at += (
-                HALF_TICK  # The value also replaces the message before the will, which a file may still have.
-            )
+            # The value also replaces the message before the will, which a file may still have.
+            at += HALF_TICK
             if known.keeper == self._uuid:  # Keepers must not fall back on a will that may yet prove false.
                 self._forget(topic)
         if outlasts and has_content and self.messages.has_room(batch):
@@ -740,15 +741,18 @@ class Retention:
         else:
             self._clear(topic, at, 0.0)
             self._brokers.broadcast(Retained.tombstone(topic, at))
-        earlier = self._replaced.get(topic)
-        is_next_value = earlier is not None and (earlier.author, earlier.at) == (
-            value.publisher.uuid,
-            known.at,
-        )
-        message = earlier.message if earlier is not None and is_next_value else known
-        self._replaced[topic] = _Replaced(message, value.publisher.uuid, at)
+        self._remember_replaced(known, value, at)
+
+    def _remember_replaced(self, message: RetainedMessage, value: TopicMessage[Any], at: float) -> None:
+        """Hold the message that a program's value has replaced at the time `at`, so that `withdraw` can restore it."""
+        author = value.publisher.uuid
+        earlier = self._replaced.get(value.topic)
+        # A copy of the same program's previous value would be withdrawn too.
+        if earlier is not None and (earlier.author, earlier.at) == (author, message.at):
+            message = earlier.message
+        self._replaced[value.topic] = _Replaced(message, author, at)
         if current.is_presumed(value):
-            self._presumed_dead[topic] = value.publisher.uuid
+            self._presumed_dead[value.topic] = author
 
     def withdraw(self, topic: str, author: UUID) -> None:
         """Bring back the message that a program has replaced, because it has forgotten the topic or is not dead."""
@@ -764,9 +768,8 @@ class Retention:
             return
         at = math.nextafter(replaced.at, math.inf)
         self.messages.remove(topic)
-        if (
-            displaced := message.displaced
-        ) is not None:  # The will must displace it again, in case its broker returns.
+        displaced = message.displaced
+        if displaced is not None:  # The will must displace it again, in case its broker returns.
             self.messages.put(displaced.batch, at + HALF_TICK, displaced.keeper, dating=displaced.dating)
         self._adopt(message._replace(at=at))
 
