@@ -529,6 +529,25 @@ async def test_a_will_and_the_message_before_it_stay_replaced(world, tmp_path, b
     assert await museum.retained(await museum.restart("broker1")) == await museum.get() == []
 
 
+@pytest.mark.parametrize("end", ["is replaced", "proves false"])
+@simulated
+async def test_clients_get_an_empty_message_after_a_will_only_if_it_was_false(world, tmp_path, end):
+    museum, panel = await guarded_museum(world, tmp_path, None)
+    survivors = [museum.host("broker0").processes[-1], await museum.broker("broker2")]
+    lamps = [await museum.clients.run(Device.connect(broker, broker.host.name)) for broker in survivors]
+    for lamp in lamps:
+        await museum.clients.run(lamp.subscribe(TOPIC))
+    await asyncio.sleep(3)
+    with world.cut(museum.host("broker1"), [panel.host, *(broker.host for broker in survivors)]):
+        await asyncio.sleep(15)
+        if end == "is replaced":
+            panel.kill()
+            await asyncio.sleep(5)
+    await asyncio.sleep(20)
+    for lamp in lamps:
+        assert lamp.payloads == [b"offline", b"unguarded" if end == "is replaced" else b""]
+
+
 @pytest.mark.parametrize("message", [b"online", None])
 @pytest.mark.parametrize("first_back", ["broker1", "panel"])
 @simulated

@@ -497,7 +497,7 @@ class Retention:
         if is_same_change:  # Only the keeper has changed, which is no news to subscribers.
             return True
 
-        refutes_will = was_presumed and not is_presumed
+        refutes_will = known is not None and _refutes_will(change, broker, known)
         comes_through_ingress = published != -math.inf
         if refutes_will and not comes_through_ingress:
             # Subscribers have received a false will, and nothing else will tell them.
@@ -910,6 +910,16 @@ def _marks_of(message: RetainedMessage) -> dict[str, str]:
     if message.presumed_dead is None or not silent_since:
         return {}
     return current.presumed_marks(message.presumed_dead, sent - silent_since)
+
+
+def _refutes_will(change: Retained, broker: UUID, known: RetainedMessage) -> bool:
+    """Whether a broker's change ends a presumed will, other than by yielding to a program; see `Retention.yield_to`."""
+    if known.presumed_dead is None or change.presumed_dead is not None:
+        return False
+    binds_only_brokers = not change.payload and change.sent == 0
+    # The tombstone with which `Retention.withdraw_wills` ends a false will is earlier.
+    has_yielded = binds_only_brokers and change.at > known.at + HALF_TICK
+    return broker == known.presumed_dead or not has_yielded
 
 
 def _refutes(value: TopicMessage[Any], will: TopicMessage[Any], is_peer: Callable[[UUID], bool]) -> bool:
