@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Self
 from uuid import UUID
 
@@ -49,6 +50,11 @@ _MAX_TUPLES = 20_000
 _MAX_SHARED = 4096
 """The most peers whose tuples this node publishes for them. That leaves most of a hub's `_MAX_TUPLES` to other
 nodes."""
+_TIME_PER_TUPLE = 0.05
+_BUSY_AFTER = 1.0
+_MAX_BUSY_TIME = 30.0
+"""Each new tuple counts as this many seconds of work for the hubs. With more than a second of it outstanding, up to
+this limit, they may be behind with registrations. A small mesh has too few tuples for that."""
 _BIND_RETRY_INTERVAL = 10.0
 """Seconds between attempts to bind the hub's port while another program uses it. That is often another node, which
 serves as the hub until it ends."""
@@ -139,6 +145,7 @@ class GossipSource:
         """The other nodes that this one publishes, each with its host."""
         self._guarded: dict[UUID, float] = {}
         """The peers whose tuples another node may stop refreshing, and since when they are watched."""
+        self._busy_until = -inf
         self._announced = ""
         self.endpoint = ""
         """The endpoints that our hub has bound."""
@@ -214,6 +221,8 @@ class GossipSource:
                 # A tuple that nobody here has watched expires in our store, although its publisher refreshes it.
                 if not left and now < since + _TTL / 2:
                     return False
+        elif may_register and uuid not in self._shared and self._may_be_behind(now):
+            return False
         self._guarded.pop(uuid, None)
         has_room = uuid in self._shared or len(self._shared) < _MAX_SHARED
         if has_room and self._shared.get(uuid) != (node, host):
@@ -221,6 +230,14 @@ class GossipSource:
             self._publish(node, host)
             self._transmit()
         return False
+
+    def _may_be_behind(self, now: float) -> bool:
+        """Return whether a missing tuple may only be late, as when a large mesh starts.
+
+        All members would otherwise publish each other, and the hubs would forward each of those tuples to all.
+        """
+        awaits_connected_hub = self.hubs.is_pending and self.hubs.round_trip > 0 and not self._core.clients
+        return awaits_connected_hub or now + _BUSY_AFTER < self._busy_until
 
     def rekey(self) -> None:
         """Seal all tuples of this node again, because newcomers may lack the secret that sealed them."""
@@ -404,7 +421,10 @@ class GossipSource:
     def _flush(self) -> None:
         now = self._now()
         while (news := self._core.next_news()) is not None:
-            self.reporter.handle_tuple(*news, now)
+            key, value = news
+            if value is not None:
+                self._busy_until = min(max(self._busy_until, now) + _TIME_PER_TUPLE, now + _MAX_BUSY_TIME)
+            self.reporter.handle_tuple(key, value, now)
         self._transmit()
 
     def _synced(self) -> None:

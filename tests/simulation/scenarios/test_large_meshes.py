@@ -8,9 +8,11 @@ from contextlib import ExitStack
 import pytest
 
 from covey.discovery.beacon.pace import BeaconSettings, Pace
+from covey.discovery.gossip.source import GossipSource
 from covey.mesh.members.interface import Members
 from covey.mesh.topics.publishing.closing import Barrier
 from covey.mesh.topics.subscribing.manager import SubscriptionManager
+from covey.security.secret import Secret
 from covey.system.acceptor import Acceptor
 from covey.tools.commands import call, find, get, peers, pub
 from tests.simulation import TCP, UDP, simulated
@@ -239,3 +241,20 @@ async def test_a_busy_event_loop_accepts_more_connections_at_a_time(world, secon
     await process.run(serve())
     assert batches.total() == 300
     assert max(batches.values()) == pytest.approx(most, abs=1)
+
+
+@pytest.mark.parametrize("early", [0, 2], ids=["before its answer", "after many tuples"])
+@simulated
+async def test_members_do_not_publish_each_other_while_their_seed_is_behind(world, monkeypatch, early):
+    monkeypatch.setattr("covey.discovery.gossip.source._TIME_PER_TUPLE", 5.0)  # One stands for a hundred.
+    options = {"secret": Secret.generate()}
+    seed = await world.host("seed", world.backbone).start_node(gossip_bind="tcp://*:5670", **options)
+    lan = world.link(routed=True)
+    members = [await world.host(f"m{n}", lan).start_node(seeds="seed", **options) for n in range(early)]
+    await asyncio.sleep(0.1)
+    published = count_calls(monkeypatch, GossipSource, "_publish")
+    seed.block(4)
+    members += [await world.host(f"m{n}", lan).start_node(seeds="seed", **options) for n in range(early, 5)]
+    await asyncio.sleep(20)
+    assert all(len(names(member)) == 5 for member in members)
+    assert len(published) == 5 - early
