@@ -186,18 +186,6 @@ class MissingMembers:
         spared = self._evasive if spares_evasive else self._silent
         return bool(missing) and spared.issuperset(missing)
 
-    def count_witnesses(self) -> int:
-        """Return how many different keys have sent a census; 0 unless only members of a census are left to answer."""
-        connections = self._connections
-        is_early = self._deadlines.now() < self._deadlines.started_at + _FIRST_QUERY
-        if is_early or connections.announcer.being_verified():
-            return 0
-        peers = connections.table.peers
-        named = self._census.missing(peers)
-        if not named or not named.issuperset(self._fingerprints()):
-            return 0
-        return len({peers[uuid].public_key for uuid in self._census.senders if uuid in peers})
-
     def has_unverified(self) -> bool:
         """Return whether a node that may be needed has announced itself, but has not answered.
 

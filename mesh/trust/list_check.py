@@ -16,23 +16,19 @@ if TYPE_CHECKING:
 
 _LIST_TIMEOUT = 3.0
 """Seconds for which a newer list is awaited. A rumour of one is not authenticated, so it must not stop the node."""
-_MIN_WITNESSES = 2
-"""Members with different keys that make it needless to wait for a silent peer of theirs, whose list they would have.
-One does not suffice, because for some seconds after its revocation, a member still lists the informed ones."""
 _POLL_INTERVAL = 0.01
 """Seconds between checks. The node's peers wait for the result, so this is short."""
 
 
 async def check_list(discovery: Completeness, hears_newer_list: Callable[[], bool]) -> None:
     """Wait until the node has met the members that it can find, and has the newest list among them."""
-    missing = discovery.missing_members
 
-    def can_spare_missing() -> bool:
-        # A stopped member sends no list, and would delay every command.
-        are_evasive = missing.ask_and_check_dispensable(spares_evasive=True)
-        return are_evasive or missing.count_witnesses() >= _MIN_WITNESSES
+    def only_evasive_are_missing() -> bool:
+        # A stopped member sends no list, and would delay every command. One that has only just fallen silent must be
+        # awaited: for some seconds after its revocation, a member still sends a census, which lists the informed ones.
+        return discovery.missing_members.ask_and_check_dispensable(spares_evasive=True)
 
-    await discovery.search(until=can_spare_missing)
+    await discovery.search(until=only_evasive_are_missing)
     clock = asyncio.get_running_loop().time
     deadline = clock() + _LIST_TIMEOUT
     while hears_newer_list() and clock() < deadline:  # noqa: ASYNC110 - no event reports the end of a rumour

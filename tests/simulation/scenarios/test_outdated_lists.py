@@ -416,13 +416,20 @@ async def test_a_call_waits_for_a_provider_with_a_newer_list(world, tmp_path):
     assert got == {1}
 
 
-@pytest.mark.parametrize("stolen_nodes", [1, 2])
+async def start_third_member(lab):
+    lab.security.enroll("third", restricted=False)
+    lab.hosts["third"] = lab.world.host("third", lab.link)
+    await lab.start_node("third")
+    await asyncio.sleep(3)
+
+
+@pytest.mark.parametrize("revokes_two", [False, True])
 @simulated
-async def test_a_listed_member_is_awaited_because_it_may_have_a_newer_list(world, tmp_path, stolen_nodes):
+async def test_a_listed_member_is_awaited_because_it_may_have_a_newer_list(world, tmp_path, revokes_two):
     lab = await Lab(world, tmp_path).start()
-    for _ in range(stolen_nodes - 1):
-        await lab.start_node("stolen")
-        await asyncio.sleep(3)
+    if revokes_two:
+        await start_third_member(lab)
+        lab.security.revoke("third", lab.server)
     got = set()
     for member in (lab.server, lab.stolen):
         member.run(keep_own_topic(member.node))
@@ -456,38 +463,11 @@ async def test_a_busy_member_is_awaited_if_the_revoked_one_has_heard_of_its_list
     assert got == {"server"}
 
 
-async def start_witness(lab):
-    """Start a third member, which has a key of its own."""
-    lab.security.enroll("witness", restricted=False)
-    lab.hosts["witness"] = lab.world.host("witness", lab.link)
-    await lab.start_node("witness")
-    await asyncio.sleep(3)
-
-
-async def receive_one(node):
-    async with node.subscribe("t/") as messages:
-        await anext(messages)
-
-
-@pytest.mark.parametrize("program", [call_once, receive_one])
-@simulated
-async def test_a_member_that_has_just_died_is_not_awaited_if_two_others_answer(world, tmp_path, program):
-    lab = await Lab(world, tmp_path).start()
-    lab.server.run(serve(lab.server.node, set()))
-    lab.server.run(keep_own_topic(lab.server.node))
-    await start_witness(lab)
-    lab.stolen.stop()
-    started = world.now
-    cron = await lab.start_node("cron")
-    await cron.run(program(cron.node))
-    assert world.now - started < 0.2
-
-
 @simulated
 async def test_a_seed_is_awaited_although_two_members_answer(world, tmp_path):
     """Nothing tells a site whose machines were all revoked from one whose seed is down."""
     lab = await Lab(world, tmp_path).start()
-    await start_witness(lab)
+    await start_third_member(lab)
     lab.server.stop()
     seed = world.host("seed", lab.link)
     world.drop(lambda _, host: host is seed)
