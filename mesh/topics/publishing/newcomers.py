@@ -48,12 +48,14 @@ class Newcomers:
     async def wait(self, size: int) -> None:
         """Wait for the newcomers whose messages this many more bytes would endanger. Each gets its time only once."""
         if not self._has_discovered:
+            await _enter_own_task()
             await self._host.wait_for_discovery()
             self._has_discovered = True
         released = self._recent.added_bytes - self._recent.max_size
         self._topics = {name: added for name, added in self._topics.items() if added >= released}
         began = self._clock()
         if self._endangered(size, began):
+            await _enter_own_task()
             await self._socket.wait_while(lambda: self._endangered(size, began))
         self._checked_bytes = self._recent.added_bytes
 
@@ -87,3 +89,8 @@ class Newcomers:
         """Return whether a peer that was given up has neither connected nor ended its subscriptions since."""
         is_given_up = deadline <= self._clock()
         return is_given_up and self._host.may_subscribe(uuid) and bool(self._recipients.unconnected([uuid]))
+
+
+async def _enter_own_task() -> None:
+    """Yield once, because the MQTT broker begins to publish in a client's task, which a timeout would cancel."""
+    await asyncio.sleep(0)

@@ -6,7 +6,9 @@ from itertools import count, pairwise
 
 import pytest
 
+from covey.mesh.topics.publishing.batching import MAX_EXPANDED_BYTES
 from covey.mesh.topics.subscription import inbox_of
+from covey.mqtt.exchange.outbox import Outbox
 from tests.mesh.conftest import secret
 from tests.simulation import simulated
 from tests.waiting import until
@@ -47,6 +49,23 @@ async def test_subscribers_do_not_connect_to_silent_nodes(world, secret):
     assert values(messages) == ["first", "second", "third"]
     assert values(others)[-1] == "third"  # d is new, so it also gets what came shortly before
     assert not c.node._runtime.connections.is_open
+
+
+@simulated
+async def test_a_wait_for_newcomers_does_not_cancel_the_task_that_began_it_for_a_broker(world):
+    process = await world.host("machine", world.link()).start_node()
+
+    async def submit_and_go_on(node):
+        outbox = Outbox(None, None)
+        outbox.submit(node.publish("t", bytes(MAX_EXPANDED_BYTES), wait=True))
+        finishing = asyncio.create_task(outbox.finish())
+        await asyncio.sleep(10)
+        return finishing.done()
+
+    submitting = process.run(submit_and_go_on(process.node))
+    await asyncio.wait([submitting])
+    assert not submitting.cancelled()
+    assert submitting.result()
 
 
 @simulated
