@@ -1,4 +1,4 @@
-"""The world's TCP delivers an intact stream, also when faults cut its segments short."""
+"""The world's TCP delivers an intact stream, also when faults cut its segments short, and jitter loses nothing."""
 
 import asyncio
 from contextlib import ExitStack
@@ -33,3 +33,18 @@ async def test_truncated_and_lost_segments_are_repaired(world, seed):
         while data := await world.loop.sock_recv(server, 65536):
             received += data
     assert received == b"".join(writes)
+
+
+@simulated
+async def test_jitter_does_not_fill_the_queue_of_a_fast_port(world):
+    network = Simulated(world)
+    receiver = network.hosts[1].interface
+    receiver.bandwidth = 125e6
+    receiver.link.jitter = 0.05
+    with ExitStack() as stack:
+        client, server = await connected(network, stack)
+        await world.loop.sock_sendall(client, bytes(30_000))
+        client.close()
+        while await world.loop.sock_recv(server, 65536):
+            pass
+    assert receiver.overflows == 0

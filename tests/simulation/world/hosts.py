@@ -42,6 +42,8 @@ class Interface:
         self.forwarded_until = {}
         """When the switch stops forwarding each group that the host has left."""
         self.sending_until = 0.0
+        self.queued_until = 0.0
+        """When the switch's queue for this port will be empty. Unlike `receiving_until`, it includes no jitter."""
         self.receiving_until = 0.0
 
     def __repr__(self):

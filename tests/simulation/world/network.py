@@ -258,12 +258,16 @@ class Network:
             return None
         if (loss := link.loss + interface.loss) and self._is_lost(packet, loss):
             return None
+        queued_at = when + link.latency
         when += link.latency + link.jitter * self._random()
         if interface.bandwidth is not None:
-            if (interface.receiving_until - when) * interface.bandwidth > interface.queue_size:
+            # A packet that waits only because an earlier one had more jitter takes no room in the queue.
+            if (interface.queued_until - queued_at) * interface.bandwidth > interface.queue_size:
                 interface.overflows += 1
                 return None
-            when = max(when, interface.receiving_until) + _wire_size(packet) / interface.bandwidth
+            duration = _wire_size(packet) / interface.bandwidth
+            interface.queued_until = max(queued_at, interface.queued_until) + duration
+            when = max(when, interface.receiving_until) + duration
         if when > interface.receiving_until:
             interface.receiving_until = when
         else:
