@@ -33,13 +33,13 @@ from .schemas import (
     Schema,
     Validator,
     alias_of,
-    all_fields,
     decodes_text,
     fields_in,
     inner_schema,
     is_plain,
     is_required,
     parses_input,
+    reads_names,
     runs_application_code,
     schemas_in,
 )
@@ -86,9 +86,9 @@ class ModelReader:
         unions = [schema for schema in schemas if schema["type"] in UNIONS]
         self._index = _SchemaIndex(schemas, definitions)
         ambiguous = [union for union in unions if not self._index.unions[id(union)].is_unambiguous]
-        self._validator = Validator(adapter, definitions, has_rivals=not all(map(is_plain, ambiguous)))
+        self._validator = Validator(adapter, definitions, rivals=ambiguous)
         self._has_bytes = any(schema["type"] == "bytes" for schema in schemas)
-        is_renamed = self._validator.needs_aliases
+        renamed = self._index.renamed_fields(schemas) if self._validator.needs_aliases else set()
         custom = list(filter(runs_application_code, schemas))
         validators = [schema for schema in custom if isinstance(schema["function"], dict)]
         self._parses_input = any(parses_input(schema) or _asks_for_mode(schema) for schema in validators)
@@ -98,15 +98,11 @@ class ModelReader:
         derived = [name for kind in classes for name in derived_fields(kind)]
         has_modes = bool(ambiguous) or any(map(_depends_on_mode, schemas))
         self._depends_on_mode = self._may_undo_serializers or has_modes
-        self._is_simple = not (is_renamed or derived or self._depends_on_mode)
+        self._is_simple = not (renamed or derived or self._depends_on_mode)
         """Whether pydantic can read every decoded value as it is."""
-        walked_keys = set(derived)
+        walked_keys = {*renamed, *derived}
         walked_types = {"bytes"} if ambiguous else set()  # In JSON, a union may take text for bytes.
-        if is_renamed:
-            walked_keys.update(
-                name for name, field in all_fields(schemas) if alias_of(field) not in (None, name)
-            )
-        if is_renamed or derived:
+        if walked_keys:
             walked_types.add("json")  # Its keys are hidden in text.
         self._shortcut = Shortcut(
             self._schema, definitions, walked_keys=walked_keys, walked_types=walked_types
@@ -265,8 +261,7 @@ class _Structure:
 
     def new_keys(self, items: dict[Any, Any], config: dict[str, Any]) -> dict[str, str]:
         """Return the aliases that must replace names, without which the class would miss or confuse its fields."""
-        accepts_names = config.get("validate_by_name") or config.get("populate_by_name")
-        if not config.get("validate_by_alias", True) or (accepts_names and not self._ambiguous):
+        if not config.get("validate_by_alias", True) or (reads_names(config) and not self._ambiguous):
             return {}
         return {
             name: alias for name, alias in self._aliases.items() if alias in self.fields or alias not in items
@@ -297,6 +292,16 @@ class _SchemaIndex:
         if id(schema) not in self._wrappers:
             self._wrappers[id(schema)] = self._unwrap(schema)
         return self._wrappers[id(schema)]
+
+    def renamed_fields(self, schemas: list[Schema]) -> set[str]:
+        """Return the names that a walk replaces with aliases. A class that accepts names has none."""
+        classes = [self.wrappers(schema) for schema in schemas if "config" in schema]
+        configs = {id(one.inner): one.config for one in classes}
+        return {
+            name
+            for record_id, record in self.records.items()
+            for name in record.new_keys({}, configs.get(record_id) or {})
+        }
 
     def _unwrap(self, schema: Schema) -> _Wrappers:
         found = _Wrappers(schema)

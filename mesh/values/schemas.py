@@ -34,12 +34,13 @@ class Validator:
     Args:
         adapter: the type's `TypeAdapter`.
         definitions: the schemas to which others refer.
-        has_rivals: whether several classes of a union may accept the same value.
+        rivals: the unions of which several alternatives may accept the same value.
     """
 
-    def __init__(self, adapter: Any, definitions: dict[str, Schema], *, has_rivals: bool) -> None:
+    def __init__(self, adapter: Any, definitions: dict[str, Schema], *, rivals: list[Schema]) -> None:
         # With `by_name`, a key that is the alias of one field and the name of another would fill both.
         schemas = list(schemas_in(adapter.core_schema))
+        has_rivals = not all(_agrees_on_keys(union, definitions) for union in rivals)
         accepts_names = not _has_ambiguous_keys(schemas, has_rivals=has_rivals)
         has_aliases = any("validation_alias" in schema for schema in schemas)
         self.needs_aliases = has_aliases and (not accepts_names or _loses_names(schemas, definitions))
@@ -142,6 +143,17 @@ def is_plain(schema: Schema) -> bool:
     return all(part["type"] in _PLAIN for part in schemas_in(schema))
 
 
+def allows_unknown_keys(schema: Schema) -> bool:
+    """Return whether the values of a schema may have any key, and anything under it."""
+    extras = schema.get("extra_behavior"), schema.get("config", {}).get("extra_fields_behavior")
+    return schema["type"] in ("any", "dict", "function-plain") or "allow" in extras
+
+
+def reads_names(config: dict[str, Any]) -> bool:
+    """Return whether a class with this configuration reads the names of its fields, even if they have aliases."""
+    return bool(config.get("validate_by_name") or config.get("populate_by_name"))
+
+
 def fields_in(schema: Schema) -> dict[str, Schema]:
     """Return the fields of the schema of a model, a dataclass or a `TypedDict`, by their names."""
     fields = schema["fields"]
@@ -178,6 +190,20 @@ def _loses_names(schemas: list[Schema], definitions: dict[str, Schema]) -> bool:
         if runs_code and any("validation_alias" in part for part in reachable_schemas(schema, definitions)):
             return True
     return False
+
+
+def _agrees_on_keys(union: Schema, definitions: dict[str, Schema]) -> bool:
+    """Return whether each name has the same alias throughout a union, which then chooses alike by names and aliases."""
+    schemas = list(reachable_schemas(union, definitions))
+    fields = [(name, field.get("validation_alias", name)) for name, field in all_fields(schemas)]
+    if fields and any(map(allows_unknown_keys, schemas)):
+        return False
+    if len({reads_names(schema["config"]) for schema in schemas if "config" in schema}) > 1:
+        return False  # Names are meant for the classes that read them.
+    if not all(isinstance(key, str) for _, key in fields):
+        return False
+    keys = dict(fields)
+    return all(key == keys[name] and (key == name or key not in keys) for name, key in fields)
 
 
 def _has_ambiguous_keys(schemas: list[Schema], *, has_rivals: bool) -> bool:

@@ -13,12 +13,10 @@ from itertools import chain
 from typing import Any
 
 from .models import SCALAR_TYPES
-from .schemas import Schema, alias_of, all_fields, reachable_schemas, schemas_in
+from .schemas import Schema, alias_of, all_fields, allows_unknown_keys, reachable_schemas, schemas_in
 
 _ROOT = ""
 """The key that stands for the whole value, as if it were a field."""
-_UNTYPED = frozenset({"any", "dict", "function-plain"})
-"""The values of these schemas may have any key, and anything under it."""
 
 
 class Shortcut:
@@ -49,7 +47,7 @@ class Shortcut:
             types = {part["type"] for part in parts}
             if not types.isdisjoint(walked_types):
                 self._walked_keys |= keys
-            if not types.isdisjoint(_UNTYPED) or any(map(_allows_extras, parts)):
+            if any(map(allows_unknown_keys, parts)):
                 self._untyped_keys |= keys
             is_time = types - {"default", "nullable"} == {"datetime"}
             (times if is_time else others).update(keys)
@@ -80,10 +78,6 @@ class Shortcut:
                 untyped += _values_under(keys & self._untyped_keys, dicts)
             level = gc.get_referents(*level)
         return not (has_times and _holds_time(untyped))
-
-
-def _allows_extras(schema: Schema) -> bool:
-    return "allow" in (schema.get("extra_behavior"), schema.get("config", {}).get("extra_fields_behavior"))
 
 
 def _values_under(keys: set[str], dicts: list[dict[str, Any]]) -> list[Any]:

@@ -97,6 +97,37 @@ def test_a_validator_of_one_field_leaves_the_aliases_of_the_others_to_pydantic(w
     assert not walked
 
 
+def test_a_class_that_accepts_names_needs_no_walk_under_a_validator(walked):
+    import pydantic
+
+    kind = kind_with({"alias_generator": str.upper, "populate_by_name": True}, count=int)
+    value = model(part=(Annotated[kind, pydantic.WrapValidator(lambda part, read: read(part))], {"COUNT": 1}))
+    assert round_trip(value, type(value)) == value
+    assert not walked
+
+
+def test_rival_classes_with_the_same_aliases_need_no_walk(walked):
+    config = {"alias_generator": str.upper}
+    brief = kind_with(config, count=int)
+    full = kind_with(config, count=int, limit=int)
+    value = model(parts=(list[brief | full], [brief(COUNT=1), full(COUNT=2, LIMIT=3)]))
+    assert round_trip(value, type(value)) == value
+    assert not walked
+
+
+def test_a_dict_does_not_become_a_rival_class_whose_names_it_has():
+    kind = kind_with({"alias_generator": str.upper}, day=datetime.date)
+    value = model(part=(dict[str, datetime.date] | kind, {"day": NOW.date()}))
+    assert round_trip(value, type(value)) == value
+
+
+def test_a_class_that_reads_names_is_preferred_to_a_rival_that_needs_aliases():
+    by_alias = kind_with({"alias_generator": str.upper}, count=int)
+    by_name = kind_with({"alias_generator": str.upper, "populate_by_name": True}, count=decimal.Decimal)
+    value = model(part=(by_alias | by_name, by_name(count=1)))
+    assert round_trip(value, type(value)) == value
+
+
 def test_only_the_classes_in_a_value_decide_whether_it_is_walked(walked):
     import pydantic
 
