@@ -39,6 +39,10 @@ _log = get_logger(__name__)
 
 _STAND_IN = uuid4().hex
 """The start of the text that stands for a part without a JSON form. No value contains it by chance."""
+_KEY_SUFFIX = uuid4().hex
+"""The start of the text that keeps two keys apart in the JSON, if their serializer gives them the same form."""
+_KEY_SUFFIXES = re.compile(f'{_KEY_SUFFIX}[^"]*')
+"""Matches those suffixes in a key, and in the text of a `Json[...]` field."""
 _SECRET = "*" * 10
 """What pydantic's JSON shows of a secret."""
 _NUMBERS = frozenset({int, float})
@@ -91,6 +95,8 @@ class Mask:
         """The stand-ins that a serializer has hidden or converted, so that it must get the real bytes."""
         self._places = count()
         """Numbers the binary parts of one dump. The same bytes may be in several fields."""
+        self._first_keys: dict[str, Any] = {}
+        """The first key for which a serializer has written each text."""
         try:
             self._shown = self._dump_with_stand_ins(model, lambda part: part)
         except ValueError:
@@ -148,6 +154,8 @@ class Mask:
             return dump_with_hook(
                 prepare(),
                 lambda _, result: replace_parts(result, self._replace_binary),
+                # A serializer that wraps the dict may parse its keys, so it must get their real text.
+                None if self._serializers.has_wrapper else self._separate_key,
                 mode="json",
                 by_alias=by_alias,
                 exclude=self._exempt or None,
@@ -187,6 +195,14 @@ class Mask:
         self._originals[text] = part
         return part if text in self._converted else type(part)(text.encode())
 
+    def _separate_key(self, key: Any, result: Any) -> Any:
+        """Return a key's form with a suffix if another time or decimal has that form, whose entry it would replace."""
+        if not _is_formatted(key, result):
+            return result
+        text = result if type(result) is str else self._key_to_json(result)
+        is_first = self._first_keys.setdefault(text, key) == key
+        return result if is_first else f"{text}{_KEY_SUFFIX}{key}"
+
     def _stand_in(self, part: Any) -> str:
         text = f"{_STAND_IN}{id(part):x}"
         self._originals[text] = part
@@ -200,11 +216,11 @@ class Mask:
                 raise TypeError("a serializer needs the JSON of an array or of binary data, which have none")
             return self._originals[shown]
         if type(dumped) is str and type(shown) is str:
-            return shown
+            return shown if shown == dumped else _KEY_SUFFIXES.sub("", shown)
         if type(dumped) is list and _NUMBERS.issuperset(map(type, dumped)) and dumped == shown:
             return shown  # This saves a long list of numbers the loop below.
         if isinstance(dumped, (set, frozenset)) and isinstance(shown, list):
-            dumped = self._align_members(dumped, shown)
+            dumped = self._align_members(dumped, shown, field)
         elif isinstance(dumped, (tuple, deque, Iterator)) and isinstance(shown, list):
             dumped = list(dumped)
 
@@ -215,6 +231,8 @@ class Mask:
         if isinstance(shown, list):
             pairs = zip(self._align_items(dumped, shown, field), shown, strict=True)
             return [self._merge(part, item, field) for part, item in pairs]
+        if isinstance(dumped, (list, tuple, deque, set, frozenset)) and isinstance(shown, str):
+            self._check_unmatched(dumped, [shown], field)
         return shown
 
     def _align_items(self, dumped: Any, shown: list[Any], field: _Field) -> list[Any]:
@@ -222,15 +240,25 @@ class Mask:
 
         If a serializer has sorted a list, an item would otherwise get the time of another item.
         """
-        if not isinstance(dumped, list) or len(dumped) != len(shown):
+        if not isinstance(dumped, list):
             return [None] * len(shown)
-        if not _has_moved_records(dumped, shown) and not self._has_moved_items(dumped, shown):
+        has_all = len(dumped) == len(shown)
+        if has_all and not _has_moved_records(dumped, shown) and not self._has_moved_items(dumped, shown):
             return dumped
-        texts = set(map(repr, _leaves_of(shown)))
-        times = [part for part in _leaves_of(dumped) if isinstance(part, _FORMATTED)]
-        if not field.is_parsed and any(texts.isdisjoint(self._forms_of(part)) for part in times):
-            _warn_of_reordering(self._kind, field.path)
+        self._check_unmatched(_leaves_of(dumped), _leaves_of(shown), field)
         return [None] * len(shown)
+
+    def _check_unmatched(self, parts: Collection[Any], shown: list[Any], field: _Field) -> None:
+        """Warn if the JSON that is sent in place of these parts may have an inexact form of a time or a decimal."""
+        if field.is_parsed or not any(issubclass(kind, _FORMATTED) for kind in set(map(type, parts))):
+            return
+        unexplained = {repr(item) for item in shown if _DIGIT.search(str(item))}
+        for part in parts:
+            if not unexplained:
+                return
+            unexplained -= self._forms_of(part)
+        if unexplained:
+            _warn_of_unmatched(self._kind, field.path)
 
     def _has_moved_items(self, dumped: list[Any], shown: list[Any]) -> bool:
         """Return whether a list mixes times with other items, and its JSON shows an item at the place of another."""
@@ -251,20 +279,20 @@ class Mask:
             forms.append(part.isoformat())
         return set(map(repr, forms))
 
-    def _align_members(self, members: Collection[Any], shown: list[Any]) -> list[Any]:
+    def _align_members(self, members: Collection[Any], shown: list[Any], field: _Field) -> list[Any]:
         """Return the members of a set in the order of its JSON, with None for those that are not recognized."""
         by_form = {repr(form): member for member in members for form in _standard_forms(member)}
         by_form |= {repr(self._to_json(member)): member for member in members}
         aligned = [by_form.get(repr(item)) for item in shown]
-        if any(member is None for member in aligned) and _are_formatted(members, shown):
+        if all(member is not None for member in aligned):
+            return aligned
+        if _are_formatted(members, shown):
             return list(members)  # All are sent as values, so the order does not matter.
+        self._check_unmatched(members, shown, field)
         return aligned
 
     def _align_keys(self, dumped: dict[Any, Any], shown: dict[str, Any], field: _Field) -> dict[Any, Any]:
         """Return the keys of a dump by their forms in the JSON."""
-        may_have_merged_keys = self._serializers.formats_keys and 0 < len(shown) < len(dumped)
-        if may_have_merged_keys and all(isinstance(key, _FORMATTED) for key in dumped):
-            _warn_of_merged_keys(self._kind, field.path)
         keys = {key if type(key) is str else self._key_to_json(key): key for key in dumped}
         if shown.keys() <= keys.keys():
             return keys
@@ -284,8 +312,13 @@ class Mask:
         keys = self._align_keys(dumped, shown, field)
         merged = {}
         for text, item in shown.items():
-            key = keys[text] if text in keys else self._merge(None, text, field)
+            key = keys[text] if text in keys else self._merge(None, _KEY_SUFFIXES.sub("", text), field)
             merged[key] = self._merge(dumped.get(key), item, self._field_at(key, field))
+        may_have_merged_keys = self._serializers.formats_keys and 0 < len(merged) < len(dumped)
+        if may_have_merged_keys and all(isinstance(key, _FORMATTED) for key in dumped):
+            _warn_of_merged_keys(self._kind, field.path)
+        elif not merged.keys() <= dumped.keys():
+            self._check_unmatched(dumped, list(shown), field)
         if len(merged) < len(dumped) and merged.keys() < dumped.keys():
             # Omitting None hides nothing, and the reader may require the field.
             is_field = self._serializers.aliases.__contains__
@@ -422,10 +455,10 @@ def _warn_of_bypass(model: type, path: tuple[str, ...]) -> None:
 
 
 @lru_cache(maxsize=_MAX_WARNINGS)
-def _warn_of_reordering(model: type, path: tuple[str, ...]) -> None:
+def _warn_of_unmatched(model: type, path: tuple[str, ...]) -> None:
     _log.warning(
-        "%s is sent as its JSON shows it, and not with its exact times and decimals, because a serializer reorders"
-        " its items; to send the exact values, sort the items in a validator instead",
+        "%s is sent as its JSON shows it, and not with its exact times and decimals, because a serializer reorders,"
+        " drops or joins its items; to send the exact values, give the serializer to the items instead",
         ".".join((model.__name__, *path)),
     )
 

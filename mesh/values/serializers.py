@@ -31,6 +31,7 @@ from .schemas import (
 _CACHE_SIZE = 256
 """A program uses few types, but one that creates them at run time must not keep them all alive."""
 _on_result: ContextVar[Callable[[Any, Any], Any]] = ContextVar("on_result")
+_on_key: ContextVar[Callable[[Any, Any], Any] | None] = ContextVar("on_key")
 
 
 class Serializers(NamedTuple):
@@ -179,14 +180,28 @@ def dump_watched(model: Any, suspects: set[int]) -> Any:
     return dump_with_hook(model, check, round_trip=True, by_alias=False)
 
 
-def dump_with_hook(model: Any, on_result: Callable[[Any, Any], Any], **options: Any) -> Any:
-    """Dump a model. `on_result` gets each of the application's serializers with its result, and may replace that."""
-    token = _on_result.set(on_result)
+def dump_with_hook(
+    model: Any,
+    on_result: Callable[[Any, Any], Any],
+    on_key: Callable[[Any, Any], Any] | None = None,
+    **options: Any,
+) -> Any:
+    """Dump a model, and let hooks replace the results of the application's serializers.
+
+    Args:
+        model: the model.
+        on_result: gets each serializer with its result.
+        on_key: gets each key of a dict with the result of its JSON-only serializer.
+        options: those of pydantic's `to_python`.
+    """
+    result_token = _on_result.set(on_result)
+    key_token = _on_key.set(on_key)
     try:
         serializer = _watched_serializer(model.__class__) or model.__pydantic_serializer__
         return serializer.to_python(model, **options)
     finally:
-        _on_result.reset(token)
+        _on_key.reset(key_token)
+        _on_result.reset(result_token)
 
 
 @lru_cache(maxsize=_CACHE_SIZE)
@@ -218,6 +233,8 @@ def _watch(schema: Schema) -> Schema:
     if serializer and runs_application_code(serializer):
         serializer = serializer | {"function": _watched(serializer["function"])}
         schema = schema | {"serialization": serializer}
+    if "keys_schema" in schema:
+        schema = schema | {"keys_schema": rewrite(schema["keys_schema"], _watch_key)}
     if schema["type"] not in ("model", "dataclass"):
         return schema
     # pydantic 2.11 and 2.12 use a class's own serializer in place of its schema, unless that is the `serialization`.
@@ -227,6 +244,19 @@ def _watch(schema: Schema) -> Schema:
     if serializer["type"] == "function-wrap":
         return schema | {"serialization": {"schema": {"type": "any", "serialization": fields}} | serializer}
     return schema
+
+
+def _watch_key(schema: Schema) -> Schema:
+    serializer = schema.get("serialization", {})
+    if "function" not in serializer or not serializer.get("when_used", "always").startswith("json"):
+        return schema
+
+    def serialize(key: Any, *arguments: Any) -> Any:
+        result = serializer["function"](key, *arguments)
+        on_key = _on_key.get()
+        return result if on_key is None else on_key(key, result)
+
+    return schema | {"serialization": serializer | {"function": serialize}}
 
 
 def _watched(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -184,12 +184,58 @@ def test_a_time_beside_a_rounded_number_is_sent_as_its_value():
     assert sent(model(sample=(kind, (NOW, 1.25)))) == {"sample": [NOW, "1.2"]}
 
 
-def test_keys_that_a_format_merges_cause_one_warning(caplog):
-    kind = dict[in_json(datetime.datetime, lambda at: f"{at:%d.%m.}"), int]
-    series = model(series=(kind, {NOW: 1, NOW + datetime.timedelta(hours=1): 2}))
-    assert [sent(series), sent(series)] == [{"series": {"02.01.": 2}}] * 2
+SERIES = {NOW + datetime.timedelta(seconds=0.5): 1, NOW: 2, NOW + datetime.timedelta(seconds=0.7): 3}
+
+
+@pytest.mark.parametrize(
+    "write", [for_display, lambda at: f"{at:%Y-%m-%dT%H:%M:%SZ}", lambda at: int(at.timestamp())]
+)
+def test_keys_with_the_same_format_keep_their_entries_and_their_masks(write, caplog):
+    key = in_json(datetime.datetime, write)
+    value = model(counts=(dict[key, int], SERIES), codes=(dict[key, in_json(int, lambda _: "***")], SERIES))
+    assert sent(value) == {"counts": SERIES, "codes": dict.fromkeys(SERIES, "***")}
+    assert [message.split()[0] for message in caplog.messages] == ["Model.counts", "Model.codes"]
+    assert caplog.text.count('when_used="always"') == 2
+
+
+def test_keys_with_the_same_format_stay_as_they_are_in_embedded_json():
+    import pydantic
+
+    kind = pydantic.Json[dict[in_json(datetime.datetime, for_display), int]]
+    value = model(series=(kind, msgspec.json.encode(SERIES)))
+    assert msgspec.json.decode(sent(value)["series"]) == {for_display(NOW): 3}
+
+
+@pytest.mark.parametrize("observer", ["validator", "serializer"])
+def test_keys_whose_format_the_application_sees_are_merged_with_one_warning(observer, caplog):
+    import pydantic
+
+    observers = {
+        "validator": pydantic.BeforeValidator(lambda counts: counts),
+        "serializer": pydantic.WrapSerializer(lambda counts, write: write(counts), when_used="json"),
+    }
+    kind = Annotated[dict[in_json(datetime.datetime, for_display), int], observers[observer]]
+    series = model(series=(kind, SERIES))
+    assert [sent(series), sent(series)] == [{"series": {for_display(NOW): 3}}] * 2
     (warning,) = caplog.messages
     assert "series is sent with only the entries" in warning
+
+
+@pytest.mark.parametrize("container", [list, tuple, set])
+@pytest.mark.parametrize(
+    ("shown", "warnings"),
+    [([for_display(NOW)], 1), ("00:00, 14:30", 1), ([NOW.isoformat()], 0), ([], 0), ("***", 0)],
+)
+def test_dropped_or_joined_times_cause_a_warning_if_they_are_inexact(container, shown, warnings, caplog):
+    message = sent(model(times=(in_json(container, lambda _: shown), container(TIMES))))
+    assert len(message["times"]) == len(shown)
+    assert caplog.text.count("drops or joins its items") == warnings
+
+
+def test_keys_that_the_serializer_of_a_dict_has_merged_cause_a_warning(caplog):
+    kind = in_json(dict, lambda counts: {for_display(at): counts[at] for at in counts})
+    assert sent(model(series=(kind, SERIES))) == {"series": {for_display(NOW): 3}}
+    assert caplog.text.count("drops or joins its items") == 1
 
 
 def test_each_bypassed_field_has_its_own_warning_at_any_depth(caplog):
