@@ -42,6 +42,8 @@ _MAX_REPLACED = 8
 _MAX_SEARCHED = 10_000
 """The publishers whose last values a restored one is compared with, and the rows before their last words that are
 searched for those values. Messages have no index by topic, and a wrong date usually outranks only recent changes."""
+_MAX_EARLIER = 32
+"""The values of each of those publishers that are compared while the age of the current value is unknown."""
 _MAX_POSTPONEMENTS = 3
 """How often a value is dated after one that it has replaced. Two keepers that have seen two values in opposite orders
 would otherwise never stop."""
@@ -282,15 +284,17 @@ class Heads:
         if data == _data_of(self._content(current.id)):
             return False
         origin = origin_of(*content) or timestamp
-        last_value = f"""SELECT id FROM messages WHERE id BETWEEN max(first, state - {_MAX_SEARCHED}) AND state
-            AND messages.series = series.id AND published = kept_until ORDER BY id DESC LIMIT 1"""
-        newest = f"SELECT series.id FROM {others} ORDER BY state DESC LIMIT {_MAX_REPLACED}"
-        select = f"""SELECT published, encoding, data FROM messages
-            WHERE id IN (SELECT ({last_value}) FROM series WHERE series.id IN ({newest}))"""
+        # A value of unknown age loses to any date, so the earlier values of each publisher matter too.
+        count = _MAX_EARLIER if is_undated(current.date) else 1
+        last_values = f"""SELECT published, encoding, data FROM messages
+            WHERE id BETWEEN ? AND ? AND series = ? AND encoding & {KEEP} ORDER BY id DESC LIMIT {count}"""
+        newest = f"""SELECT max(first, state - {_MAX_SEARCHED}), state, series.id FROM {others}
+            ORDER BY state DESC LIMIT {_MAX_REPLACED}"""
         return any(
             _data_of((encoding, original)) == data
             and abs((origin_of(encoding, original) or published) - origin) < SAME_TIME_NS
-            for published, encoding, original in self._execute(select, values).fetchall()
+            for series in self._execute(newest, values).fetchall()
+            for published, encoding, original in self._execute(last_values, series).fetchall()
         )
 
     # -- messages that others still hold

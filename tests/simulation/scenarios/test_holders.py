@@ -156,6 +156,22 @@ async def test_a_replaced_value_stays_replaced_when_a_broker_restores_it(world, 
     assert await museum.get() == await museum.retained(broker) == [b"closed"]
 
 
+@simulated
+async def test_a_keeper_in_1970_recognizes_a_value_that_its_own_publisher_has_replaced(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    first, second = await museum.broker("broker0"), await museum.broker("broker1")
+    await museum.device(first, b"open")
+    second.host.crash()
+    for value in (b"ajar", b"closed"):
+        await museum.device(first, value)
+    for name in ("keeper", "broker0"):
+        museum.host(name).crash()
+    second = await museum.restart("broker1")
+    await museum.restart("keeper", IN_1970)
+    assert await museum.get() == await museum.retained(second) == [b"closed"]
+
+
 # -- several keepers
 
 
