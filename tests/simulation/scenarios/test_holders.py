@@ -513,6 +513,31 @@ async def test_a_will_stays_current_when_a_broker_restores_the_message_before_it
         assert await museum.retained(broker) == [b"offline"]
 
 
+@simulated
+async def test_a_will_stays_current_when_a_broker_restores_the_deletion_before_it(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    first, second = await museum.broker("broker0"), await museum.broker("broker1")
+    await museum.device(first, b"", will=(TOPIC, b"offline", 1, True))
+    await asyncio.sleep(5)
+    first.host.crash()
+    await asyncio.sleep(15)
+    first = await museum.restart("broker0")
+    assert await museum.get() == await museum.retained(first) == await museum.retained(second) == [b"offline"]
+
+
+@simulated
+async def test_a_broker_in_1970_does_not_take_back_a_message_from_when_its_clock_was_ahead(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("broker1", 3600)
+    first, second = await museum.broker("broker0"), await museum.broker("broker1")
+    await museum.device(second, b"open")
+    first.host.crash()
+    await museum.device(second, b"closed")
+    second = await museum.restart("broker1", IN_1970)
+    first = await museum.restart("broker0")
+    assert await museum.get() == await museum.retained(first) == await museum.retained(second) == [b"closed"]
+
+
 async def guarded_museum(world, tmp_path, message):
     """Return a museum in which a panel and a client of "broker1" have last words on one topic, and the panel."""
     museum = Museum(world, tmp_path)

@@ -415,8 +415,8 @@ class Retention:
         is_older = current.rank(int(dating.sent * 1e9)) + _MAX_DATE_ERROR < current.rank(int(sent * 1e9))
         # Otherwise the sender's clock was behind, and `at` shows that the change was made to replace the known one.
         seems_newer = (change.dating(shift=0.0).sent - sent) * 1e9 > _MAX_DATE_ERROR
-        if dating.sent == UNKNOWN_DATE:  # Then `at` decides, unless it is from the future by this clock too.
-            seems_newer = (change.at - time.time()) * 1e9 > _MAX_DATE_ERROR
+        if dating.sent == UNKNOWN_DATE:  # Then `at` decides, unless only the sender's is from the future.
+            seems_newer = self.messages.known_at(topic) * 1e9 <= current.future_begins() < change.at * 1e9
         if not (is_older and seems_newer):
             return False
         at = change.at + 2 * HALF_TICK
@@ -460,10 +460,10 @@ class Retention:
         head_start = HALF_TICK if is_presumed and not was_presumed else 0.0
         if change.at < known_at - head_start:
             return False
-        # Only the broker that was taken for dead can refute its will with the message that the will has replaced. Any
-        # other has that from a file.
-        is_replaced_message = bool(change.payload) and known_at < change.at < known_at + 2 * HALF_TICK
-        if is_replaced_message and known is not None and known.presumed_dead not in (None, broker):
+        # Only the broker that was taken for dead can refute its will with the message or tombstone that the will has
+        # replaced. Any other has that from a file.
+        is_replaced_state = known_at == change.at - HALF_TICK
+        if is_replaced_state and known is not None and known.presumed_dead not in (None, broker):
             return False
         is_same_change = change.at == known_at
         if is_same_change:
