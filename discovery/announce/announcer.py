@@ -858,9 +858,13 @@ class Announcer:
         self, uuid: UUID, place: Place, echo: bytes, now: float, *, is_off_link: bool = False
     ) -> None:
         is_allowed = self._query_limit.take(now)
-        if not is_allowed or len(self._challenges) >= _MAX_CHALLENGES:
+        is_full = len(self._challenges) >= _MAX_CHALLENGES
+        if not is_allowed or is_full:
             self._warn_of_limit("thousands of unknown nodes are announcing themselves")
-        if not is_allowed:
+        # A node's next announcement may be a minute away, so a refused answer to one is retried like a lost query.
+        is_first_announcement = echo != NO_TOKEN and uuid not in self._challenges
+        may_postpone = is_first_announcement and not is_full
+        if not (is_allowed or may_postpone):
             return
         if is_off_link or not place.interface:
             self._off_link[uuid] = None
@@ -870,7 +874,8 @@ class Announcer:
         if challenge.is_off_link:
             self._queried_at[place.host, place.port] = uuid
         self.retries.challenge.plan(uuid, challenge.due)
-        self._send_advertisement(uuid, place, WANTS_REPLY, echo, now)
+        if is_allowed:
+            self._send_advertisement(uuid, place, WANTS_REPLY, echo, now)
 
     def _retry_challenge(self, uuid: UUID, challenge: Challenge, now: float) -> None:
         # The caller of `query` repeats a forwarded query, because it knows whether a hub has delivered it.

@@ -329,6 +329,19 @@ def test_two_thousand_nodes_that_start_together_are_all_queried_at_once(caplog) 
     assert not caplog.messages
 
 
+def test_a_query_beyond_the_rate_limit_is_sent_later(monkeypatch, caplog) -> None:
+    monkeypatch.setattr("covey.discovery.announce.wire.QUERY_LIMIT", (10.0, 2.0))
+    air = Air()
+    a, *others = (Speaker(air, number) for number in range(1, 8))
+    for other in others:
+        a.hear(other.announcer.announcement(air.now), other.place)
+    air.settle()
+    assert len(a.peers) == 2
+    air.pass_time(1.0)
+    assert len(a.peers) == len(others)
+    assert ["exceeds covey's limits" in text for text in caplog.messages] == [True]
+
+
 def test_uuids_of_announcing_nodes_are_recognizable() -> None:
     mine = new_uuid(Air().rng.randbytes)
     assert (announces(mine), mine.version, mine.variant) == (True, 8, UUID(int=0x8 << 60).variant)
