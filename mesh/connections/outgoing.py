@@ -70,6 +70,9 @@ _BUSY_AFTER = 3.0
 that blocks connections usually passes the peer's datagrams, which in a small mesh come every second."""
 _BLOCKED_AFTER = 1.0
 """Seconds of timer lateness which show that this node's event loop was blocked, and had no chance to connect."""
+_MAX_HANDSHAKE_WAIT = 60.0
+"""Seconds for which a handshake that has begun explains a missing connection. A peer that a thousand nodes connect to
+needs a good part of that."""
 _LINGER = 0.25
 """Seconds that closing may take to send the last messages to a peer that exited. It may still be reading, but is
 probably gone, so this is short."""
@@ -134,6 +137,7 @@ class OutgoingConnection:
         self._warning_timer = EarliestTimer(self._warn, _BLOCKED_AFTER)
         self._warning_round_trip = 0.0
         """The round trip that the warning timer allows for."""
+        self._connecting_since = inf
         self.messages = 0
         self.bytes_sent = 0
         """Sent whispers, shouts and calls, and the bytes of their content."""
@@ -266,6 +270,7 @@ class OutgoingConnection:
         self._is_up = True
         self._was_up = True
         self._warning_timer.move(inf)
+        self._connecting_since = inf
         self._readdress_hello()
         self.pool.report_change(self, is_up=True)
         self.flush()
@@ -419,23 +424,34 @@ class OutgoingConnection:
     def _start_warning_timer(self) -> None:
         self._warning_round_trip = self.pool.round_trip(self.uuid)
         timeout = replace(timeouts.RECONNECT, seconds=self._warn_after).at(self._warning_round_trip)
-        self._warning_timer.set(asyncio.get_running_loop().time() + timeout)
+        now = asyncio.get_running_loop().time()
+        self._connecting_since = min(self._connecting_since, now)
+        self._warning_timer.set(now + timeout)
 
     def _warn(self) -> None:
-        """Warn that messages wait for a peer that announces itself, but accepts no connections."""
+        """Warn that messages wait for a peer that announces itself, but cannot be connected to."""
         was_blocked = self._warning_timer.was_late(_BLOCKED_AFTER)
         is_busy = self.pool.silent_for(self.uuid) >= _BUSY_AFTER
         has_slowed = self.pool.round_trip(self.uuid) > self._warning_round_trip + timeouts.DISTANT_ROUND_TRIP
         has_accepted = self.is_handshaking_with(self.endpoint)
-        is_explained = was_blocked or is_busy or has_slowed or has_accepted
-        if self.is_unreached and not is_explained:
+        waited = asyncio.get_running_loop().time() - self._connecting_since
+        may_be_queued = has_accepted and waited < _MAX_HANDSHAKE_WAIT
+        is_explained = was_blocked or is_busy or has_slowed or may_be_queued
+        if is_explained or not self.is_unreached:
+            if not self._is_up:
+                self._start_warning_timer()
+        elif has_accepted:
+            _log.warning(
+                "%s completes no handshake, and messages wait for it; "
+                "unless it is overloaded, check for a proxy or a wrong MTU on the path",
+                self.endpoint,
+            )
+        else:
             _log.warning(
                 "%s accepts no connections, and messages wait for it; "
                 "unless it is busy or its link is full, check whether a firewall blocks TCP there",
                 self.endpoint,
             )
-        elif not self._is_up:
-            self._start_warning_timer()
 
 
 class OutgoingConnections:

@@ -26,9 +26,19 @@ async def test_a_diagnosis_is_logged_once(world, caplog):
     assert all("no other node found: 1 node nearby uses another secret" in text for text in caplog.messages)
 
 
-@pytest.mark.parametrize("accepts", [True, False, "without answering"])
+@pytest.mark.parametrize(
+    ("accepts", "seconds", "expected"),
+    [
+        (True, 120, []),
+        (False, 60, ["accepts no connections"]),
+        ("without answering", 55, []),
+        ("without answering", 120, ["completes no handshake"]),
+    ],
+)
 @simulated
-async def test_a_warning_is_logged_when_a_peer_accepts_no_connections(world, caplog, accepts):
+async def test_a_warning_is_logged_when_a_peer_accepts_no_connections(
+    world, caplog, accepts, seconds, expected
+):
     endpoint = "tcp://127.0.0.1:7000"
 
     async def program():
@@ -42,13 +52,13 @@ async def test_a_warning_is_logged_when_a_peer_accepts_no_connections(world, cap
             connection = connection_to(endpoint, Link())
             running = asyncio.create_task(connection.run())
             connection.post([b"hello", b"content"])
-            await asyncio.sleep(60)
+            await asyncio.sleep(seconds)
             connection.close()
             await running
 
     await world.host("machine", world.link()).start(program()).task
     warnings = [text.split(",")[0] for text in caplog.messages]
-    assert warnings == ([] if accepts else [f"{endpoint} accepts no connections"])
+    assert warnings == [f"{endpoint} {text}" for text in expected]
 
 
 @pytest.mark.parametrize("round_trip", [1.3, 2])
