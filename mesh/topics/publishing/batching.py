@@ -50,6 +50,8 @@ class CountedTopic(Topic):
 
     Attributes:
         receivers: the number of subscribers that `publish` reports.
+        needs_recount: whether that number may have changed. Only the next message counts them again, because a count
+            for each of a thousand arriving subscribers would have quadratic cost.
         counted, counted_bytes: its `number` and `size_bytes` at the last flush.
         last: timestamp, encoding, size and data of the newest message. Large data is truncated.
         is_watched: whether a node views this topic, so that `last` is not truncated.
@@ -64,6 +66,7 @@ class CountedTopic(Topic):
         "last",
         "max_last",
         "may_be_own",
+        "needs_recount",
         "receivers",
     )
 
@@ -71,6 +74,7 @@ class CountedTopic(Topic):
         super().__init__(name, encoded, born)
         self.max_last = max_last
         self.receivers = 0
+        self.needs_recount = False
         self.counted = 0
         self.counted_bytes = 0
         self.dropped = 0
@@ -94,6 +98,7 @@ class Batcher:
         local_sink: gives topic, data, encoding and timestamp to the node's own subscriptions, and returns whether any
             match.
         on_load: called with each topic of a batch and its bytes, before they are sent.
+        recount: updates `CountedTopic.receivers`.
         is_awaited: returns whether a subscriber has yet to connect. The recent batches do not expire meanwhile.
     """
 
@@ -106,6 +111,7 @@ class Batcher:
         self.has_reliable = False
         self.copies = 0
         self.local_sink: Callable[[str, bytes, int, int], bool] | None = None
+        self.recount: Callable[[CountedTopic], None] = lambda _topic: None
         self.is_awaited: Callable[[], bool] = lambda: False
         self.on_load: Callable[[CountedTopic, int], None] | None = None
         self._loop = asyncio.get_running_loop()
@@ -173,6 +179,8 @@ class Batcher:
                 self._schedule_sweep()
         if topic.may_be_own:
             self._deliver_locally(topic, data, flags | KEEP if keep else flags, now)
+        if topic.needs_recount:
+            self.recount(topic)
         return topic.receivers
 
     def _deliver_locally(self, topic: CountedTopic, data: bytes, flags: int, now: int) -> None:
@@ -211,6 +219,8 @@ class Batcher:
             return None  # Only the loop can begin a period.
         if self.log.publish(topic, encoding, data, keep) >= ends_at:
             self.must_yield = True
+        if topic.needs_recount:
+            self.recount(topic)
         return topic.receivers
 
     def publish_will(self, name: str, data: bytes, encoding: int) -> None:
@@ -244,6 +254,8 @@ class Batcher:
         topic.counted = topic.number
         topic.counted_bytes = topic.size_bytes
         self._published += count
+        if topic.needs_recount:
+            self.recount(topic)
         self.copies += count * topic.receivers
         self._bytes_left -= added_bytes
         if self._bytes_left <= 0 and self._period_ends_at:

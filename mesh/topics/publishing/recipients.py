@@ -57,15 +57,20 @@ class Recipients:
     def recount(self, topic: CountedTopic) -> None:
         """Update the number of subscribers that `publish` reports for a topic."""
         topic.receivers = len(self._counted.intersection(map(_owner_of, topic.cursors)))
+        topic.needs_recount = False
+
+    def invalidate(self, topic: CountedTopic) -> None:
+        """Have the next message of a topic count its subscribers again."""
+        topic.needs_recount = True
 
     def recount_for(self, recipient: Recipient) -> None:
-        """Update that number for the topics of a subscriber whose `is_counted` may have changed."""
+        """Invalidate the topics of a subscriber whose `is_counted` may have changed."""
         if recipient.is_counted == (recipient in self._counted):
             return
         self._counted ^= {recipient}
         patterns = (pattern for cursor in recipient.cursors.values() for pattern in cursor.patterns)
         for topic in {topic for pattern in patterns for topic in self._log.index.matching(pattern)}:
-            self.recount(topic)
+            self.invalidate(topic)
 
     def has_connected(self, topic: CountedTopic, count: int) -> bool:
         """Return whether at least this many connections get a topic."""

@@ -137,7 +137,8 @@ class PublisherSocket(Socket):
         self.is_leaving = False
         self.accepts_requests = True
         self.multicast: Multicast | None = None
-        self.log.on_topic = self.recipients.recount
+        self.log.on_topic = self.recipients.invalidate
+        self.batcher.recount = self.recipients.recount
         self.log.on_new_topic = self._handle_new_topic
         self._start_multicast = start_multicast
         self._host = host

@@ -336,10 +336,35 @@ async def test_an_outage_does_not_recount_the_receivers_of_a_topic_for_each_subs
     await publish(publisher, "t", [0])
     await asyncio.sleep(1)
     recounted = []
-    monkeypatch.setattr(Recipients, "recount", lambda _, topic: recounted.append(topic.name))
+    monkeypatch.setattr(Recipients, "invalidate", lambda _, topic: recounted.append(topic.name))
     subscriber.host.reset_connections()
     await asyncio.sleep(5)
     assert 0 < len(recounted) < 5
+
+
+@simulated
+async def test_subscribers_that_come_and_go_are_counted_once_by_the_next_message(world, monkeypatch):
+    recount = Recipients.recount
+    counts = Counter()
+
+    def counting(recipients, topic):
+        counts[topic.name] += 1
+        recount(recipients, topic)
+
+    monkeypatch.setattr(Recipients, "recount", counting)
+    lan = world.link()
+    publisher, *subscribers = [await start(world, lan, name) for name in "pabc"]
+    assert await publisher.run(publisher.node.publish("t", 0)) == 0
+    await asyncio.sleep(10)
+    for subscriber in subscribers * 2:
+        await listen(subscriber, "t")
+    await asyncio.sleep(1)
+    assert counts["t"] == 1
+    assert await publisher.run(publisher.node.publish("t", 1)) == 3
+    await subscribers[0].exit()
+    await asyncio.sleep(1)
+    assert await publisher.run(publisher.node.publish("t", 2)) == 2
+    assert counts["t"] == 3
 
 
 @simulated
