@@ -374,11 +374,10 @@ class Heads:
                 current = _choose(self._candidates("state", "topic = ?", name))
             candidates = self._candidates("plain", "topic = ?", name)
             newest = _choose(candidates if current is None else [current, *candidates])
-            head = _Head(
-                None if current is None else current.series,
-                None if newest is None or newest is current else newest.series,
-            )
-            self._write({name: head})
+            value_series = None if current is None else current.series
+            newer_plain = None if newest is current else newest
+            plain_series = None if newer_plain is None else newer_plain.series
+            self._write({name: _Head(value_series, plain_series)})
 
 
 def _contested(changes: Sequence[Change], heads: Mapping[str, _Head]) -> list[int]:

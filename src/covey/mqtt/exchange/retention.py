@@ -660,7 +660,8 @@ class Retention:
             at = self.messages.known_at(topic)
             batch = known.batch if known else Batch(topic, [b""], 1, retain=True)
             seen = self._seen.get(hash(topic))
-            if seen is None or seen.sent >= at or (known is None and topic in self._replaced):
+            has_yielded_to_program = known is None and topic in self._replaced
+            if seen is None or seen.sent >= at or has_yielded_to_program:
                 continue  # Nothing shows that subscribers were left with an older message.
             if seen.payload_hash != hash(batch.payloads[0]):
                 self._correct(batch, at)
@@ -722,7 +723,8 @@ class Retention:
         is_client_will = current.is_last_words(value) and current.MQTT_RETAIN in all_properties(value)
         # The keeper of the message may know the date that this broker lacks.
         is_for_keeper = value.kept and known.keeper != self._uuid and known.dating.sent == UNKNOWN_DATE
-        if not is_later or is_client_will or is_for_keeper or self.supersedes(value):
+        is_left_to_others = is_client_will or is_for_keeper
+        if not is_later or is_left_to_others or self.supersedes(value):
             return
 
         outlasts = (value.stored or RETAINED in all_properties(value)) and not current.is_presumed(value)
