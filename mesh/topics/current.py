@@ -3,7 +3,8 @@
 The current value is the newest, by `sent`, of the topic's kept values, published last words and deletions. Last words
 do not count if their author has a successor, and a deletion spares what other running programs keep. A date in the
 future shows that a clock was set back, and ranks lowest. So does a value whose holder cannot know its age. Nodes that
-were found dead at the same time are ordered by when they set their last words.
+were found dead at the same time are ordered by when they set their last words, and nodes that have exited at the same
+time by their own clocks.
 
 The marks are reserved properties, so that they pass unchanged through replays and keepers.
 """
@@ -79,14 +80,16 @@ def current_of(values: Sequence[_Message], running: Container[UUID] = ()) -> _Me
         return values[0]
     candidates = _candidates(values, running)
     newest = next(candidates, None)
-    if newest is None or not is_presumed(newest):
+    if newest is None or not is_last_words(newest):
         return newest
-    # Each node notices deaths in its own order, so dates that are this close would not give all readers one result.
+    # Each node notices deaths in its own order, and dates exits by its own estimates of other clocks, so dates that are
+    # this close would not give all readers one result.
     tied = [newest]
     for value in candidates:
-        if sent_of(newest) - sent_of(value) >= SAME_TIME_NS:
+        if abs(sent_of(newest) - sent_of(value)) >= SAME_TIME_NS:
             break
-        if is_presumed(value):
+        # The timestamp shows when a node has exited, but not when it has died, so the two kinds are not comparable.
+        if is_last_words(value) and is_presumed(value) == is_presumed(newest):
             tied.append(value)
     # A broker's copy wins, so that the broker need not change its retained message.
     return max(tied, key=lambda will: (will.keep, will.published, will.publisher.uuid))

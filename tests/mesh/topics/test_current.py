@@ -59,6 +59,13 @@ CASES = {
         last_words(A, 9, died=8, set_at=2),
         last_words(C, 9.05, died=8),
     ),
+    "the later timestamp of two exits at the same time": (
+        last_words(A, 9, died=None, set_at=3609),
+        last_words(C, 9.05, died=None, set_at=9.05),
+    ),
+    "a later exit": (last_words(C, 9.2, died=None, set_at=9.2), last_words(A, 9, died=None, set_at=3609)),
+    "a death just after an exit": (last_words(C, 9.05, died=8), last_words(A, 9, died=None, set_at=9)),
+    "an exit just after a death": (last_words(C, 9.05, died=None), last_words(A, 9, died=8, set_at=2)),
     "later last words": (last_words(C, 9.2, died=8), last_words(A, 9, died=8, set_at=2)),
     "a deletion over a stored value": (deletion(A, 5), value(B, 3, stored=True)),
     "a deletion over last words": (deletion(A, 10), last_words(B, 9, died=8)),

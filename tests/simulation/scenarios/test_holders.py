@@ -324,6 +324,38 @@ async def test_the_last_words_of_a_keepers_own_node_do_not_follow_a_normal_exit(
     assert await museum.get() == [b"online"]
 
 
+@pytest.mark.parametrize("end", ["exit", "kill"])
+@simulated
+async def test_keepers_and_clients_agree_on_last_words_that_are_too_close_for_their_dates(
+    world, tmp_path, end
+):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("early", 3600)
+    apart = [museum.host(name) for name in ("early", "keeper0")]
+    with world.cut(apart, [museum.host(name) for name in ("late", "keeper1", "broker")]):
+        keeper, _ = await museum.keeper("keeper0"), await museum.keeper("keeper1")
+        authors = [await museum.node(name) for name in ("early", "late")]
+        for author in authors:
+            await author.run(author.node.last_words(TOPIC, author.node.name.encode(), always=True))
+        await asyncio.sleep(5)
+        exits = []
+        for author in authors:
+            if end == "exit":
+                exits.append(asyncio.create_task(author.exit()))
+            else:
+                author.kill()
+            await asyncio.sleep(0.03)
+        await asyncio.gather(*exits)
+        await asyncio.sleep(5)
+        lamp = await museum.clients.run(Device.connect(await museum.broker(), "lamp"))
+        await museum.clients.run(lamp.subscribe(TOPIC))
+        await asyncio.sleep(1)
+    await asyncio.sleep(30)
+    assert lamp.payloads == [b"late", b"early"]
+    await keeper.exit()
+    assert await museum.get() == [b"early"]
+
+
 @simulated
 async def test_a_keeper_learns_last_words_that_had_once_proved_false(world, tmp_path):
     museum = Museum(world, tmp_path)
@@ -511,6 +543,23 @@ async def test_a_will_stays_current_when_a_broker_restores_the_message_before_it
     assert await museum.get() == [b"offline"]
     for broker in brokers:
         assert await museum.retained(broker) == [b"offline"]
+
+
+@simulated
+async def test_a_will_stays_replaced_by_a_message_from_a_broker_whose_clock_was_behind(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    dead, stale, witness = [await museum.broker(f"broker{number}") for number in range(3)]
+    await museum.device(dead, b"online", will=(TOPIC, b"offline", 1, True))
+    dead.host.crash()
+    await asyncio.sleep(10)
+    await stale.exit()
+    museum.set_clock("broker2", -3600)
+    await museum.device(witness, b"moved")
+    witness.host.crash()
+    brokers = [await museum.restart("broker1", -3600), await museum.restart("broker2", IN_1970)]
+    assert await museum.get() == [b"moved"]
+    for broker in brokers:
+        assert await museum.retained(broker) == [b"moved"]
 
 
 @simulated

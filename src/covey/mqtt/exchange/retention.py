@@ -429,7 +429,8 @@ class Retention:
 
     def _outrank_with_will(self, will: RetainedMessage, change: Retained, dating: Dating) -> bool:
         """Let a presumed will replace a change from before its broker fell silent; return whether it does."""
-        is_replaced_already = change.at < will.at + 2 * HALF_TICK
+        # A broker whose clock is behind replaces the will with the next possible `at`, which is no date.
+        is_replaced_already = change.at <= will.at + 2 * HALF_TICK
         if is_replaced_already or not dating.sent:
             return False
         # Without present dates, the recorded ones are still comparable.
@@ -849,7 +850,11 @@ class Retention:
         if not value.data:  # MQTT cannot retain it, but it still hides older messages.
             self._mark_seen(batch, value.sent)
         elif current.is_last_words(value):
-            self._offer(batch, value.sent)
+            # Last words can outrank others that have a slightly later date.
+            sent = value.sent
+            if will is not None and current.current_of([will, value]) is value:
+                sent = max(sent, will.sent)
+            self._offer(batch, sent)
             self._remember_last_words(value)
         elif will is not None and _refutes(value, will, is_peer):
             del self._last_words[key]
