@@ -78,11 +78,11 @@ def inspect_host(pins: Sequence[str], needs: PortNeeds = PortNeeds()) -> HostFac
 
 
 def _mtus(interfaces: Iterable[Interface]) -> dict[str, int]:
-    if sys.platform != "linux":
-        return {}
-    from covey.system.linux_interfaces import read_mtus
+    if sys.platform == "linux":
+        from covey.system.linux_interfaces import read_mtus
 
-    return read_mtus({row.name for row in interfaces})
+        return read_mtus({row.name for row in interfaces})
+    return {}
 
 
 def _port_error(port: int, families: Collection[int]) -> str:
