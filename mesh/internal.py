@@ -38,14 +38,21 @@ async def ping_publishers(node: Node, topic: str, timeout: float) -> frozenset[U
 
 
 async def current_values(
-    node: Node, pattern: str, timeout: float, *, exact: bool = False, includes_plain: bool = False
+    node: Node,
+    pattern: str,
+    timeout: float,
+    *,
+    exact: bool = False,
+    includes_plain: bool = False,
+    own: bool = True,
 ) -> list[TopicMessage[Any]]:
     """Like `Node.get`, but return only the deletions and the current value of each topic.
 
-    With `includes_plain`, a newer message that a keeper has stored without `keep` takes its place.
+    With `includes_plain`, a newer message that a keeper has stored without `keep` takes its place. Without `own`,
+    the node's own kept values are left out.
     """
     running = node._authorize_pattern("subscribe", pattern)
-    options = {"exact": exact, "includes_plain": includes_plain, "only_current": True}
+    options = {"exact": exact, "includes_plain": includes_plain, "only_current": True, "own": own}
     return await running.topics.get(
         pattern, None, timeout, round_trip=running.members.longest_round_trip, **options
     )
@@ -65,6 +72,16 @@ def has_keepers(node: Node) -> bool:
 def restore(node: Node, topic: str, data: bytes, sent: float, properties: Mapping[str, str]) -> None:
     """Like `Node.keep` with `encoding="any"`, but with any date; see `Topics.restore`."""
     node._authorize("publish", topic).topics.restore(topic, encode_message(data, "any", properties), sent)
+
+
+def repeat_kept(node: Node, topic: str) -> None:
+    """Send a restored value to the running subscriptions; see `Log.send_kept`."""
+    node._running.topics.publication.send_kept(topic)
+
+
+def timestamp_of(node: Node) -> int:
+    """Return a new timestamp of a node's messages, in nanoseconds."""
+    return node._running.topics.publication.batcher.now()
 
 
 def release(node: Node, topic: str) -> None:

@@ -265,7 +265,16 @@ def is_deletion_content(encoding: int, content: bytes) -> bool:
 def origin_of(encoding: int, content: bytes) -> int | None:
     """Return the `ORIGIN` in a message's encoding byte and content, in nanoseconds; None if it has none."""
     _, _, _, properties = split(encoding, content)
-    mark = read_properties(properties).get(ORIGIN) if properties else None
+    return _origin_in(read_properties(properties)) if properties else None
+
+
+def marked_origin(message: _Message) -> int | None:
+    """Like `origin_of`, for a message."""
+    return _origin_in(all_properties(message))
+
+
+def _origin_in(properties: Mapping[str, str]) -> int | None:
+    mark = properties.get(ORIGIN)
     return None if mark is None else min(1000 * _number(mark), _BELOW_ALL)
 
 
@@ -397,10 +406,10 @@ def presumed_marks(author: UUID, silence: float) -> dict[str, str]:
 
 
 def with_marks(encoding: int, content: bytes, marks: Mapping[str, str]) -> tuple[int, bytes]:
-    """Add marks to a message's encoding byte and content."""
+    """Add the marks that a message's encoding byte and content lack."""
     encoding, data, keep, encoded = split(encoding, content)
     properties = read_properties(encoded) if encoded else {}
-    return join(encoding, data, encode_properties({**properties, **marks}), keep=keep)
+    return join(encoding, data, encode_properties({**marks, **properties}), keep=keep)
 
 
 def restored_mark(sent: int | None, now: int) -> dict[str, str]:
@@ -410,6 +419,11 @@ def restored_mark(sent: int | None, now: int) -> dict[str, str]:
     is_future = sent > now + _MAX_CLOCK_ERROR
     lead = min(sent - now, 10**_MAX_DIGITS - 1) if is_future else 0
     return {RESTORED: str(lead)}
+
+
+def successor_mark() -> dict[str, str]:
+    """Return the mark of a restored value that is known to be no copy of a value that last words have replaced."""
+    return {RESTORED: _UNDATED}
 
 
 def age_unknown_mark(sent: float) -> dict[str, str]:

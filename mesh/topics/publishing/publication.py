@@ -99,6 +99,11 @@ class Publication:
         """Keep a value with a given timestamp, unless the topic has a newer one."""
         self._log.keep(self._log.topic(topic), encoding, content, sent)
 
+    def send_kept(self, name: str) -> None:
+        """Send the kept values of a topic to its running subscriptions."""
+        if name in self._log.topics:
+            self._log.send_kept(self._log.topics[name])
+
     def kept_at(self, name: str) -> int:
         """Return the timestamp of a topic's newest kept value; 0 if it has none."""
         kept = self._log.topic(name).kept

@@ -48,6 +48,12 @@ class Museum(House):
         await self.publish(process, b"online", keep=True)
         return process
 
+    async def lamp(self, broker):
+        """Connect an MQTT client that subscribes, so that its broker sees what programs publish."""
+        lamp = await self.clients.run(Device.connect(broker, "lamp"))
+        await self.clients.run(lamp.subscribe(TOPIC))
+        return lamp
+
     async def ages(self, **options):
         """Return each value with its age; None if that is unknown."""
         process = await self.node("reader")
@@ -347,8 +353,7 @@ async def test_keepers_and_clients_agree_on_last_words_that_are_too_close_for_th
             await asyncio.sleep(0.03)
         await asyncio.gather(*exits)
         await asyncio.sleep(5)
-        lamp = await museum.clients.run(Device.connect(await museum.broker(), "lamp"))
-        await museum.clients.run(lamp.subscribe(TOPIC))
+        lamp = await museum.lamp(await museum.broker())
         await asyncio.sleep(1)
     await asyncio.sleep(30)
     assert lamp.payloads == [b"late", b"early"]
@@ -451,28 +456,169 @@ async def test_a_retained_message_has_its_true_age_after_the_brokers_clock_was_s
     assert await museum.ages() == [(b"open", about(world.now - retained_at))]
 
 
-@pytest.mark.parametrize("rival", ["running program", "keeper"])
+async def replace_at_broker(museum, rival):
+    """Let a client replace "open" with "closed", and return what brings back the node that still has "open"."""
+    broker = museum.host("broker").processes[-1]
+    if rival.startswith("keeper"):
+        keeper = await museum.keeper()
+        await (museum.leave(b"open") if rival == "keeper" else museum.device(broker, b"open"))
+        await keeper.exit()
+        for number in range(10 * (rival == "keeper of a client")):
+            await museum.device(broker, b"%d" % number)
+    else:
+        panel = await museum.node("panel")
+        saved_at = panel.call(time.time)
+        await museum.publish(panel, b"open", keep=True)
+        if rival == "restoring program":
+            await panel.exit()
+    await museum.device(broker, b"closed")
+
+    async def bring_back():
+        if rival.startswith("keeper"):
+            await museum.keeper()
+        elif rival == "restoring program":
+            panel = await museum.node("panel")
+            await panel.run(panel.node.keep(TOPIC, b"open", sent=saved_at))
+
+    return bring_back
+
+
+async def assert_current(museum, broker, received, expected):
+    """Check all kinds of reader, also after the broker's clock is corrected. MQTT is last, because it is a lookup."""
+    for _ in range(2):
+        await asyncio.sleep(10)
+        assert (
+            (await museum.get())[-1] == received[-1].data == (await museum.retained(broker))[-1] == expected
+        )
+        museum.set_clock("broker", 0)
+
+
+@pytest.mark.parametrize("error", [-3600, 3600, IN_1970])
+@pytest.mark.parametrize(
+    ("rival", "is_late"),
+    [
+        ("running program", False),
+        ("restoring program", True),
+        ("keeper", False),
+        ("keeper", True),
+        ("keeper of a client", True),
+    ],
+)
 @simulated
-async def test_a_broker_that_boots_in_1970_does_not_yield_to_a_value_that_it_has_replaced(
-    world, tmp_path, rival
+async def test_a_restarted_broker_does_not_yield_to_a_value_that_it_has_seen_replaced(
+    world, tmp_path, error, rival, is_late
 ):
     museum = Museum(world, tmp_path)
-    broker = await museum.broker()
-    if rival == "keeper":
-        keeper = await museum.keeper()
-        await museum.leave(b"open")
-        await keeper.exit()
+    await museum.lamp(await museum.broker())
+    bring_back = await replace_at_broker(museum, rival)
+    museum.host("broker").crash()
+    if not is_late:
+        await bring_back()
+    received = await museum.follow()
+    broker = await museum.restart("broker", error)
+    if is_late:
+        await bring_back()
+    await assert_current(museum, broker, received, b"closed")
+
+
+@pytest.mark.parametrize("error", [-3600, IN_1970])
+@pytest.mark.parametrize("rival", ["running program", "restoring program"])
+@pytest.mark.parametrize("is_set_at_once", [False, True])
+@simulated
+async def test_a_broker_whose_clock_is_behind_does_not_yield_to_an_older_value_that_it_has_not_seen(
+    world, tmp_path, error, rival, is_set_at_once
+):
+    museum = Museum(world, tmp_path)
+    await museum.broker()
+    bring_back = await replace_at_broker(museum, rival)
+    received = await museum.follow()
+    broker = await museum.restart("broker", error)
+    await bring_back()
+    if is_set_at_once:
+        await asyncio.sleep(0.5)
+        museum.set_clock("broker", 0)
+    await assert_current(museum, broker, received, b"closed")
+
+
+@simulated
+async def test_a_broker_does_not_yield_to_a_value_that_it_has_replaced_at_another_broker(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, broker, other = await museum.keeper(), await museum.broker(), await museum.broker("broker1")
+    await museum.device(other, b"open")
+    await keeper.exit()
+    for value in (b"ajar", b"closed"):
+        await museum.device(other, value)
+    for process in (broker, other):
+        process.host.crash()
+    await museum.keeper()
+    received = await museum.follow()
+    await assert_current(museum, await museum.restart("broker", 3600), received, b"closed")
+
+
+@pytest.mark.parametrize("error", [0, 3600, IN_1970])
+@pytest.mark.parametrize("author", ["exhibit", "device"])
+@pytest.mark.parametrize("has_keeper_seen_death", [False, True])
+@simulated
+async def test_a_restarted_broker_does_not_yield_to_last_words_that_it_has_seen_replaced(
+    world, tmp_path, error, author, has_keeper_seen_death
+):
+    museum = Museum(world, tmp_path)
+    keeper, broker = await museum.keeper(), await museum.broker()
+    await museum.lamp(broker)
+    if author == "exhibit":
+        dying = await museum.exhibit()
     else:
-        await museum.publish(await museum.node("panel"), b"open", keep=True)
+        dying = await museum.broker("broker1")
+        await museum.device(dying, b"online", will=(TOPIC, b"offline", 1, True))
+    if not has_keeper_seen_death:
+        await keeper.exit()
+    dying.host.crash()
+    await asyncio.sleep(10)
+    if has_keeper_seen_death:
+        await keeper.exit()
+    await museum.device(broker, b"moved")
+    broker.host.crash()
+    await asyncio.sleep(60)
+    received = await museum.follow()
+    await museum.restart("keeper")
+    broker = await museum.restart("broker", error)
+    assert b"moved" not in await museum.get(max_age=50)
+    await assert_current(museum, broker, received, b"moved")
+
+
+@simulated
+async def test_last_words_that_had_proved_false_replace_a_message_when_their_author_dies(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, broker = await museum.keeper(), await museum.broker()
+    await museum.lamp(broker)
+    exhibit = await museum.exhibit()
+    with world.cut(exhibit.host, [broker.host, keeper.host]):
+        await asyncio.sleep(15)
+        await museum.device(broker, b"moved")
+    await asyncio.sleep(20)
+    await broker.exit()
+    exhibit.host.crash()
+    await asyncio.sleep(10)
+    broker = await museum.restart("broker")
+    assert await museum.get() == await museum.retained(broker) == [b"offline"]
+
+
+@pytest.mark.parametrize("publisher_error", [-3600, IN_1970])
+@simulated
+async def test_a_restarted_broker_yields_to_a_newer_value_from_a_clock_that_is_behind(
+    world, tmp_path, publisher_error
+):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("panel", publisher_error)
+    broker = await museum.broker()
+    await museum.lamp(broker)
+    panel = await museum.node("panel")
+    await museum.publish(panel, b"open", keep=True)
     await museum.device(broker, b"closed")
     broker.host.crash()
-    if rival == "keeper":
-        await museum.keeper()
-    broker = await museum.restart("broker", IN_1970)
-    for _ in range(2):
-        assert (await museum.get())[-1] == (await museum.retained(broker))[-1] == b"closed"
-        museum.set_clock("broker", 0)
-        await asyncio.sleep(3)
+    await museum.publish(panel, b"open", keep=True)
+    received = await museum.follow()
+    await assert_current(museum, await museum.restart("broker"), received, b"open")
 
 
 @pytest.mark.parametrize("end", ["exits", "forgets", "returns"])
@@ -482,8 +628,7 @@ async def test_a_retained_message_returns_only_if_what_replaced_it_is_withdrawn(
     broker = await museum.broker()
     panel = await museum.node("panel")
     await panel.run(panel.node.last_words(TOPIC, b"unguarded"))
-    lamp = await museum.clients.run(Device.connect(broker, "lamp"))
-    await museum.clients.run(lamp.subscribe(TOPIC))
+    await museum.lamp(broker)
     await museum.device(broker, b"open")
     if end == "returns":
         with world.cut(panel.host, [broker.host]):
@@ -511,8 +656,7 @@ async def test_a_message_that_returns_has_its_true_age_after_a_step_of_the_clock
     else:
         author = await museum.broker("broker1")
         await museum.clients.run(Device.connect(author, "guard", will=(TOPIC, b"unguarded", 1, True)))
-    lamp = await museum.clients.run(Device.connect(broker, "lamp"))
-    await museum.clients.run(lamp.subscribe(TOPIC))
+    await museum.lamp(broker)
     await museum.device(broker, b"open")
     retained_at = world.now - 1
     await asyncio.sleep(3)

@@ -184,7 +184,7 @@ class Cluster:
 
     def client_connected(self, session: ClientSession) -> None:
         """Announce a connection. It ends an older one at a broker that did not answer the claim."""
-        self._retention.note_location(session.key, self._node.uuid, session.connected_at)
+        self._retention.wills.note_location(session.key, self._node.uuid, session.connected_at)
         self.others.broadcast(ClientConnected(session.key, session.connected_at))
 
     async def _send_changes(self, other: OtherBroker) -> None:
@@ -331,7 +331,7 @@ class Cluster:
                 other.enqueue(correction)
 
     def _apply_connected(self, other: OtherBroker, key: str, at: float) -> None:
-        self._retention.note_location(key, other.peer.uuid, at)
+        self._retention.wills.note_location(key, other.peer.uuid, at)
         session = self._sessions.get(key)
         if session is None:
             return

@@ -202,7 +202,7 @@ class Handover:
         """End the connection of the client that a call names; return its session if it is persistent."""
         other = self._cluster.caller_of(call)
         key = call.data.decode(errors="replace")
-        self._exchange.retention.note_location(key, other.peer.uuid, time.time())
+        self._exchange.retention.wills.note_location(key, other.peer.uuid, time.time())
         session = self._sessions.get(key)
         if session is not None:
             self._sessions.suspend(session)

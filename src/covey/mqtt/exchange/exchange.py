@@ -153,11 +153,11 @@ class Exchange:
 
     def add_will(self, will: Batch) -> None:
         """Register a will with the other members, in case this broker dies."""
-        self.retention.add_will(will)
+        self.retention.wills.add(will)
 
     def remove_will(self, will: Batch) -> None:
         """Withdraw a will."""
-        self.retention.remove_will(will)
+        self.retention.wills.remove(will)
 
     def cancel_calls(self, session: ClientSession) -> None:
         """Cancel a client's pending calls."""

@@ -99,6 +99,9 @@ _RECHECK_DELAY = 1.0
 """Seconds within which the publishers and keepers that return after an outage have reconnected."""
 _MAX_RECHECKED = 10_000
 """Topics that wait to be looked up again. Peers choose the topics, so their number needs a limit."""
+_MIN_REVIEW_PAUSE = 3.0
+"""Seconds within which a new node restores its values."""
+_REVIEWED_PER_SECOND = 1000
 _DELETION_ATTEMPTS = 10
 """How often a deletion is looked for, `_SYNC_TIMEOUT` apart. Its publisher may not be known as one yet."""
 _SYNC_TIMEOUT = 0.8
@@ -482,7 +485,7 @@ class Ingress:
         batch = batch_from_mesh(head, [to_payload(message.encoding, message.data) for message in run])
         publisher = head.sender.uuid
         # The will of a client that has connected to another broker no longer counts.
-        if batch.will_of and self._retention.has_moved_from(batch.will_of, publisher):
+        if batch.will_of and self._retention.wills.has_moved_from(batch.will_of, publisher):
             return
         if self._may_overtake(head):
             self._route_in_order(head, batch)
@@ -552,21 +555,44 @@ class Ingress:
             # The pause collects filters for the next lookup, but does not hold up a client that waits for it.
             await wait_event(self._is_awaited, _LOOKUP_PAUSE)
 
-    async def _fetch(self, levels: Levels) -> None:
+    async def _fetch(self, levels: Levels, *, own: bool = True) -> None:
         with contained("kept values for MQTT clients"), suppress(PermissionDenied):
             pattern = self._permitted_pattern("/".join(levels))
             if pattern is not None:
-                self._offer(await current_values(self._node, pattern, _LOOKUP_TIMEOUT))
+                self._offer(await current_values(self._node, pattern, _LOOKUP_TIMEOUT, own=own))
                 self._write()
 
-    async def look_up_topics(self, topics: Collection[str]) -> None:
-        """Fetch the current values of topics, with those of their neighbours if there are many."""
+    async def look_up_topics(self, topics: Collection[str], *, own: bool = True) -> None:
+        """Fetch the current values of topics, with those of their neighbours if there are many.
+
+        Without `own`, this broker's messages do not hide the values that they outrank.
+        """
         wanted = set(map(_shortened, topics))
         if len(wanted) > MAX_COVERS:
             wanted = {(levels[0], "#") for levels in wanted}
         if len(wanted) > MAX_COVERS:
             wanted = {("#",)}
-        await asyncio.gather(*map(self._fetch, wanted))
+        await asyncio.gather(*(self._fetch(levels, own=own) for levels in wanted))
+
+    async def review_stored(self) -> None:
+        """Look up the topics from the file again after a node has joined or the clock was set, until all have changed.
+
+        After a power failure, the machines boot in any order. Without a client on a topic, this broker would not see
+        the value of a later one, which readers might prefer because of a wrong clock.
+        """
+        retention = self._retention
+        started_at = time.monotonic()
+        reviewed_peers: set[UUID] = set()
+        reviewed_steps = 0
+        while topics := retention.topics_from_file():
+            # A node that is new now may not have restored its values yet, so it counts as new once more.
+            peers = self._peer_uuids()
+            await asyncio.sleep(_review_pause(time.monotonic() - started_at, len(topics)))
+            has_newcomers = not self._peer_uuids() <= reviewed_peers
+            if has_newcomers or retention.clock_steps != reviewed_steps:
+                reviewed_steps = retention.clock_steps
+                await self.look_up_topics(topics, own=False)
+            reviewed_peers = peers
 
     def _recheck(self, topic: str) -> None:
         if len(self._to_recheck) < _MAX_RECHECKED and _is_for_clients(topic):
@@ -634,6 +660,14 @@ class Ingress:
 
     def _is_peer(self, uuid: UUID) -> bool:
         return any(peer.uuid == uuid for peer in self._node.peers())
+
+    def _peer_uuids(self) -> set[UUID]:
+        return {peer.uuid for peer in self._node.peers()}
+
+
+def _review_pause(uptime: float, topics: int) -> float:
+    """Return the seconds between reviews. They grow, so that a large file or a changing mesh causes few lookups."""
+    return max(_MIN_REVIEW_PAUSE, uptime / 10, topics / _REVIEWED_PER_SECOND)
 
 
 def _shortened(name: str) -> Levels:

@@ -11,7 +11,7 @@ from uuid import UUID
 
 from covey.errors import CoveyError
 from covey.logs import get_logger
-from covey.mesh.internal import release, restore, set_will_nowait, wait_for_will
+from covey.mesh.internal import release, repeat_kept, restore, set_will_nowait, timestamp_of, wait_for_will
 from covey.mesh.topics.current import DELETED, MQTT_RETAIN, SAME_TIME_NS, origin_mark
 from covey.mesh.values.codec import EncodingName
 from covey.system.clock import ClockSteps
@@ -112,6 +112,18 @@ class MeshLink:
     def keep_deletion(self, topic: str, sent: float, marks: Mapping[str, str]) -> None:
         """Keep an earlier deletion, for keepers and brokers that were away."""
         self.keep(Batch(topic, [b""]), sent, {**marks, DELETED: "1"})
+
+    def repeat(self, topic: str) -> None:
+        """Send the value or deletion that is kept on a topic to the running subscriptions."""
+
+        async def work() -> None:
+            repeat_kept(self._node, topic)
+
+        self.outbox.submit(work(), memory=len(topic))
+
+    def timestamp(self) -> int:
+        """Return a timestamp that is later than those of all messages that this node has published."""
+        return timestamp_of(self._node)
 
     def peers(self) -> set[UUID]:
         """Return the other members of the mesh."""

@@ -11,6 +11,7 @@ from uuid import UUID
 
 from ..protocol.filters import LevelTree
 from ..protocol.messages import Batch, text_size
+from .predecessors import Predecessors
 
 MAX_RETAINED = 100_000
 """Maximum number of topics with a retained message. Each is a kept value of the broker's node, and a subscription's
@@ -98,6 +99,7 @@ class RetainedMessages:
         cleared: topics that were cleared, with the time from `now`, oldest first.
         deleted: those of them whose older values are deleted throughout the mesh, with the Unix time of that.
         changed: topics that changed since they were last stored; None without a store.
+        predecessors: the values that the messages and deletions have replaced.
     """
 
     def __init__(
@@ -107,6 +109,7 @@ class RetainedMessages:
         self.deleted: dict[str, float] = {}
         self.cleared: OrderedDict[str, float] = OrderedDict()
         self.changed: set[str] | None = None
+        self.predecessors = Predecessors(self._note_change)
         self._lifetime = lifetime
         self._earliest_expiry = math.inf
         """No message expires before this time."""
@@ -125,6 +128,11 @@ class RetainedMessages:
     def all(self) -> Iterable[RetainedMessage]:
         """Return all messages."""
         return self._by_topic.values()
+
+    def sent_of(self, topic: str) -> float | None:
+        """Return the recorded date of a topic's message or deletion; None if it has neither."""
+        known = self._by_topic.get(topic)
+        return self.deleted.get(topic) if known is None else known.dating.sent
 
     def known_at(self, topic: str) -> float:
         """Return when a topic got its message, or was cleared; 0 if nothing is known of it."""

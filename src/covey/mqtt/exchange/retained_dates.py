@@ -1,22 +1,40 @@
 """Keeps the dates of a broker's retained messages right when its clock is set. No I/O.
 
 The dates of the present run move with each step of the clock. Those from the file stay, because the step has probably
-corrected the clock, and they are unknown while it is evidently behind.
+corrected the clock, and they are unknown while it is evidently behind. Other values on a topic can correct its date for
+the rest of the run.
 """
 
 from __future__ import annotations
 
+import math
 import time
+from typing import Any, NamedTuple
 
+from covey.bounded import BoundedTable
+from covey.mesh.topics.current import SAME_TIME, future_begins, silent_since
+from covey.mesh.topics.message import TopicMessage
 from covey.system.clock import ClockSteps
 
-from .retained import UNKNOWN_DATE, RetainedMessage, RetainedMessages, moved
+from .predecessors import Predecessor
+from .retained import MAX_RETAINED, UNKNOWN_DATE, RetainedMessage, RetainedMessages, moved
 
+COPY_LAG = 2 * SAME_TIME
+"""Seconds by which a broker's copy of a program's value is dated before it, so that all readers prefer the original."""
 _TOLERANCE = 1.0
 """Seconds by which a clock may be off without counting as wrong."""
 _END_OF_1970 = 365 * 86_400
 _MAX_LEAD = 10 * 365 * 86_400
 """Two dates that are more seconds apart come from clocks of which one was never set."""
+
+
+class _Postponement(NamedTuple):
+    """A recorded date, and the date before which its message is known not to have been published."""
+
+    sent: float
+    earliest: float
+    follows_death: bool
+    """Whether it is known to have replaced the last words of a dead node."""
 
 
 class RetainedDates:
@@ -31,33 +49,114 @@ class RetainedDates:
         self._recorded: dict[str, float] = {}
         """The dates from the file. A topic with another date has changed since."""
         self._estimates: dict[str, float] = {}
+        self._postponements: BoundedTable[str, _Postponement] = BoundedTable(MAX_RETAINED)
 
     def note_recorded(self, topic: str, sent: float) -> None:
         """Note that a topic's date is from the file."""
         self._recorded[topic] = sent
 
+    def topics_from_file(self) -> list[str]:
+        """Return the topics whose message or deletion still has its date from the file."""
+        return [topic for topic, sent in self._recorded.items() if self._messages.sent_of(topic) == sent]
+
     def date_of(self, topic: str, sent: float) -> float:
         """Return what a topic's date is by the present clock. That is `UNKNOWN_DATE` while the clock is behind."""
+        date = self._by_clock(topic, sent)
+        postponement = self._postponement_of(topic, sent)
+        if postponement is None:
+            return date
+        return postponement.earliest if date == UNKNOWN_DATE else max(date, postponement.earliest)
+
+    def follows_death(self, topic: str, sent: float) -> bool:
+        """Return whether a topic's message must outrank last words that others still hold."""
+        postponement = self._postponement_of(topic, sent)
+        return postponement is not None and postponement.follows_death
+
+    def _postponement_of(self, topic: str, sent: float) -> _Postponement | None:
+        postponement = self._postponements.get(topic)
+        return postponement if postponement is not None and postponement.sent == sent else None
+
+    def _by_clock(self, topic: str, sent: float) -> float:
         is_behind = self._started_at < max(sent - _TOLERANCE, _END_OF_1970)
         if is_behind and self._recorded.get(topic) == sent:
             return self._estimates.get(topic, UNKNOWN_DATE)
         return sent
 
-    def estimate(self, topic: str, sent: float, other_sent: float, other_published: float) -> bool:
-        """After a boot in 1970, infer a date from the file from another value; return whether that has succeeded.
+    def rank_of(self, message: RetainedMessage) -> float:
+        """Return a message's date by the present clock; minus infinity if that is unknown or in the future."""
+        return _rank(self.date_of(message.batch.topic, message.dating.sent))
 
-        Only this clock is known to be wrong. The recorded date is still comparable with the other value's timestamp.
+    # -- corrections, for topics that have a message or deletion
+
+    def estimate(self, value: TopicMessage[Any]) -> bool:
+        """Infer an unknown date from the file from another value on its topic; return whether that has succeeded.
+
+        If only the present clock is wrong, the recorded date is still comparable with the other value's timestamp.
+        """
+        topic = value.topic
+        sent = self._sent_of(topic)
+        if self._recorded.get(topic) != sent or self._by_clock(topic, sent) != UNKNOWN_DATE:
+            return False
+        lead = sent - value.published / 1e9
+        if sent < _END_OF_1970 or abs(lead) >= _MAX_LEAD:
+            return False
+        date = value.sent + lead
+        # The clock may have been ahead in the earlier run, and be right now.
+        is_still_in_future = date > self._started_at + _TOLERANCE
+        if is_still_in_future and self._started_at >= _END_OF_1970:
+            return False
+        self._estimates[topic] = min(date, self._started_at)
+        return True
+
+    def preserve_order(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
+        """Date a topic's state after a value that it has replaced; return whether its date has changed.
+
+        Any other value is recorded as replaced if it is older.
 
         Args:
-            topic, sent: the topic and its date.
-            other_sent, other_published: the date of the other value by this clock, and by that of its publisher.
+            value: from a program or a keeper.
+            is_copy: whether the state has the same data, and should therefore rank just below the value.
         """
-        lead = sent - other_published
-        is_comparable = self._started_at < _END_OF_1970 < sent and abs(lead) < _MAX_LEAD
-        if not is_comparable or self._recorded.get(topic) != sent or topic in self._estimates:
+        topic = value.topic
+        sent = self._sent_of(topic)
+        lead = value.sent - _rank(self.date_of(topic, sent))
+        if value not in self._messages.predecessors:
+            is_older_by_both_clocks = lead < -SAME_TIME and value.published / 1e9 < sent
+            # A keeper compares its value with this broker's too, and may know better.
+            if is_older_by_both_clocks and not value.stored:
+                self._messages.predecessors.add(topic, Predecessor.of_value(value))
             return False
-        self._estimates[topic] = min(other_sent + lead, self._started_at)
+        if lead <= margin_for(is_copy=is_copy):
+            return False
+        self.postpone(topic, value.sent - COPY_LAG if is_copy else value.sent + COPY_LAG)
         return True
+
+    def preserve_succession(self, will: TopicMessage[Any]) -> bool:
+        """Let a topic's state succeed the dead author of last words that it has replaced; return whether they are such.
+
+        A keeper that was off dates them when it restarts, so a date after theirs would make an old message seem fresh.
+        """
+        silence = silent_since(will)
+        if silence is None or will not in self._messages.predecessors:
+            return False
+        self.postpone(will.topic, silence / 1e9 + COPY_LAG, follows_death=True)
+        return True
+
+    def postpone(self, topic: str, earliest: float, *, follows_death: bool = False) -> None:
+        """Note that a topic's message or deletion was not published before a date."""
+        sent = self._sent_of(topic)
+        earliest = min(earliest, time.time())
+        if (previous := self._postponement_of(topic, sent)) is not None:
+            earliest = max(earliest, previous.earliest)
+            follows_death |= previous.follows_death
+        self._postponements[topic] = _Postponement(sent, earliest, follows_death)
+
+    def _sent_of(self, topic: str) -> float:
+        sent = self._messages.sent_of(topic)
+        assert sent is not None
+        return sent
+
+    # -- steps of the clock
 
     def follow_clock(self) -> float:
         """Move the dates of this run if the clock was set, and return the seconds of that step; 0 if it was not."""
@@ -68,6 +167,9 @@ class RetainedDates:
         self._followed = total
         self._started_at += step
         self._estimates = {}
+        for topic, (sent, earliest, follows_death) in [*self._postponements.items()]:
+            recorded = sent if self._recorded.get(topic) == sent else moved(sent, step)
+            self._postponements[topic] = _Postponement(recorded, earliest + step, follows_death)
         for message in [*self._messages.all()]:
             redated = self.after_step(message, step)
             if redated != message:
@@ -83,3 +185,12 @@ class RetainedDates:
             message = message._replace(displaced=self.after_step(message.displaced, step))
         is_from_file = self._recorded.get(message.batch.topic) == message.dating.sent
         return message if is_from_file else message._replace(dating=message.dating.moved(step))
+
+
+def margin_for(*, is_copy: bool) -> float:
+    """Return the seconds by which a value must be later than a retained message to outrank it."""
+    return COPY_LAG + SAME_TIME if is_copy else SAME_TIME
+
+
+def _rank(date: float) -> float:
+    return -math.inf if date == UNKNOWN_DATE or date * 1e9 > future_begins() else date

@@ -28,8 +28,15 @@ _SCHEMA = """CREATE TABLE retained (
 """`at` and `ends` are in Unix time. Topics without a payload were cleared at that time."""
 _VERSION_2_COLUMNS = ("sent REAL", "silent_since REAL NOT NULL DEFAULT 0", "presumed_dead BLOB")
 """See `Dating` and `RetainedMessage`. The rows of version 1 have no `sent`, for which `at` stands in."""
+_VERSION_3 = (
+    "CREATE TABLE predecessors (topic TEXT PRIMARY KEY, entries BLOB NOT NULL)",
+    """CREATE TRIGGER delete_predecessors AFTER DELETE ON retained
+        BEGIN DELETE FROM predecessors WHERE topic = old.topic; END""",
+)
+"""See `Predecessors`. With a table of their own, earlier releases can still write to the file."""
 _COLUMNS = "topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead"
-_Row = tuple[str, bytes, int, bytes, float, float | None, float | None, float, bytes | None]
+_Row = tuple[str, bytes, int, bytes, float, float | None, float | None, float, bytes | None, bytes]
+"""The `_COLUMNS`, and the encoded predecessors."""
 
 
 class RetainedFile:
@@ -63,7 +70,8 @@ class RetainedFile:
             raise
         self._retained.changed = set()
         found = []
-        for topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead in rows:
+        for topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead, entries in rows:
+            self._retained.predecessors.restore(topic, entries)
             # The file has Unix times, because monotonic ones mean nothing after a reboot.
             expires = 0.0 if ends is None else ends - time.time() + time.monotonic()
             batch = Batch(topic, [payload], qos, retain=True, properties=properties, expires=expires)
@@ -111,7 +119,12 @@ class RetainedFile:
             for column in _VERSION_2_COLUMNS:
                 execute(f"ALTER TABLE retained ADD COLUMN {column}")
             execute("PRAGMA user_version = 2")
-        cursor = execute(f"SELECT {_COLUMNS} FROM retained")
+        if version < 3:
+            for statement in _VERSION_3:
+                execute(statement)
+            execute("PRAGMA user_version = 3")
+        tables = "retained LEFT JOIN predecessors USING (topic)"
+        cursor = execute(f"SELECT {_COLUMNS}, coalesce(entries, x'') FROM {tables}")
         rows: list[_Row] = cursor.fetchall()
         execute("COMMIT")
         return rows
@@ -180,23 +193,28 @@ class RetainedFile:
 
     def _row(self, topic: str) -> _Row:
         message = self._retained.get(topic)
+        entries = self._retained.predecessors.encode(topic)
         if message is None:
             # Without a tombstone, the time 0 makes `_store` delete the row.
             cleared_at = self._retained.cleared.get(topic, 0.0)
-            return topic, b"", 0, b"", cleared_at, None, self._retained.deleted.get(topic, 0.0), 0.0, None
+            deleted_at = self._retained.deleted.get(topic, 0.0)
+            return topic, b"", 0, b"", cleared_at, None, deleted_at, 0.0, None, entries
         batch = message.batch
         expires = message.batch.expires
         ends = expires + time.time() - time.monotonic() if expires else None
         sent, silent_since, _ = message.dating
         presumed_dead = None if message.presumed_dead is None else message.presumed_dead.bytes
         content = batch.payloads[0], batch.qos, batch.properties
-        return topic, *content, message.at, ends, sent, silent_since, presumed_dead
+        return topic, *content, message.at, ends, sent, silent_since, presumed_dead, entries
 
     def _store(self, rows: list[_Row]) -> None:
         with closing(self._database.cursor()) as cursor:
             cursor.execute("BEGIN")
             try:
-                cursor.executemany("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
+                insert = "INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+                cursor.executemany(insert, (row[:-1] for row in rows))
+                insert = "INSERT OR REPLACE INTO predecessors VALUES (?, ?)"
+                cursor.executemany(insert, ((row[0], row[-1]) for row in rows))
                 oldest = time.time() - TOMBSTONE_LIFETIME
                 cursor.execute("DELETE FROM retained WHERE payload = x'' AND at < ?", (oldest,))
                 cursor.execute("COMMIT")

@@ -1,4 +1,4 @@
-"""The one owner of a broker's retained messages and wills.
+"""The one owner of a broker's retained messages.
 
 A topic's value reaches a broker from its own clients, as a statement of another broker, and as a kept value or last
 words from the mesh, in any order. `current.py` of the mesh decides which is current, and `Retention` which subscribers
@@ -31,13 +31,23 @@ from covey.mesh.values.json_values import to_payload
 from ..protocol.messages import Batch
 from ..protocol.packets import QUOTA, PacketRefused
 from ..protocol.properties import batch_from_mesh, is_well_formed
-from ..sessions.accounting import MAX_SESSIONS, Accounts
+from ..sessions.accounting import Accounts
 from ..sessions.router import Router
-from ..sessions.session import ClientRoute, Subscription, session_tag
+from ..sessions.session import ClientRoute, Subscription
 from .mesh import MeshLink
-from .retained import HALF_TICK, UNKNOWN_DATE, Dating, RestoredMessage, RetainedMessage, RetainedMessages
-from .retained_dates import RetainedDates
+from .predecessors import Predecessor
+from .retained import (
+    HALF_TICK,
+    MAX_RETAINED,
+    UNKNOWN_DATE,
+    Dating,
+    RestoredMessage,
+    RetainedMessage,
+    RetainedMessages,
+)
+from .retained_dates import COPY_LAG, RetainedDates, margin_for
 from .statements import LastWill, Retained
+from .wills import ClientWills
 
 _log = get_logger(__name__)
 _MAX_SEEN = 200_000
@@ -46,6 +56,8 @@ _MAX_LAST_WORDS = 100_000
 """The topics whose last words are remembered, as many as can have a retained message."""
 _MAX_REPLACED = 1000
 """The replaced messages that are held in case their topics are forgotten. They do not count for the memory limit."""
+_MAX_DEATHS = 10_000
+"""The last words and wills whose authors are expected to return. They are checked every second."""
 _ADOPTION_DELAY = 1.0
 """Seconds for which brokers leave the messages of a departed one to the broker with the smallest uuid, so that they do
 not all adopt and announce them."""
@@ -58,8 +70,8 @@ separately, so an earlier correction could miss one of them."""
 _MAX_DATE_ERROR = 10**9
 """Nanoseconds by which a broker may misjudge another's clock. If dates that close counted, two brokers could each take
 their own change for the newer one."""
-_COPY_LAG = 2 * current.SAME_TIME
-"""Seconds by which a broker's copy of a program's value is dated before it, so that all readers prefer the original."""
+_BEFORE_ALL = -4e9
+"""The Unix time with which a message of unknown age is kept. Readers take a corrected date only if it is later."""
 _ANY_BROKER = Peer(UUID(int=0), "", "")
 _NO_ROOM = "there is no room for the retained messages of another broker"
 
@@ -103,7 +115,7 @@ class _Seen(NamedTuple):
 
 
 class Retention:
-    """Applies every change to retained messages and wills.
+    """Applies every change to retained messages, including the wills of brokers that have died.
 
     Args:
         uuid: that of this broker's node.
@@ -116,6 +128,8 @@ class Retention:
 
     Attributes:
         messages: the retained messages. Other classes only read them.
+        wills: those of this broker's clients.
+        clock_steps: how often the clock was set.
     """
 
     def __init__(
@@ -130,16 +144,14 @@ class Retention:
         write: Callable[[], None],
     ) -> None:
         self.messages = RetainedMessages(lifetime, on_evicted=mesh.release)
+        self.wills = ClientWills(mesh, brokers.broadcast)
+        self.clock_steps = 0
         self._uuid = uuid
         self._brokers = brokers
         self._router = router
         self._mesh = mesh
         self._accounts = accounts
         self._write = write
-        self._wills: dict[str, dict[Batch, None]] = {}
-        """The wills of all clients by topic. The mesh has room for one on each topic, and gets the newest."""
-        self._locations: BoundedTable[str, tuple[UUID, float]] = BoundedTable(MAX_SESSIONS)
-        """For each session tag, the broker that the client last connected to, and the Unix time."""
         self._seen: BoundedTable[int, _Seen] = BoundedTable(_MAX_SEEN)
         """Keyed by the hash of the topic, so that long names take no memory."""
         self._last_words: BoundedTable[int, TopicMessage[Any]] = BoundedTable(_MAX_LAST_WORDS)
@@ -148,9 +160,11 @@ class Retention:
         """Topics whose subscribers may have received retained messages out of order."""
         self._adoption_due = math.inf
         self._dates = RetainedDates(self.messages)
+        self._redated: BoundedTable[str, None] = BoundedTable(MAX_RETAINED)
+        """The topics whose date has changed since running subscriptions got their message or deletion."""
         self._replaced: BoundedTable[str, _Replaced] = BoundedTable(_MAX_REPLACED)
-        self._presumed_dead: BoundedTable[str, UUID] = BoundedTable(_MAX_REPLACED)
-        """For the topics in `_replaced` that got last words, their authors, which may only have been cut off."""
+        self._presumed_dead: BoundedTable[tuple[str, UUID], None] = BoundedTable(_MAX_DEATHS)
+        """The topics that have got last words or wills, with their authors, which may only have been cut off."""
 
     # -- this broker's own messages
 
@@ -172,7 +186,18 @@ class Retention:
             raise PacketRefused(QUOTA, "there is no room for more retained messages")
         self._mark_seen(batch, at)
         self._last_words.pop(hash(topic), None)
-        self._brokers.broadcast(Retained.of(batch, at, sent))
+        statement = replace(Retained.of(batch, at, sent), timestamp=self._mesh.timestamp())
+        self._record_change(statement, self._uuid, sent)
+        self._brokers.broadcast(statement)
+
+    def _record_change(self, change: Retained, broker: UUID, sent: float) -> None:
+        """Record a change as a predecessor of the later ones, together with the program's value that it replaces."""
+        topic = change.topic
+        if not change.is_repeated:  # The date of a repeated change may be wrong.
+            self.messages.predecessors.replace_pending(topic, sent)
+        self.messages.predecessors.add(
+            topic, Predecessor.of_message(broker, change.timestamp, change.at, change.payload)
+        )
 
     def restore(self, stored: Iterable[RestoredMessage]) -> None:
         """Retain the messages from a file, without keeping them in the mesh. The limits apply only to later ones."""
@@ -184,6 +209,9 @@ class Retention:
                 )
                 continue
             self._dates.note_recorded(batch.topic, dating.sent)
+            if not self.messages.predecessors.encode(batch.topic):  # Version 2 of the file has none.
+                own = Predecessor.of_message(self._uuid, 0, at, batch.payloads[0])
+                self.messages.predecessors.add(batch.topic, own)
             if batch.payloads[0]:
                 self.messages.put(
                     batch, at, self._uuid, dating=dating, is_own=True, presumed_dead=presumed_dead
@@ -220,8 +248,14 @@ class Retention:
         date = self._dates.date_of(topic, sent)
         timestamp = self._timestamp_of(topic, sent)
         if date == UNKNOWN_DATE:
-            return date, current.age_unknown_mark(timestamp)
-        return date, current.origin_mark(timestamp) if abs(timestamp - date) >= current.SAME_TIME else {}
+            return _BEFORE_ALL, current.age_unknown_mark(timestamp)
+        marks = self._successor_mark(topic, sent)
+        if abs(timestamp - date) >= current.SAME_TIME:
+            marks |= current.origin_mark(timestamp)
+        return date, marks
+
+    def _successor_mark(self, topic: str, sent: float) -> dict[str, str]:
+        return current.successor_mark() if self._dates.follows_death(topic, sent) else {}
 
     def _timestamp_of(self, topic: str, sent: float) -> float:
         """Return what identifies a topic's message or deletion, and ranks it among other values of unknown age.
@@ -233,7 +267,8 @@ class Retention:
 
     def _repeating(self, message: RetainedMessage) -> Retained:
         dating = self._present_dating(message.batch.topic, message.dating)
-        return Retained.repeating(message._replace(dating=dating))
+        statement = Retained.repeating(message._replace(dating=dating))
+        return replace(statement, timestamp=self._mesh.timestamp())
 
     def _tombstone(self, topic: str, at: float) -> Retained:
         deleted_at = self.messages.deleted.get(topic, 0.0)
@@ -243,25 +278,53 @@ class Retention:
         date = self._dates.date_of(topic, dating.sent)
         return dating.moved(date - dating.sent)._replace(sent=date)
 
-    def _rank_of(self, message: RetainedMessage) -> float:
-        """Return a message's date by the present clock; minus infinity if that is unknown or in the future."""
-        date = self._dates.date_of(message.batch.topic, message.dating.sent)
-        return -math.inf if date == UNKNOWN_DATE or date * 1e9 > current.future_begins() else date
-
-    def _estimate_date(self, value: TopicMessage[Any]) -> None:
-        """Date a topic's message or deletion by another value, so that it does not lose for its unknown age alone."""
+    def _correct_date(self, value: TopicMessage[Any]) -> None:
+        """Correct the date of a topic's message or deletion by another value, and tell the mesh."""
         topic = value.topic
+        if self.messages.sent_of(topic) is None or not value.sent:
+            return
         known = self.messages.get(topic)
-        sent = self.messages.deleted.get(topic) if known is None else known.dating.sent
-        # The timestamp of last words shows only when they were set.
-        if sent is None or not value.sent or current.is_last_words(value):
+        payload = b"" if known is None else known.batch.payloads[0]
+        is_copy = payload == to_payload(value.encoding, value.data)
+        # Brokers settle their messages and the wills of their clients among themselves.
+        is_will = known is not None and known.presumed_dead is not None
+        is_comparable = not is_will and not _is_kept_by_broker(value)
+        if current.is_presumed(value):
+            is_corrected = (
+                is_comparable and not self.supersedes(value) and self._dates.preserve_succession(value)
+            )
+        else:
+            is_corrected = self._dates.estimate(value)
+            is_corrected |= is_comparable and self._dates.preserve_order(value, is_copy=is_copy)
+        if known is not None and known.keeper != self._uuid:
             return
-        if not self._dates.estimate(topic, sent, value.sent, value.published / 1e9):
+
+        if is_corrected:
+            self._redated[topic] = None
+            if known is None:
+                self._keep_deletion(topic)
+            else:
+                self._keep_in_mesh(known)
+        # Running subscriptions have ranked the two by the wrong date.
+        if topic in self._redated and not is_copy and self.supersedes(value):
+            del self._redated[topic]
+            self._mesh.repeat(topic)
+
+    def _follow_keeper(self, value: TopicMessage[Any]) -> None:
+        """Take over the date with which another broker keeps a message, if that broker has corrected it."""
+        known = self.messages.get(value.topic)
+        if known is None or known.keeper != value.sender.uuid or known.batch.payloads[0] != value.data:
             return
-        if known is None:
-            self._keep_deletion(topic)
-        elif known.keeper == self._uuid:
-            self._keep_in_mesh(known)
+        if not value.sent or value.sent <= self._dates.rank_of(known) + current.SAME_TIME:
+            return
+        self._dates.postpone(value.topic, value.sent)
+        seen = self._seen.get(hash(value.topic))
+        if seen is not None and seen.payload_hash != hash(value.data):
+            self._offer(known.batch, value.sent)
+
+    def topics_from_file(self) -> list[str]:
+        """Return the topics that have not changed since the start. Their dates depend on an earlier clock."""
+        return self._dates.topics_from_file()
 
     def _follow_clock(self) -> None:
         """Move the dates if the clock was set. That must happen before any date is given, compared or told."""
@@ -272,6 +335,8 @@ class Retention:
             self._seen[key] = seen._replace(sent=seen.sent + step)
         for topic, replaced in [*self._replaced.items()]:
             self._replaced[topic] = replaced._replace(message=self._dates.after_step(replaced.message, step))
+        self.clock_steps += 1
+        self._redated.update(dict.fromkeys(self.topics_from_file()))
         self.keep_restored()
         self._brokers.clock_changed()
 
@@ -288,7 +353,7 @@ class Retention:
         self._follow_clock()
         if self._presumed_dead:
             peers = self._mesh.peers()
-            for topic, author in [*self._presumed_dead.items()]:
+            for topic, author in [*self._presumed_dead]:
                 if author in peers:
                     self.withdraw(topic, author)
         for message in self.messages.ended():
@@ -307,11 +372,7 @@ class Retention:
     def statements(self) -> Iterator[Retained | LastWill]:
         """Yield what a broker that has just met this one must learn from it."""
         self._follow_clock()
-        for wills in self._wills.values():
-            newest = next(reversed(wills))
-            # Subscribers get wills from the mesh, as last words, so brokers need only those that they must retain.
-            if newest.retain:
-                yield LastWill.of(newest.topic, newest)
+        yield from self.wills.statements()
         for message in self.messages.all():
             if message.keeper == self._uuid:
                 yield self._repeating(message)
@@ -320,50 +381,7 @@ class Retention:
 
     def _forget(self, topic: str) -> None:
         self._mesh.forget(topic)
-        if topic in self._wills:  # The mesh forgets last words together with the kept value.
-            self._leave_will(topic)
-
-    # -- the wills of this broker's clients, in case it dies
-
-    def add_will(self, will: Batch) -> None:
-        """Register a will with the other members. Its `expires` is in seconds from publication."""
-        self._wills.setdefault(will.topic, {})[will] = None
-        self._leave_will(will.topic)
-
-    def remove_will(self, will: Batch) -> None:
-        """Withdraw a will."""
-        wills = self._wills[will.topic]
-        was_newest = next(reversed(wills)) is will
-        del wills[will]
-        if not wills:
-            del self._wills[will.topic]
-        if was_newest:
-            self._leave_will(will.topic)
-
-    def _leave_will(self, topic: str) -> None:
-        will = next(reversed(self._wills.get(topic, {})), None)
-        timeless = None
-        if will is not None:
-            # A will's `expires` counts from its publication, but the mesh's properties would take it for a deadline.
-            timeless = will.copy()
-            timeless.expires = 0.0
-        self._mesh.set_last_words(topic, timeless)
-        to_retain = will if will is not None and will.retain else None
-        self._brokers.broadcast(LastWill.of(topic, to_retain))
-
-    # -- where clients are, which decides whether their wills still count
-
-    def note_location(self, key: str, broker: UUID, at: float) -> None:
-        """Record that a client connected to a broker at a Unix time, unless a later connection is known."""
-        tag = session_tag(key)
-        _, since = self._locations.get(tag, (broker, 0.0))
-        if at >= since:
-            self._locations[tag] = broker, at
-
-    def has_moved_from(self, tag: str, broker: UUID) -> bool:
-        """Whether the client with this session tag has connected elsewhere since it was at a broker."""
-        location, _ = self._locations.get(tag, (broker, 0.0))
-        return location != broker
+        self.wills.renew(topic)  # The mesh forgets last words together with the kept value.
 
     # -- statements of other brokers
 
@@ -379,7 +397,7 @@ class Retention:
         """
         if not change.will_of:
             return None
-        location, since = self._locations.get(change.will_of, (None, 0.0))
+        location, since = self.wills.location_of(change.will_of)
         known = self.messages.get(change.topic)
         if location != self._uuid:  # The client has not moved here.
             return None
@@ -409,7 +427,7 @@ class Retention:
         if known is not None and known.presumed_dead is not None:
             # A presumed will must yield to its broker, whatever its date.
             return broker != known.presumed_dead and self._outrank_with_will(known, change, dating)
-        sent = self.messages.deleted.get(topic, 0.0) if known is None else known.dating.sent
+        sent = self.messages.sent_of(topic)
         if not sent or not dating.sent:  # A tombstone that binds only brokers has no date.
             return False
         is_older = current.rank(int(dating.sent * 1e9)) + _MAX_DATE_ERROR < current.rank(int(sent * 1e9))
@@ -434,7 +452,7 @@ class Retention:
         if is_replaced_already or not dating.sent:
             return False
         # Without present dates, the recorded ones are still comparable.
-        has_dates = dating.sent != UNKNOWN_DATE and self._rank_of(will) != -math.inf
+        has_dates = dating.sent != UNKNOWN_DATE and self._dates.rank_of(will) != -math.inf
         changed_at = dating.sent if has_dates else change.at
         if changed_at >= will.dating.silent_since:
             return False
@@ -495,6 +513,8 @@ class Retention:
             # The previous message is outdated, so it must not stay in place of the one that does not fit.
             self.messages.remove(topic)
             self._accounts.drop(1, _NO_ROOM)
+        if not is_presumed and self.messages.sent_of(topic) is not None:
+            self._record_change(change, broker, dating.sent)
         if is_same_change:  # Only the keeper has changed, which is no news to subscribers.
             return True
 
@@ -524,7 +544,7 @@ class Retention:
             known = self.messages.get(will.topic)
             if will.will_of:
                 # A client that has connected elsewhere is alive, so its will does not count.
-                if not self.has_moved_from(will.will_of, broker):
+                if not self.wills.has_moved_from(will.will_of, broker):
                     self._presume_will(will.batch(), broker, last_seen)
             elif known is None or known.keeper == broker:
                 self._presume_will(will.batch(), broker, last_seen)
@@ -543,7 +563,7 @@ class Retention:
         if known is not None:
             is_presumed_already = known.presumed_dead == broker
             # What was retained elsewhere after the broker fell silent is newer than its clients' wills.
-            is_newer_elsewhere = known.keeper != broker and self._rank_of(known) > last_seen
+            is_newer_elsewhere = known.keeper != broker and self._dates.rank_of(known) > last_seen
             if is_presumed_already or is_newer_elsewhere:
                 return
         payload = will.payloads[0]  # An empty one clears the topic, which needs no room.
@@ -556,8 +576,11 @@ class Retention:
         self._mesh.release(topic)
         sent = sent or time.time()
         if known is not None:
-            last_seen = max(last_seen, self._rank_of(known) + current.SAME_TIME)
+            last_seen = max(last_seen, self._dates.rank_of(known) + current.SAME_TIME)
         dating = Dating(sent, min(sent, last_seen))
+
+        self.messages.predecessors.note_pending(topic, Predecessor.of_death(broker.hex), sent)
+        self._presumed_dead[topic, broker] = None
 
         seen = self._seen.get(hash(topic))
         was_routed = seen is not None and seen.payload_hash == hash(payload)
@@ -693,10 +716,11 @@ class Retention:
 
     def learn(self, value: TopicMessage[Any]) -> None:
         """Apply a deletion or a will from the mesh that other brokers do not tell, so that it outlasts its holder."""
-        if value.sender.uuid in self._brokers and not value.stored:
-            return
         self._follow_clock()
-        self._estimate_date(value)
+        if value.sender.uuid in self._brokers and not value.stored:
+            self._follow_keeper(value)
+            return
+        self._correct_date(value)
         if current.is_deletion(value):
             self._learn_deletion(value)
         elif value.stored and current.is_last_words(value):
@@ -708,16 +732,19 @@ class Retention:
         The value is retained instead if it is meant to outlast its publisher. Any other vanishes with its publisher.
         """
         topic = value.topic
+        if _is_kept_by_broker(value):
+            return  # Its broker tells this one, even if they have not met yet.
+        self.messages.predecessors.note_pending(topic, Predecessor.of_value(value), value.sent)
+        if current.is_presumed(value):
+            self._presumed_dead[topic, value.publisher.uuid] = None
         if self.messages.get(topic) is None or current.is_deletion(value):
             return
-        if current.MQTT_RETAIN in all_properties(value) and not value.stored:
-            return  # Its broker tells this one, even if they have not met yet.
         self._follow_clock()
         known = self.messages.get(topic)
         assert known is not None
         batch = batch_from_mesh(value, [to_payload(value.encoding, value.data)])
         is_copy = batch.payloads[0] == known.batch.payloads[0]
-        margin = _COPY_LAG + current.SAME_TIME if is_copy else current.SAME_TIME
+        margin = margin_for(is_copy=is_copy)
         ours = self._as_value(topic, known.dating, _marks_of(known))
         is_later = current.sent_of(value) > current.rank(current.sent_of(ours)) + margin * 1e9
         # Brokers settle the wills of their clients among themselves.
@@ -738,9 +765,10 @@ class Retention:
                 self._forget(topic)
         if outlasts and has_content and self.messages.has_room(batch):
             batch.retain = True
-            sent = min(value.sent, time.time()) - _COPY_LAG
+            sent = min(value.sent, time.time()) - COPY_LAG
             at = max(at, sent)
             self._brokers.broadcast(Retained.repeating(self._keep(batch, at, Dating(sent), None)))
+            self.messages.predecessors.add(topic, Predecessor.of_value(value))
         else:
             self._clear(topic, at, 0.0)
             self._brokers.broadcast(Retained.tombstone(topic, at))
@@ -754,13 +782,11 @@ class Retention:
         if earlier is not None and (earlier.author, earlier.at) == (author, message.at):
             message = earlier.message
         self._replaced[value.topic] = _Replaced(message, author, at)
-        if current.is_presumed(value):
-            self._presumed_dead[value.topic] = author
 
     def withdraw(self, topic: str, author: UUID) -> None:
         """Bring back the message that a program has replaced, because it has forgotten the topic or is not dead."""
-        if self._presumed_dead.get(topic) == author:
-            del self._presumed_dead[topic]
+        self._presumed_dead.pop((topic, author), None)
+        self.messages.predecessors.withdraw_death(topic, author)
         replaced = self._replaced.get(topic)
         if replaced is None or replaced.author != author:
             return
@@ -785,6 +811,8 @@ class Retention:
         at = max(sent, self.messages.known_at(topic) + 2 * HALF_TICK)
         self._clear(topic, at, sent)
         self._brokers.broadcast(Retained.tombstone(topic, at, sent))
+        self.messages.predecessors.replace_pending(topic, sent)
+        self.messages.predecessors.add(topic, Predecessor.of_value(deletion))
         seen = self._seen.get(hash(topic))
         if seen is None or not deletion.stored:
             return  # Subscribers have nothing to delete, or get the deletion as it is published.
@@ -821,7 +849,7 @@ class Retention:
             if is_from_broker and ours.keeper == sender:  # The keeper's changes also arrive as statements.
                 return True
             is_copy = (is_from_broker or value.stored) and ours.batch.payloads[0] == value.data
-            if is_copy and self._rank_of(ours) != -math.inf:  # Otherwise only the copy may have a date.
+            if is_copy and self._dates.rank_of(ours) != -math.inf:  # Otherwise only the copy may have a date.
                 return True
             held = self._as_value(topic, ours.dating, _marks_of(ours))
         elif is_from_broker and self.messages.known_at(topic) >= value.sent:
@@ -836,7 +864,7 @@ class Retention:
     def _as_value(self, topic: str, dating: Dating, marks: dict[str, str]) -> TopicMessage[Any]:
         """Return a retained message or a deletion as a kept value without content, to compare it with others."""
         if dating.is_restored:
-            marks = {**marks, current.RESTORED: "0"}
+            marks = {**marks, current.RESTORED: "0", **self._successor_mark(topic, dating.sent)}
         properties = encode_properties({**marks, current.MQTT_RETAIN: "1"})
         date = self._dates.date_of(topic, dating.sent)
         timestamp = int(1e9 * (self._timestamp_of(topic, dating.sent) if date == UNKNOWN_DATE else date))
@@ -875,7 +903,7 @@ class Retention:
             seen = self._seen.get(hash(message.batch.topic))
             if seen is not None:
                 was_subscribed = seen.until > subscription.since
-                ours = min(message.at, self._rank_of(message))
+                ours = min(message.at, self._dates.rank_of(message))
                 if was_subscribed and seen.sent >= ours:
                     continue
             subscription.session.deliver(message.batch, route, is_replay=True)
@@ -909,6 +937,10 @@ class Retention:
     def _mark_seen(self, batch: Batch, sent: float) -> None:
         """Record that all current subscribers have received a retained value."""
         self._seen[hash(batch.topic)] = _Seen(hash(batch.payloads[-1]), sent, time.perf_counter())
+
+
+def _is_kept_by_broker(value: TopicMessage[Any]) -> bool:
+    return current.MQTT_RETAIN in all_properties(value) and not value.stored
 
 
 def _marks_of(message: RetainedMessage) -> dict[str, str]:

@@ -11,6 +11,7 @@ from uuid import UUID
 from msgspec import Meta
 from msgspec.structs import replace
 
+from covey.mesh.topics.wire import MAX_TIME
 from covey.values import Value
 
 from ..protocol.messages import Batch, deadline
@@ -20,6 +21,7 @@ from .retained import UNKNOWN_DATE, Dating, RetainedMessage
 _MAX_TIME = 8e9
 """The latest Unix time that is accepted. In nanoseconds, it still fits into a signed 64-bit integer."""
 UnixTime = Annotated[float, Meta(ge=0, le=_MAX_TIME)]
+Timestamp = Annotated[int, Meta(ge=0, le=MAX_TIME)]
 Lifetime = Annotated[float, Meta(ge=0, le=NEVER)]
 
 
@@ -47,6 +49,8 @@ class Retained(Value, tag="retained"):
     silent_since: UnixTime = 0.0
     is_restored: bool = False
     """The fields of `Dating`, by the sender's clock. A tombstone that binds only brokers has the time 0."""
+    timestamp: Timestamp = 0
+    """The sender's present timestamp in the mesh, before which it has published no newer value; 0 if it is not told."""
 
     @classmethod
     def of(cls, batch: Batch, at: float, sent: float | None = None) -> Retained:
