@@ -68,6 +68,8 @@ class AuthorityTrust(KeyTrust):
         super().__init__(authority, mesh, self._epochs)
         self._watcher = NO_LISTENER
         """The listener of `watch`. Any handshake or announcement may bring a new certificate while that runs."""
+        self._reported_missing = 0
+        self._epochs.on_rumour = self._report_missed_list
         self._timings = Timings()
         self._warned: set[tuple[str, bytes]] = set()
         """Warnings already logged, each with the certificate or list it concerns."""
@@ -452,8 +454,7 @@ class AuthorityTrust(KeyTrust):
             missing = self._epochs.missing()
             if missing == last_missing:
                 self._warn_if_list_withheld()
-            else:
-                listener.list_missed(missing)
+            self._report_missed_list()
             last_missing = missing
             before = expired
             expired = self._registry.expired(self._now())
@@ -474,6 +475,12 @@ class AuthorityTrust(KeyTrust):
                     shell_command(self.certificate.name),
                 )
             await asyncio.sleep(self._timings.certificate_check)
+
+    def _report_missed_list(self) -> None:
+        missing = self._epochs.missing()
+        if missing != self._reported_missing and self._watcher is not NO_LISTENER:
+            self._reported_missing = missing
+            self._watcher.list_missed(missing)
 
     def _warn_if_list_withheld(self) -> None:
         """Warn if members use a newer revocation list but withhold it, which they do only from revoked nodes."""

@@ -23,6 +23,7 @@ because no two boxes have the same pair of keys.
 from __future__ import annotations
 
 import hashlib
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from copy import copy
@@ -44,6 +45,9 @@ if TYPE_CHECKING:
 _CHAIN_LABEL = b"covey epoch 1\0"
 _MAX_UNREADABLE = 32
 """How many recent datagrams sealed with the secret of an unknown list are remembered."""
+_UNREADABLE_LIFETIME = 15.0
+"""Seconds for which such a datagram counts. Nothing authenticates it, so it must not delay new nodes for good. Members
+that really have a newer list are heard far more often, even in a large mesh."""
 _MAX_LISTS_AHEAD = 64
 _MIN_SIGHTINGS = 3
 """A missed list is inferred if it is not too far ahead of ours, and enough of those datagrams refer to it."""
@@ -90,8 +94,10 @@ class EpochKeys:
         self._mask_key = self.first.derive("epoch", mesh)
         self.sealing_number = secret.number
         """The number of the list whose secret we seal with."""
-        self._unreadable: BoundedTable[bytes, int] = BoundedTable(_MAX_UNREADABLE)
-        """The numbers of lists that we lack, keyed by the nonces of the latest datagrams that refer to them."""
+        self.on_rumour: Callable[[], None] = lambda: None
+        """Called after a datagram that may have changed `missing`."""
+        self._unreadable: BoundedTable[bytes, tuple[int, float]] = BoundedTable(_MAX_UNREADABLE)
+        """The list number and the monotonic time of the latest datagrams that we could not open, by their nonces."""
 
     @property
     def newest(self) -> int:
@@ -126,7 +132,10 @@ class EpochKeys:
         number = self._number_in(nonce)
         if number <= self.newest:
             return self._key(number)
-        self._unreadable[nonce] = number
+        if nonce not in self._unreadable:  # A stored record may be read again and again.
+            self._unreadable[nonce] = number, time.monotonic()
+            if self._is_plausible(number):
+                self.on_rumour()
         return None
 
     def missing(self) -> int:
@@ -135,16 +144,17 @@ class EpochKeys:
         Datagrams from another mesh decode to random list numbers, so a number counts only if it is seen repeatedly,
         or if no datagram has another one. A short program cannot wait for repetitions.
         """
-        numbers = Counter(
-            number
-            for number in self._unreadable.values()
-            if self.newest < number <= self.newest + _MAX_LISTS_AHEAD
-        )
+        since = time.monotonic() - _UNREADABLE_LIFETIME
+        recent = [number for number, heard_at in self._unreadable.values() if heard_at > since]
+        numbers = Counter(filter(self._is_plausible, recent))
         if not numbers:
             return 0
         commonest, count = numbers.most_common(1)[0]
-        needed = min(_MIN_SIGHTINGS, len(self._unreadable))
+        needed = min(_MIN_SIGHTINGS, len(recent))
         return commonest if count >= needed else 0
+
+    def _is_plausible(self, number: int) -> bool:
+        return self.newest < number <= self.newest + _MAX_LISTS_AHEAD
 
     def is_behind(self, nonce: bytes) -> bool:
         """Whether the sender of this nonce has an older list, and so may be unable to read our announcements."""

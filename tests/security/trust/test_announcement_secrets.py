@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -123,3 +124,17 @@ def test_a_missed_list_is_inferred_from_announcements() -> None:
     assert revoked.missing() == 5
     assert revoked.learn(TOP.at(5))
     assert revoked.missing() == 0
+
+
+def test_a_rumour_expires_although_its_datagram_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(announcement_secrets, "time", clock)
+    member = keys(2)
+    nonce = keys(5).sealing_key(os.urandom)[0]
+    member.opening_key(nonce)
+    assert member.missing() == 5
+    clock.monotonic = lambda: 20.0
+    member.opening_key(nonce)
+    assert member.missing() == 0
+    member.opening_key(keys(3).sealing_key(os.urandom)[0])
+    assert member.missing() == 3

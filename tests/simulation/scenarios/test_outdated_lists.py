@@ -463,6 +463,52 @@ async def test_a_busy_member_is_awaited_if_the_revoked_one_has_heard_of_its_list
     assert got == {"server"}
 
 
+async def values_despite_busy_server(lab, seconds):
+    """Return whose values a new node gets, if the informed member is busy for its first seconds."""
+    got = set()
+    lab.server.stop()
+    cron = await lab.start_node("cron")
+    cron.run(subscribe_to_all(cron.node, got))
+    await asyncio.sleep(seconds)
+    lab.server.resume()
+    await asyncio.sleep(4)
+    return got
+
+
+@pytest.mark.parametrize("since", [4.2, 5])
+@simulated
+async def test_a_busy_member_is_awaited_just_after_it_has_changed_its_secret(world, tmp_path, since):
+    lab = await Lab(world, tmp_path).start()
+    for member in (lab.server, lab.stolen):
+        member.run(keep_own_topic(member.node))
+    await asyncio.sleep(5)
+    await lab.revoke(since)
+    assert await values_despite_busy_server(lab, 1) == {"server"}
+
+
+async def time_to_first_peer(lab, **options):
+    started = lab.world.now
+    cron = await lab.hosts["cron"].start_node(mesh=MESH, **options, **lab.security.credentials("cron"))
+    await cron.run(cron.node.wait_for_peers(1))
+    seconds = lab.world.now - started
+    await cron.exit()
+    return seconds
+
+
+@simulated
+async def test_a_false_rumour_of_a_list_delays_new_nodes_only_for_a_while(world, tmp_path):
+    lab = await Lab(world, tmp_path).start()
+    epochs = lab.server.node._config.trust._epochs
+    # One in a thousand datagrams of another mesh looks like this.
+    rest = bytes(22)
+    nonce = epochs._masked((epochs.newest + 1).to_bytes(2), rest) + rest
+    lab.server.call(epochs.opening_key, nonce)
+    await asyncio.sleep(3)
+    assert await time_to_first_peer(lab) > 3
+    await asyncio.sleep(15)
+    assert await time_to_first_peer(lab) < 0.2
+
+
 @simulated
 async def test_a_seed_is_awaited_although_two_members_answer(world, tmp_path):
     """Nothing tells a site whose machines were all revoked from one whose seed is down."""
