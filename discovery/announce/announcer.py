@@ -241,6 +241,11 @@ class Announcer:
         known = self._known.get(uuid)
         return known is not None and known.acked_version < self._tokens.version
 
+    def has_untold_change(self, uuid: UUID) -> bool:
+        """Whether a known node has broadcast that its advertisement has changed, but has not sent the new one."""
+        known = self._known.get(uuid)
+        return known is not None and known.has_untold_change
+
     def has_off_link_nodes(self) -> bool:
         """Whether a node that does not receive our broadcasts has been met by UDP."""
         return any(node.is_off_link and node.place.relay is None for node in self._known.values())

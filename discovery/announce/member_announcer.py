@@ -260,7 +260,11 @@ class MemberAnnouncer(Announcer):
         super()._follow(known, notice, place, now, is_proven=is_proven and not notice.flags & BRIEF)
 
     def _handle_known(self, known: ProvenNode, notice: Notice, now: float) -> None:
-        if not notice.flags & BRIEF or notice.kind != KIND_ADVERTISEMENT:
+        if notice.kind != KIND_ADVERTISEMENT:
+            super()._handle_known(known, notice, now)
+            return
+        if not notice.flags & BRIEF:
+            known.has_untold_change = False
             super()._handle_known(known, notice, now)
             return
         uuid = notice.uuid
@@ -268,6 +272,7 @@ class MemberAnnouncer(Announcer):
         if notice.wants_reply and now > known.met_at + _SETTLED_AFTER:
             self.listener.distrusted_by(uuid)  # A query to a member has the whole advertisement.
         has_changed = wire.decode_advertisement(notice.content).status != _digest(known.content)
+        known.has_untold_change = has_changed
         if not (has_changed or notice.wants_reply):
             return
         if self._query_limit.take(now):

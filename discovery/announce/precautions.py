@@ -106,6 +106,7 @@ class ProvenNode:
         moved_at: when it proved a new address. Datagrams that were still on their way through a hub do not undo that.
         acked_version: the newest version of our advertisement that it has acknowledged.
         other_links: when its last broadcast arrived on each further interface.
+        has_untold_change: whether its brief advertisement shows a change that it has not sent to this node.
     """
 
     def __init__(self, uuid: UUID, place: Place, highest: int, content: bytes, now: float) -> None:
@@ -124,6 +125,7 @@ class ProvenNode:
         self.path_token = NO_TOKEN
         """The token of its last path probe."""
         self.content = content
+        self.has_untold_change = False
         self.acked_version = 0
         self._past = -1
         self._recent = -1

@@ -29,6 +29,7 @@ from covey.errors import ProtocolError
 if TYPE_CHECKING:
     from covey.discovery.announce.announcer import Announcer
 
+    from ..peers.record import PeerRecord
     from ..peers.table import PeerTable
     from ..trust_mode import Trust
 
@@ -170,26 +171,31 @@ class PrefixQueries:
         for uuid, record in self._table.peers.items():
             if record.fingerprint not in wanted:
                 continue
-            # Beyond the link, a connected peer no longer sends the changes of its advertisement.
-            may_be_outdated = record.is_off_link and record.is_connected
-            header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
-            timing = record.path.timing
-            is_late = record.is_evasive or timing.is_slow
-            is_informative = bool(header) or is_late or self.has_pins
-            if not is_informative:
-                continue
+            # A member that withholds a change may have a list that revokes this node, so the asker must hear it.
+            is_dispensable = record.is_evasive and not self._announcer.has_untold_change(uuid)
+            self._answer(notice.uuid, record, now, is_evasive=is_dispensable)
 
-            state = MemberState(0)
-            if record.is_evasive:
-                state |= MemberState.EVASIVE
-            if record.is_silent:
-                state |= MemberState.SILENT
-            if record.has_no_subscriptions:
-                state |= MemberState.NO_SUBSCRIPTIONS
-            milliseconds = min(round(1000 * timing.rtt), _MAX_MILLISECONDS) if timing.is_slow else 0
-            number = milliseconds << _STATE_BITS | state.value
-            content = encode_reference(uuid.bytes, number) + header.encode()
-            self._announcer.send(notice.uuid, KIND_PREFIX_ANSWER, content, now)
+    def _answer(self, asker: UUID, record: PeerRecord, now: float, *, is_evasive: bool) -> None:
+        # Beyond the link, a connected peer no longer sends the changes of its advertisement.
+        may_be_outdated = record.is_off_link and record.is_connected
+        header = "" if may_be_outdated else shareable_digests(record.announced_prefixes, self._trust)
+        timing = record.path.timing
+        is_late = is_evasive or timing.is_slow
+        is_informative = bool(header) or is_late or self.has_pins
+        if not is_informative:
+            return
+
+        state = MemberState(0)
+        if is_evasive:
+            state |= MemberState.EVASIVE
+        if record.is_silent:
+            state |= MemberState.SILENT
+        if record.has_no_subscriptions:
+            state |= MemberState.NO_SUBSCRIPTIONS
+        milliseconds = min(round(1000 * timing.rtt), _MAX_MILLISECONDS) if timing.is_slow else 0
+        number = milliseconds << _STATE_BITS | state.value
+        content = encode_reference(record.uuid.bytes, number) + header.encode()
+        self._announcer.send(asker, KIND_PREFIX_ANSWER, content, now)
 
     def _handle_answer(self, notice: Notice, _now: float) -> None:
         member, number = decode_reference(notice.content)

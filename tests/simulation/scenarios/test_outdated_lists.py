@@ -475,15 +475,17 @@ async def values_despite_busy_server(lab, seconds):
     return got
 
 
-@pytest.mark.parametrize("since", [4.2, 5])
+# The member changes its announcement secret after 3 s, and the revoked one then finds it evasive.
+@pytest.mark.parametrize("since", [0.3, 2.7, 4.2, 5])
 @simulated
-async def test_a_busy_member_is_awaited_just_after_it_has_changed_its_secret(world, tmp_path, since):
+async def test_a_busy_member_is_awaited_in_the_first_seconds_after_a_revocation(world, tmp_path, since):
     lab = await Lab(world, tmp_path).start()
     for member in (lab.server, lab.stolen):
         member.run(keep_own_topic(member.node))
     await asyncio.sleep(5)
-    await lab.revoke(since)
-    assert await values_despite_busy_server(lab, 1) == {"server"}
+    lab.security.revoke("stolen", lab.server)
+    await asyncio.sleep(since)
+    assert await values_despite_busy_server(lab, 2) == {"server"}
 
 
 async def time_to_first_peer(lab, **options):
