@@ -19,6 +19,7 @@ from covey.security.trust.certificate import CERTIFICATE_TITLE
 from covey.security.trust.signing import enarmor
 from tests.simulation import TCP, simulated
 from tests.simulation.explorer.security import MESH, MODES, Certificates
+from tests.simulation.meshes import SEED
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("short_secret_chain")]
 
@@ -322,8 +323,8 @@ class Lab:
             certificate = AuthorityTrust(self.security.credentials(name)["trust"], MESH).encoded_certificate()
             (folder / "cron" / f"{name}.guest").write_text(enarmor(CERTIFICATE_TITLE, certificate))
 
-    async def start_node(self, name):
-        return await self.hosts[name].start_node(mesh=MESH, **self.security.credentials(name))
+    async def start_node(self, name, **options):
+        return await self.hosts[name].start_node(mesh=MESH, **options, **self.security.credentials(name))
 
     async def start(self):
         self.server = await self.start_node("server")
@@ -463,15 +464,15 @@ async def test_a_busy_member_is_awaited_if_the_revoked_one_has_heard_of_its_list
     assert got == {"server"}
 
 
-async def values_despite_busy_server(lab, seconds):
+async def values_despite_busy_server(lab, seconds, **options):
     """Return whose values a new node gets, if the informed member is busy for its first seconds."""
     got = set()
     lab.server.stop()
-    cron = await lab.start_node("cron")
+    cron = await lab.start_node("cron", **options)
     cron.run(subscribe_to_all(cron.node, got))
     await asyncio.sleep(seconds)
     lab.server.resume()
-    await asyncio.sleep(4)
+    await asyncio.sleep(8)
     return got
 
 
@@ -490,7 +491,7 @@ async def test_a_busy_member_is_awaited_in_the_first_seconds_after_a_revocation(
 
 async def time_to_first_peer(lab, **options):
     started = lab.world.now
-    cron = await lab.hosts["cron"].start_node(mesh=MESH, **options, **lab.security.credentials("cron"))
+    cron = await lab.start_node("cron", **options)
     await cron.run(cron.node.wait_for_peers(1))
     seconds = lab.world.now - started
     await cron.exit()
@@ -511,21 +512,33 @@ async def test_a_false_rumour_of_a_list_delays_new_nodes_only_for_a_while(world,
     assert await time_to_first_peer(lab) < 0.2
 
 
+@pytest.mark.parametrize("stops_one", [False, True])
 @simulated
-async def test_a_seed_is_awaited_although_two_members_answer(world, tmp_path):
-    """Nothing tells a site whose machines were all revoked from one whose seed is down."""
+async def test_a_seed_whose_machine_is_down_holds_the_neighbours_only_briefly(world, tmp_path, stops_one):
     lab = await Lab(world, tmp_path).start()
-    await start_third_member(lab)
-    lab.server.stop()
+    if stops_one:
+        lab.stolen.stop()
+        await asyncio.sleep(3)
     seed = world.host("seed", lab.link)
     world.drop(lambda _, host: host is seed)
-    cron = await lab.hosts["cron"].start_node(
-        mesh=MESH, seeds=[seed.address], **lab.security.credentials("cron")
-    )
-    await asyncio.sleep(2.5)
-    assert not cron.node.peers()
+    assert await time_to_first_peer(lab, seeds=[seed.address]) < 0.3
+
+
+@pytest.mark.parametrize(("round_trip", "busy_for"), [(0, 2), (0.2, 0), (0.2, 1)])
+@simulated
+async def test_a_seed_whose_machine_answers_is_awaited(world, tmp_path, round_trip, busy_for):
+    """The revoked member has never heard of the seed, and its census says that all are present."""
+    lab = Lab(world, tmp_path)
+    seed = lab.hosts["server"]
+    world.drop(lambda packet, host: packet.protocol is not TCP and seed in (packet.sender, host))
+    world.delay(round_trip, lambda _, host: host is seed)
+    lab.server = await lab.start_node("server", gossip_bind=SEED)
+    lab.security.revoke("stolen", lab.server)
+    lab.stolen = await lab.start_node("stolen")
+    for member in (lab.server, lab.stolen):
+        member.run(keep_own_topic(member.node))
     await asyncio.sleep(10)
-    assert cron.node.peers()
+    assert await values_despite_busy_server(lab, busy_for, seeds=[seed.address]) == {"server"}
 
 
 @pytest.mark.parametrize("stops_one", [False, True])
