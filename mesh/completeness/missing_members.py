@@ -64,7 +64,11 @@ class MissingMembers:
         self._census = connections.announcer.census
         self._on_change = on_change
         self._queries = PrefixQueries(
-            connections.table, connections.announcer, connections.config.trust, self._handle_answer
+            connections.table,
+            connections.announcer,
+            connections.config.trust,
+            self._handle_answer,
+            connections.check_port,
         )
         self._provider_queries: ProviderQueries | None = None
         self._unmet: set[int] = set()

@@ -17,6 +17,7 @@ from struct import Struct, iter_unpack
 from typing import TYPE_CHECKING
 from uuid import UUID
 
+from covey import timeouts
 from covey.discovery.announce.wire import (
     KIND_PREFIX_ANSWER,
     KIND_PREFIX_QUERY,
@@ -24,11 +25,16 @@ from covey.discovery.announce.wire import (
     decode_reference,
     encode_reference,
 )
+from covey.discovery.sighting import Place, udp_place
 from covey.errors import ProtocolError
+from covey.rate_limits import TokenBucket
+
+from ..peers.path import Route
 
 if TYPE_CHECKING:
     from covey.discovery.announce.announcer import Announcer
 
+    from ..peers.host import PortReport
     from ..peers.record import PeerRecord
     from ..peers.table import PeerTable
     from ..trust_mode import Trust
@@ -36,6 +42,8 @@ if TYPE_CHECKING:
 MAX_QUERIED = 8
 """Maximum number of members in one query. Each gets an answer of its own, so this bounds what one datagram can
 cause."""
+_PORT_CHECK_LIMIT = (1.0, 2.0 * MAX_QUERIED)
+"""Rate per second and burst of the checks of ports that queries cause. Each stays in the backlog of a busy peer."""
 _MAX_DIGESTS = 16
 """Digests in one header, which must fit into a datagram. Beyond that, the header matches further topics."""
 _MAX_TEXT_BYTES = 255
@@ -136,6 +144,7 @@ class PrefixQueries:
     Args:
         on_answer: called with a member, its digests if they are known, its state, and the seconds that a round trip
             to it takes at least.
+        check_port: is `MembershipHost.check_port`.
     """
 
     def __init__(
@@ -144,7 +153,10 @@ class PrefixQueries:
         announcer: Announcer,
         trust: Trust | None,
         on_answer: Callable[[UUID, str, MemberState, float], None],
+        check_port: Callable[[Place, float, UUID | None, PortReport], None],
     ) -> None:
+        self._check_port = check_port
+        self._port_check_limit = TokenBucket(*_PORT_CHECK_LIMIT)
         self._trust = trust
         self.has_pins = trust is not None and bool(trust.members_digest)
         """Whether each member chooses its own peers, so that a census may list nodes that will never answer."""
@@ -172,8 +184,31 @@ class PrefixQueries:
             if record.fingerprint not in wanted:
                 continue
             # A member that withholds a change may have a list that revokes this node, so the asker must hear it.
-            is_dispensable = record.is_evasive and not self._announcer.has_untold_change(uuid)
-            self._answer(notice.uuid, record, now, is_evasive=is_dispensable)
+            may_be_spared = not self._announcer.has_untold_change(uuid)
+            self._answer(notice.uuid, record, now, is_evasive=may_be_spared and record.is_evasive)
+            if may_be_spared and self._needs_port_check(record):
+                self._answer_if_killed(notice.uuid, record, now)
+
+    def _needs_port_check(self, record: PeerRecord) -> bool:
+        """Whether a neighbour may have been killed unnoticed, while the asker holds all its peers for it."""
+        if self._trust is None or not self._trust.enforces_permissions:
+            return False
+        if record.is_evasive or record.is_connected:
+            return False  # A killed peer's connection breaks at once, which makes it evasive.
+        # A refusal by a port that was not open before may come from a firewall.
+        return record.path.connections is Route.DIRECT and not record.is_off_link
+
+    def _answer_if_killed(self, asker: UUID, record: PeerRecord, now: float) -> None:
+        """Answer again if a peer's port has closed. Its exit is left to the failure detector, which also pings."""
+
+        def checked(failure: OSError | None) -> None:
+            if isinstance(failure, ConnectionRefusedError):
+                self._answer(asker, record, now, is_evasive=True)
+                self._announcer.transmit()
+
+        mailbox = udp_place(record.endpoint)
+        if mailbox is not None and self._port_check_limit.take(now):
+            self._check_port(mailbox, timeouts.PORT_CHECK.seconds, None, checked)
 
     def _answer(self, asker: UUID, record: PeerRecord, now: float, *, is_evasive: bool) -> None:
         # Beyond the link, a connected peer no longer sends the changes of its advertisement.

@@ -492,7 +492,7 @@ async def test_a_busy_member_is_awaited_in_the_first_seconds_after_a_revocation(
 async def time_to_first_peer(lab, **options):
     started = lab.world.now
     cron = await lab.start_node("cron", **options)
-    await cron.run(cron.node.wait_for_peers(1))
+    await cron.run(cron.node.wait_for_peers(1, timeout=10))
     seconds = lab.world.now - started
     await cron.exit()
     return seconds
@@ -510,6 +510,30 @@ async def test_a_false_rumour_of_a_list_delays_new_nodes_only_for_a_while(world,
     assert await time_to_first_peer(lab) > 3
     await asyncio.sleep(15)
     assert await time_to_first_peer(lab) < 0.2
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+@simulated
+async def test_a_member_that_was_just_killed_holds_no_peer(world, tmp_path, is_connected):
+    lab = await Lab(world, tmp_path).start()
+    if is_connected:
+        await lab.server.run(lab.server.node.whisper("stolen", b""))
+        await asyncio.sleep(1)
+    lab.stolen.kill()
+    assert await time_to_first_peer(lab) < 0.1
+
+
+@simulated
+async def test_the_check_of_a_busy_members_port_leaves_no_trace(world, tmp_path):
+    lab = await Lab(world, tmp_path).start()
+    lab.server.stop()
+    cron = await lab.start_node("cron")
+    await asyncio.sleep(0.5)
+    assert not cron.node.peers()
+    lab.server.resume()
+    await asyncio.sleep(3)
+    statistics = lab.server.call(lab.server.node.statistics)
+    assert (statistics.refused, statistics.refusals) == (0, {})
 
 
 @pytest.mark.parametrize("stops_one", [False, True])
