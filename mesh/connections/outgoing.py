@@ -15,9 +15,10 @@ from msgspec.structs import replace
 
 from covey import timeouts, timers
 from covey.discovery.sighting import announces
+from covey.errors import HandshakeTimeout
 from covey.logs import get_logger
 from covey.messaging import Dealer
-from covey.messaging.events import SocketEvent
+from covey.messaging.events import HandshakeFailure, SocketEvent
 from covey.messaging.pipe import Pipe
 from covey.messaging.waiting import Pending, WaitQueue
 from covey.security.mechanism import Security
@@ -84,16 +85,23 @@ class _PeerDealer(Dealer):
     """A DEALER that reports when its single connection is established or breaks."""
 
     warns_of_unsent = False  # `Node.statistics` counts what a lost peer did not get
-    plain_attributes = Dealer.plain_attributes | {"pipe"}
+    plain_attributes = Dealer.plain_attributes | {"pipe", "has_timed_out"}
     push = Dealer._push
     """Queues a message whose frames are known to be bytes; returns False if there is no room."""
 
     def __init__(self, owner: OutgoingConnection, **options: Any) -> None:
         super().__init__(**options)
         self.pipe: Pipe | None = None
+        self.has_timed_out = False
+        """Whether a handshake has timed out since the owner last reset this."""
         self._owner = owner
+        self.report_to(self._note_timeout)
         if owner.pool.on_event is not None:
             self.report_to(owner.pool.on_event)
+
+    def _note_timeout(self, event: SocketEvent) -> None:
+        if isinstance(event, HandshakeFailure) and isinstance(event.error, HandshakeTimeout):
+            self.has_timed_out = True
 
     def transport_to(self, endpoint: str) -> StreamTransport:
         return self._owner.pool.transport_for(self._owner.uuid, super().transport_to(endpoint))
@@ -422,6 +430,8 @@ class OutgoingConnection:
                 self._is_up = False
 
     def _start_warning_timer(self) -> None:
+        if self._dealer is not None:
+            self._dealer.has_timed_out = False
         self._warning_round_trip = self.pool.round_trip(self.uuid)
         timeout = replace(timeouts.RECONNECT, seconds=self._warn_after).at(self._warning_round_trip)
         now = asyncio.get_running_loop().time()
@@ -433,7 +443,9 @@ class OutgoingConnection:
         was_blocked = self._warning_timer.was_late(_BLOCKED_AFTER)
         is_busy = self.pool.silent_for(self.uuid) >= _BUSY_AFTER
         has_slowed = self.pool.round_trip(self.uuid) > self._warning_round_trip + timeouts.DISTANT_ROUND_TRIP
-        has_accepted = self.is_handshaking_with(self.endpoint)
+        # The timer may fire in the pause between two handshakes.
+        has_timed_out = self._dealer is not None and self._dealer.has_timed_out
+        has_accepted = has_timed_out or self.is_handshaking_with(self.endpoint)
         waited = asyncio.get_running_loop().time() - self._connecting_since
         may_be_queued = has_accepted and waited < _MAX_HANDSHAKE_WAIT
         is_either_busy = was_blocked or is_busy

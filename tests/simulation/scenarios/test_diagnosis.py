@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from covey import timeouts
 from covey.messaging import Router
 from covey.security.secret import Secret
 from tests.mesh.connections.test_outgoing import Link, connection_to
@@ -73,3 +74,24 @@ async def test_a_slow_neighbour_is_not_reported_as_unreachable(world, round_trip
         while not base.call(base.node.peers):
             assert base.call(base.node.unreached) == {}
             await asyncio.sleep(0.05)
+
+
+@simulated
+async def test_a_silent_proxy_is_not_taken_for_a_firewall_between_two_handshakes(world, caplog, monkeypatch):
+    # The first handshake ends just before the first check.
+    monkeypatch.setattr(timeouts, "HANDSHAKE", timeouts.Timeout(9.98, 0))
+
+    async def program():
+        with socket.socket() as listening:
+            listening.bind(("127.0.0.1", 7000))
+            listening.listen(100)
+            connection = connection_to("tcp://127.0.0.1:7000", Link())
+            running = asyncio.create_task(connection.run())
+            connection.post([b"hello", b"content"])
+            await asyncio.sleep(120)
+            connection.close()
+            await running
+
+    await world.host("machine", world.link()).start(program()).task
+    [warning] = caplog.messages
+    assert "completes no handshake" in warning
