@@ -64,7 +64,7 @@ class AuthorityTrust(KeyTrust):
         documents = authority.papers
         self._documents = documents
         self._registry = MemberRegistry(documents.authority, mesh, documents.revocations, documents.rotation)
-        self._epochs = EpochKeys(documents.secret, mesh, self._registry)
+        self._epochs = EpochKeys(documents.secret, mesh, self._registry, time.monotonic)
         super().__init__(authority, mesh, self._epochs)
         self._watcher = NO_LISTENER
         """The listener of `watch`. Any handshake or announcement may bring a new certificate while that runs."""

@@ -23,7 +23,6 @@ because no two boxes have the same pair of keys.
 from __future__ import annotations
 
 import hashlib
-import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from copy import copy
@@ -81,9 +80,16 @@ class EpochSecret(Value):
 
 
 class EpochKeys:
-    """Keys for announcements: those that all members share, and the verifying keys in their certificates."""
+    """Keys for announcements: those that all members share, and the verifying keys in their certificates.
 
-    def __init__(self, secret: EpochSecret, mesh: str, registry: MemberRegistry) -> None:
+    Args:
+        clock: returns monotonic seconds.
+    """
+
+    def __init__(
+        self, secret: EpochSecret, mesh: str, registry: MemberRegistry, clock: Callable[[], float]
+    ) -> None:
+        self._clock = clock
         self._mesh = mesh
         self._registry = registry
         self._secrets = secret.chain_back_to(0)[::-1]
@@ -133,7 +139,7 @@ class EpochKeys:
         if number <= self.newest:
             return self._key(number)
         if nonce not in self._unreadable:  # A stored record may be read again and again.
-            self._unreadable[nonce] = number, time.monotonic()
+            self._unreadable[nonce] = number, self._clock()
             if self._is_plausible(number):
                 self.on_rumour()
         return None
@@ -144,7 +150,7 @@ class EpochKeys:
         Datagrams from another mesh decode to random list numbers, so a number counts only if it is seen repeatedly,
         or if no datagram has another one. A short program cannot wait for repetitions.
         """
-        since = time.monotonic() - _UNREADABLE_LIFETIME
+        since = self._clock() - _UNREADABLE_LIFETIME
         recent = [number for number, heard_at in self._unreadable.values() if heard_at > since]
         numbers = Counter(filter(self._is_plausible, recent))
         if not numbers:

@@ -22,7 +22,7 @@ class Member:
         self.certificate = certificate_for(self.keys, name=name, permissions=permissions).encode()
         self.roll = MemberRegistry(AUTHORITY.public_bytes, "lab", RevocationList("lab", 0, 0))
         self.now = float(NOW)
-        self.epochs = EpochKeys(secret, "lab", self.roll)
+        self.epochs = EpochKeys(secret, "lab", self.roll, clock=float)
         sealer = SignedSealer(self.epochs, Signer.of_member(self.keys), short_id(self.keys.public_bytes))
         self.announcements = MemberAnnouncements(self.keys, self.epochs, sealer, self)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -23,9 +22,9 @@ TOP = EpochSecret(9, b"T" * 32)
 EMPTY = RevocationList("lab", 0, 0)
 
 
-def keys(number: int) -> EpochKeys:
+def keys(number: int, clock=float) -> EpochKeys:
     """Return the keys of a member that has list `number`."""
-    return EpochKeys(TOP.at(number), "lab", MemberRegistry(AUTHORITY.public_bytes, "lab", EMPTY))
+    return EpochKeys(TOP.at(number), "lab", MemberRegistry(AUTHORITY.public_bytes, "lab", EMPTY), clock)
 
 
 def test_a_later_secret_derives_earlier_ones_but_not_vice_versa() -> None:
@@ -71,7 +70,9 @@ def test_the_list_number_is_masked() -> None:
 def test_vectors_of_the_documentation() -> None:
     first = "cf67242b20fae7c2e6d5a583203cca8647d19b960d14cba4cab474cfba22e714"
     assert EpochSecret(2, bytes(32)).at(0).value.hex() == first
-    member = EpochKeys(EpochSecret(0, bytes(32)), "lab", MemberRegistry(AUTHORITY.public_bytes, "lab", EMPTY))
+    member = EpochKeys(
+        EpochSecret(0, bytes(32)), "lab", MemberRegistry(AUTHORITY.public_bytes, "lab", EMPTY), float
+    )
     assert member.sealing_key(bytes)[0] == bytes.fromhex("cbc8") + bytes(22)
 
 
@@ -126,14 +127,13 @@ def test_a_missed_list_is_inferred_from_announcements() -> None:
     assert revoked.missing() == 0
 
 
-def test_a_rumour_expires_although_its_datagram_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    clock = SimpleNamespace(monotonic=lambda: 0.0)
-    monkeypatch.setattr(announcement_secrets, "time", clock)
-    member = keys(2)
+def test_a_rumour_expires_although_its_datagram_is_read_again() -> None:
+    now = 0.0
+    member = keys(2, lambda: now)
     nonce = keys(5).sealing_key(os.urandom)[0]
     member.opening_key(nonce)
     assert member.missing() == 5
-    clock.monotonic = lambda: 20.0
+    now = 20.0
     member.opening_key(nonce)
     assert member.missing() == 0
     member.opening_key(keys(3).sealing_key(os.urandom)[0])

@@ -76,7 +76,7 @@ def test_a_member_cannot_broadcast_as_another(secret: EpochSecret) -> None:
     a, b, cheat = Member("a", secret), Member("b", secret), Member("cheat", secret)
     for member in (a, cheat):
         b.refusal_of(member.keys.public_bytes, member.certificate)
-    sealing = EpochKeys(secret, "lab", cheat.roll)
+    sealing = EpochKeys(secret, "lab", cheat.roll, clock=float)
     forger = SignedSealer(sealing, Signer.of_member(cheat.keys), short_id(a.keys.public_bytes))
     forged = MemberAnnouncements(cheat.keys, sealing, forger, cheat).seal(b"as a")
     assert b.announcements.open_from(forged) is None

@@ -24,7 +24,7 @@ def member(number: int, *seen: int, secret: EpochSecret = SECRET) -> SignedSeale
         registry.verify_certificate(certificate_for(keys).encode(), keys.public_bytes, NOW)
     keys = keys_of(number)
     return SignedSealer(
-        EpochKeys(secret, "lab", registry), Signer.of_member(keys), short_id(keys.public_bytes)
+        EpochKeys(secret, "lab", registry, clock=float), Signer.of_member(keys), short_id(keys.public_bytes)
     )
 
 
