@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import cProfile
+import inspect
 import json
 import logging
 import math
@@ -40,6 +41,8 @@ _DRAIN = 20.0
 """Seconds after the last message in which subscribers may catch up. Later messages count as lost."""
 _ITEMS_PER_STREAM = 10
 _NUMBER_SIZE = 4
+_RELEASE_INTERVAL = 1e6
+"""The bytes of traffic between calls of `release_hashed_objects`."""
 
 
 class Reading(BaseModel):
@@ -166,6 +169,28 @@ def choose(seed: int) -> Spec:
     }
 
 
+def release_hashed_objects() -> None:
+    """Free the objects that only the simulator's table of hashes keeps alive.
+
+    Each finished call would otherwise keep its data, and the peak memory would grow with the traffic.
+    """
+    # The simulators differ in where they keep the objects and their numbers, but not in how.
+    variables = inspect.getclosurevars(covey.Node.__hash__)
+    by_type = {type(value): value for value in (variables.globals | variables.nonlocals).values()}
+    hashed = by_type[list]
+    numbers = by_type[dict]
+    instances = [*hashed, object()]
+    hashed.clear()
+    references = [sys.getrefcount(instance) for instance in instances]
+    unused = references.pop()  # Nothing else refers to the last instance.
+    for instance, count in zip(instances, references, strict=False):
+        if count > unused:
+            hashed.append(instance)
+        else:
+            # The entry stays under a key that is no address, because the table's length is the next number.
+            numbers[object()] = numbers.pop(id(instance))
+
+
 class Meter:
     """Measures what all nodes together use, from its creation until `stop`."""
 
@@ -174,6 +199,7 @@ class Meter:
         self.python_calls = 0
         self.megabytes = 0.0
         self._world = world
+        self._unreleased = 0
         self._memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         world.network.taps.append(self._count)
         self._profile = cProfile.Profile(builtins=False, subcalls=False)
@@ -183,6 +209,10 @@ class Meter:
         # Announcements and pings depend on a run's duration instead of its traffic.
         if packet.protocol == TCP or packet.is_multicast:
             self.packets += 1
+        self._unreleased += len(packet.data)
+        if self._unreleased > _RELEASE_INTERVAL:
+            self._unreleased = 0
+            release_hashed_objects()
 
     def stop(self) -> None:
         """End the measurement. Only covey's own functions count, because the simulators differ."""
