@@ -27,6 +27,7 @@ from pydantic import BaseModel, Field
 
 import covey
 from tests.simulation import TCP, Link, Packet, Process, World
+from tests.simulation.world import network
 
 Spec = dict[str, Any]
 Figures = dict[str, float]
@@ -501,6 +502,8 @@ def measure(seed: int) -> dict[str, Any]:
     """Return a seed's workload, with its figures or the error that ended it."""
     spec = choose(seed)
     workload = farm if "workers" in spec else topics
+    # The simulators' shortcut for a short queue lets a small segment overtake a large one, which TCP takes for a loss.
+    network._SHORT_QUEUE = 0
 
     async def scenario(world: World) -> Figures:
         # Earlier simulators count jitter as time in the switch's queue, so their default loses packets on long paths.
