@@ -33,6 +33,9 @@ _DROPPED_SHARE: Final = 10
 """A full queue drops one part in this many. Dropping less would make compactions frequent."""
 _MAX_LATEST_BYTES: Final = 1 << 20
 """A cursor with `latest` is compacted at this size, which makes the cost per message small."""
+_MAX_SHARED_BATCHES: Final = 64
+"""Next to a recorder, it may exceed that size with this many batches. The two cannot share a summary, so with large
+messages they would otherwise never get back into step."""
 _MAX_SEARCHED_BATCHES: Final = 32
 """A longer queue is assumed to repeat a topic, because searching it before each batch would take quadratic time."""
 _MIN_WAITED_SIZE: Final = 4096
@@ -90,6 +93,7 @@ class Cursor:
     Attributes:
         acknowledged: the position that the subscription has confirmed.
         is_viewer: whether it has `latest` or `max_age`, and so prefers fresh messages to complete ones.
+        has_recorder: whether a plain cursor of its connection is known to want the same batches; see `overlap.py`.
         outlet: takes the unsent batches; None while there is no connection.
         wants_behind: whether the subscription is notified when others overtake it; see `Data.overtaken`.
         may_undercount: the result of `Log.may_undercount` at its start, until the subscription has heard of it.
@@ -110,6 +114,7 @@ class Cursor:
         "acknowledged",
         "appended_bytes",
         "evicted_bytes",
+        "has_recorder",
         "id",
         "is_viewer",
         "latest",
@@ -142,6 +147,7 @@ class Cursor:
         self.latest = latest
         self.max_age = max_age
         self.is_viewer = latest or max_age > 0
+        self.has_recorder = False
         self.wants_behind = False
         self.patterns: tuple[TopicPattern, ...] = ()
         self.outlet: Outlet | None = None
@@ -213,7 +219,7 @@ class Cursor:
             if self.outlet is not None:
                 self.outlet.wake(self)
         elif self.latest:
-            if self._loose_bytes + self.waited_bytes > _MAX_LATEST_BYTES:
+            if self._loose_bytes + self.waited_bytes > _MAX_LATEST_BYTES and not self._may_await_recorder():
                 self.compact(Reason.SKIPPED, batch.until)
         elif self._is_overfull():
             self.compact(Reason.MISSED, self._end_of_oldest())
@@ -224,6 +230,9 @@ class Cursor:
             self.messages_until = batch.until
             if batch.retention is Retention.WAITED:
                 self.waited_until = batch.until
+
+    def _may_await_recorder(self) -> bool:
+        return self.has_recorder and len(self.unsent) <= _MAX_SHARED_BATCHES and not self._is_overfull()
 
     def _is_overfull(self) -> bool:
         if self._loose_batches > MAX_QUEUED_BATCHES:

@@ -621,6 +621,17 @@ async def test_topics_that_are_published_together_share_a_full_link_with_max_age
     assert frames.size > 0.8 * rate * 4
 
 
+async def join_filming(world, rate, load, cameras, size, viewers):
+    """Return a recorder and its viewers, which start behind because the cameras are already running."""
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = rate
+    robot.run(film_together(robot.node, cameras, size, cameras * size / (load * rate)))
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    return [await Listener.start(station, "cam/", **options) for options in ({}, *viewers)]
+
+
 @pytest.mark.parametrize(
     ("cameras", "size", "viewers"),
     [
@@ -632,13 +643,7 @@ async def test_topics_that_are_published_together_share_a_full_link_with_max_age
 )
 @simulated
 async def test_a_recorder_catches_up_next_to_viewers_if_one_copy_fits(world, cameras, size, viewers):
-    lan, rate = world.link(), 400_000
-    robot = await world.host("robot", lan).start_node()
-    robot.host.interface.bandwidth = rate
-    robot.run(film_together(robot.node, cameras, size, cameras * size / (0.6 * rate)))
-    await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
-    listeners = [await Listener.start(station, "cam/", **options) for options in ({}, *viewers)]
+    listeners = await join_filming(world, 400_000, 0.6, cameras, size, viewers)
     await asyncio.sleep(6)
     recorder = listeners[0]
     assert recorder.delays[-1] > 0.5
@@ -650,6 +655,62 @@ async def test_a_recorder_catches_up_next_to_viewers_if_one_copy_fits(world, cam
     assert recorder.delays[-1] < 0.3
     assert recorder.subscription.missed == 0
     assert all(viewer.size == recorder.size for viewer in listeners)
+
+
+@pytest.mark.parametrize(
+    ("rate", "load", "cameras", "size", "viewers", "seconds"),
+    [
+        (400_000, 0.84, 1, 24_000, [{"latest": True}, {"max_age": 0.5}], 70),
+        (2_500_000, 0.7, 1, 1_000_000, [{"latest": True}], 22),
+        (2_500_000, 0.7, 3, 400_000, [{"latest": True}], 22),
+    ],
+)
+@simulated
+async def test_a_recorder_catches_up_on_a_nearly_full_link(
+    world, rate, load, cameras, size, viewers, seconds
+):
+    listeners = await join_filming(world, rate, load, cameras, size, viewers)
+    await asyncio.sleep(seconds)
+    for listener in listeners:
+        assert listener.messages
+        listener.messages.clear()
+    await asyncio.sleep(3)
+    recorder = listeners[0]
+    assert recorder.delays[-1] < 0.1 + 1.1 * cameras * size / rate
+    assert all(viewer.size == recorder.size for viewer in listeners)
+
+
+@simulated
+async def test_many_light_viewers_do_not_leave_a_recorder_ever_further_behind(world):
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = 400_000
+    robot.run(film_together(robot.node, 40, 17_000, 2.4))
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    for camera in range(40):
+        await Listener.start(station, f"cam/{camera}", exact=True, latest=True)
+    recorder = await Listener.start(station, "cam/")
+    await asyncio.sleep(30)
+    assert recorder.delays[-1] < 8
+
+
+@simulated
+async def test_a_light_viewer_never_yields_to_its_recorder(world):
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = 400_000
+    robot.run(film_together(robot.node, 1, 24_000, 0.07))
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    recorder = await Listener.start(station, "")
+    await Listener.start(station, "cam/", latest=True)
+    alarms = await Listener.start(station, "alarm", max_age=0.5)
+    await asyncio.sleep(2)
+    await robot.run(raise_alarms(robot.node, 80))
+    assert recorder.delays[-1] > 1
+    assert len(alarms.messages) == 80
+    assert max(alarms.delays) < 0.2
 
 
 @simulated
