@@ -140,7 +140,8 @@ class Admission:
 
         The call then comes with a higher number, so it is returned only once even if all providers are failing.
         """
-        return request.number == 1 and request.has_choice and self._failures.is_pausing(self._loop.time())
+        is_first_call_of_node = request.number == 1
+        return is_first_call_of_node and request.has_choice and self._failures.is_pausing(self._loop.time())
 
     def handle_arrival(self, uuid: UUID) -> None:
         """Warn the other callers if a call takes the last slot. This comes before its handler, which may block."""
@@ -276,23 +277,20 @@ class Admission:
                 return
             reservation = next(iter(self._reservations.values()))
             uuid = reservation.uuid
-            if self._failures.is_active and not self.blocks(uuid):
-                # This provider may only be free because it is broken, so it invites a single call now and then.
+            blocks = self.blocks(uuid)
+            # A second call would wait behind a handler that blocks, however many slots there are. A provider that fails
+            # may only be free because it is broken. So both invite one call at a time, and pause before that.
+            if blocks or self._failures.is_active:
                 if self._promises:
                     return
-                grants_at = self._failures.grants_at(reservation.made_at, reservation.message.timeout)
+                grants_at = self._silent_until
+                if not blocks:
+                    grants_at = self._failures.grants_at(reservation.made_at, reservation.message.timeout)
                 if self._loop.time() < grants_at:
                     self._timer.set(grants_at)
                     return
                 free = 1
-            elif self.blocks(uuid):
-                # A second call would wait behind the first, however many slots there are.
-                if self._promises:
-                    return
-                if self._loop.time() < self._silent_until:
-                    self._timer.set(self._silent_until)
-                    return
-                free = 1
+            if blocks:
                 self._warn_hopeful(but=uuid)
             slots = min(reservation.message.slots, free)
             self._hopeful[uuid.int] = uuid

@@ -76,7 +76,7 @@ class Prospects:
         self._content = content
         self._log = content.log
         self._sessions = recipients.sessions
-        self._recount_for = recipients.recount_for
+        self._invalidate_topics_of = recipients.invalidate_topics_of
         self._host = host
         self._session_of = session_of
         self._release = release
@@ -257,7 +257,7 @@ class Prospects:
         if session.permit(prospect.permitted):
             self._log.apply_permissions(session)
         session.hold(prospect.patterns, has_permission_changed=has_permission_changed)
-        self._recount_for(session)
+        self._invalidate_topics_of(session)
         self._retries.start(uuid)
 
     def _solicitation_for(self, uuid: UUID) -> InterestAnswer:

@@ -63,7 +63,7 @@ class Recipients:
         """Have the next message of a topic count its subscribers again."""
         topic.needs_recount = True
 
-    def recount_for(self, recipient: Recipient) -> None:
+    def invalidate_topics_of(self, recipient: Recipient) -> None:
         """Invalidate the topics of a subscriber whose `is_counted` may have changed."""
         if recipient.is_counted == (recipient in self._counted):
             return

@@ -215,7 +215,7 @@ class PublisherSocket(Socket):
         if session.pipe is None and not session.cursors and not session.solicited_at:
             self.recipients.sessions.pop(session.uuid, None)
             self._absent.pop(session.uuid, None)
-        self.recipients.recount_for(session)
+        self.recipients.invalidate_topics_of(session)
 
     def _handle_interest(self, session: Session, content: bytes) -> None:
         self.prospects.dismiss_if_needless(session, read_interest(content))
@@ -305,7 +305,7 @@ class PublisherSocket(Socket):
 
             subscriber = ZmqSubscriber(pipe, self.content, self.tell_missed)
             self._add(pipe, subscriber)
-            self.recipients.recount_for(subscriber)
+            self.recipients.invalidate_topics_of(subscriber)
         elif _is_outdated(pipe):
             self._host.mark_outdated(_node_of(pipe))
             return
@@ -341,7 +341,7 @@ class PublisherSocket(Socket):
         session = self._session_of(uuid)
         self._add(pipe, session)
         session.connect(pipe, hello, self._host.round_trip(uuid))
-        self.recipients.recount_for(session)
+        self.recipients.invalidate_topics_of(session)
         self._consider_multicast()
         return session
 
@@ -419,7 +419,7 @@ class PublisherSocket(Socket):
             recipient.pipe = None
             self.content.unwatch_all(recipient)
             self.log.remove_cursor(recipient.cursors[0])
-            self.recipients.recount_for(recipient)
+            self.recipients.invalidate_topics_of(recipient)
         self.content.stored.flushed(pipe)
         self.changed.wake_all()
 
