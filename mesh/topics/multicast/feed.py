@@ -215,6 +215,9 @@ class Feed:
         self.sender.admit(seat.receiver)
         self._on_change(seat)
         self._send_soon()
+        if seat.cursor.sent:
+            # Without an acknowledgement, the connection would send these batches again when the feed ends.
+            session.confirm([seat.cursor])
 
     def _start(self, seat: Seat) -> Cursor:
         """Give the feed a copy of the cursor that is furthest behind, so that all others can follow it."""

@@ -411,7 +411,7 @@ async def test_an_alarm_passes_a_full_feed(world):
         assert recorder.is_in_order()
 
 
-@pytest.mark.parametrize(("ending", "seed"), [("waiting", 3), ("leaving", 4)])
+@pytest.mark.parametrize(("ending", "seed"), [("waiting", 3), ("leaving", 5)])
 @simulated
 async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_ports(world, ending, seed):
     robot, *stations = await start_nodes(world, stations=2, multicast=True)
@@ -435,6 +435,21 @@ async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_port
     assert (recorder.accounted, recorder.is_in_order(), recorder.messages[-1].value) == (51, True, "offline")
     assert (other.accounted, alarms.accounted) == (51, 21)
     assert (recorder.subscription.missed > 0) == (ending == "leaving")
+
+
+@simulated
+async def test_a_feed_that_ends_does_not_repeat_what_the_connections_had_sent(world):
+    robot, *stations = await start_nodes(world, stations=5)
+    robot.host.interface.bandwidth = 5 * RATE
+    listeners = [await Listener.start(station, "cam/") for station in stations]
+    await asyncio.sleep(0.5)
+    sizes = []
+    world.network.taps.append(lambda packet: sizes.append(len(packet.data)))
+    for _ in range(2):
+        await robot.run(robot.node.publish_many("cam/0", [bytes(3000)] * 100))
+        await asyncio.sleep(15)
+    assert all(listener.size == 600_000 for listener in listeners)
+    assert sum(sizes) < 1.2 * 5 * 600_000
 
 
 @simulated
