@@ -227,9 +227,13 @@ class Ledger:
         return is_admitted
 
     def _has_earlier_date(self, copy: _Message) -> bool:
-        """Return whether a value is recorded with an earlier date, which a keeper has corrected since."""
+        """Return whether a value was ranked by an earlier date, which a keeper has corrected since."""
         state = self._states.get(hash(copy.topic))
-        known = None if state is None else state.value_of(copy.publisher.uuid)
+        if state is None:
+            return False
+        if state.current is None and state.deletion is not None and is_restored(state.deletion):
+            return not is_newer(state.deletion, copy)  # The deletion has removed it from the record.
+        known = state.value_of(copy.publisher.uuid)
         if known is None or known.published != copy.published:
             return False
         if not known.stored and copy.publisher.uuid in self._present:  # Its publisher knows its date best.

@@ -88,10 +88,10 @@ class StoredWills:
             return None
         value = current.outline
         heard_at = self._dates.last_run_ended() or now
-        # A value that is new to the file is a successor's, unless a broker has only restored an old one.
+        # A value that is new to the file is a successor's, or comes from a keeper that has heard their author later
+        # and knows its last words better. A broker may also have only restored an old value.
         is_restored_copy = is_backdated(value) and sent_of(value) < heard_at + SAME_TIME_NS
-        is_new = self._dates.is_from_this_run(current.id) and not is_restored_copy
-        if is_new and value.publisher.uuid != will.uuid:
+        if self._dates.is_from_this_run(current.id) and not is_restored_copy:
             return None
 
         died = min(max(heard_at, sent_of(value) + SAME_TIME_NS), now)

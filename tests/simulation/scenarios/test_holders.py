@@ -178,6 +178,42 @@ async def test_a_keeper_in_1970_recognizes_a_value_that_its_own_publisher_has_re
     assert await museum.get() == await museum.retained(second) == [b"closed"]
 
 
+@simulated
+async def test_a_keeper_in_1970_recognizes_a_message_that_a_broker_in_1970_has_retained(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    museum.set_clock("broker", 3600)
+    broker = await museum.broker()
+    museum.set_clock("broker", 0)
+    await museum.device(broker, b"ajar")
+    broker = await museum.restart("broker", IN_1970)
+    await museum.device(broker, b"open")
+    broker.host.crash()
+    museum.set_clock("shell", -3600)  # Its timestamp alone would then rank "closed" lower.
+    await museum.leave(b"closed")
+    await museum.restart("keeper", IN_1970)
+    await museum.restart("broker", IN_1970)
+    museum.host("broker").crash()
+    assert await museum.get() == [b"closed"]
+
+
+@simulated
+async def test_a_subscription_gets_a_value_again_when_a_replaced_deletion_has_ended_it(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    broker = await museum.broker()
+    await museum.device(broker, b"")
+    broker.host.crash()
+    await museum.leave(b"closed")
+    museum.host("keeper").crash()
+    received = await museum.follow()
+    await museum.restart("keeper", IN_1970)
+    with world.cut(museum.host("broker"), [museum.host("keeper")]):
+        await museum.restart("broker")
+    await asyncio.sleep(20)
+    assert data(received)[-1:] == await museum.get() == [b"closed"]
+
+
 # -- several keepers
 
 
@@ -295,6 +331,38 @@ async def test_stored_last_words_do_not_count_after_their_end(world, tmp_path, e
         await museum.leave(b"moved" if end == "has a successor" else None)
     await museum.restart("keeper")
     assert await museum.get() == {"withdraws": [b"online"], "has a successor": [b"moved"]}.get(end, [])
+
+
+@simulated
+async def test_stored_last_words_do_not_count_if_another_keeper_has_heard_their_author_later(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, _ = await museum.keeper(), await museum.keeper("witness")
+    exhibit = await museum.exhibit(always=False)
+    await keeper.exit()
+    await exhibit.run(exhibit.node.last_words(TOPIC, None))
+    await museum.publish(exhibit, b"retired", keep=True)
+    await exhibit.exit()
+    await museum.restart("keeper")
+    assert await museum.get() == [b"retired"]
+
+
+@pytest.mark.parametrize("reader", ["keeper", "display"])
+@simulated
+async def test_last_words_are_delivered_after_the_readers_clock_was_set_back(world, tmp_path, reader):
+    museum = Museum(world, tmp_path)
+    museum.set_clock(reader, 3600)
+    if reader == "keeper":
+        await museum.keeper()
+    received = await museum.follow()
+    exhibit = await museum.exhibit()
+    await museum.publish(await museum.node("panel"), b"paused", keep=True)
+    museum.set_clock(reader, 0)
+    await museum.publish(exhibit, b"online", keep=True)
+    exhibit.host.crash()
+    await asyncio.sleep(10)
+    assert received[-1].data == b"offline"
+    if reader == "keeper":
+        assert (await museum.get())[-1] == b"offline"
 
 
 @pytest.mark.parametrize("first_back", ["keeper", "broker"])

@@ -55,6 +55,7 @@ class Exchange:
         self.retention = Retention(
             node.uuid, brokers, router, self.mesh, accounts, lifetime=retain_for, write=write
         )
+        self.mesh.retained_at = self.retention.messages.known_at
         self.ingress = Ingress(node, router, self.retention, brokers, accounts, write)
         self.services = Services(node, router, drain, write)
         self._brokers = brokers

@@ -14,7 +14,6 @@ from covey.logs import get_logger
 from covey.mesh.internal import release, repeat_kept, restore, set_will_nowait, timestamp_of, wait_for_will
 from covey.mesh.topics.current import DELETED, MQTT_RETAIN, SAME_TIME_NS, origin_mark
 from covey.mesh.values.codec import EncodingName
-from covey.system.clock import ClockSteps
 
 from ..protocol.messages import Batch
 from ..protocol.properties import for_brokers, to_mesh
@@ -37,16 +36,17 @@ class MeshLink:
     Attributes:
         has_other_brokers: whether messages need the properties that only brokers read.
         drained: called when `outbox` is no longer congested.
+        retained_at: returns the time that brokers have given to the last change of a topic.
     """
 
     def __init__(self, node: Node, accounts: Accounts) -> None:
         self.has_other_brokers = False
         self.drained: Callable[[], None] = lambda: None
+        self.retained_at: Callable[[str], float] = lambda _topic: time.time()
         self.outbox = Outbox(self._failed, lambda: self.drained())
         self._node = node
         self._accounts = accounts
         self._has_warned_of_wills = False
-        self._steps = ClockSteps()
 
     def publish(self, batch: Batch) -> bool:
         """Publish messages; return False if it is certain that no member subscribes to them."""
@@ -90,9 +90,10 @@ class MeshLink:
         if batch.retain:
             # Unlike a program's value, it yields to deletions.
             properties = {**(properties or {}), MQTT_RETAIN: "1"}
-            # Timestamps ignore steps of the clock, unlike the dates in the file.
-            if abs(self._steps.total()) >= SAME_TIME_NS:
-                properties |= origin_mark(time.time())
+            # A copy from a file has this time, by which keepers recognize it.
+            at = self.retained_at(topic)
+            if abs(at * 1e9 - self.timestamp()) >= SAME_TIME_NS:
+                properties |= origin_mark(at)
         if batch.retain and not payloads[0]:
             properties = {**(properties or {}), DELETED: "1"}
         return await self._node.publish(
