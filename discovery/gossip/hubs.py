@@ -206,7 +206,6 @@ class _Client:
         self.address = address
         self.is_visit = is_visit
         """Whether the connection is closed after a short time."""
-        self.started_at = asyncio.get_running_loop().time()
         self.source = source_towards(address)
         """Our own address on this connection; if it changes, the connection is dead."""
         self.process: bytes | None = None
@@ -300,15 +299,6 @@ class HubConnections:
         """Whether the first answer of a hub may be on its way, because nothing has refused the connection."""
         transports = [client.transport for client in self._clients.values()]
         return not self.has_answer and any(one.is_unanswered or one.round_trip for one in transports)
-
-    @property
-    def unreachable_since(self) -> float:
-        """The loop time since which all addresses are being tried; infinite if a machine has accepted a connection."""
-        tried = {client.address for client in self._clients.values()}
-        are_all_tried = all(choice.found and tried.issuperset(choice.found) for choice in self._untried)
-        if self.round_trip or not are_all_tried:
-            return inf
-        return max((client.started_at for client in self._clients.values()), default=inf)
 
     @property
     def is_connected(self) -> bool:

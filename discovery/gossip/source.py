@@ -194,11 +194,6 @@ class GossipSource:
         """Whether the first answer of a hub may be on its way."""
         return self.hubs.is_pending
 
-    @property
-    def unreachable_since(self) -> float:
-        """The loop time since which all hubs are being tried; infinite if one has accepted a connection."""
-        return self.hubs.unreachable_since
-
     def _publish(self, node: Announcement, host: str) -> None:
         self._core.publish(*self._codec.encode(node, host), self._now(), _TTL)
 

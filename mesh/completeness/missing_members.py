@@ -173,12 +173,11 @@ class MissingMembers:
             self._unmet -= unanswered  # Informants that never answer would delay every call for good.
         return recipients, unnamed + len(unanswered & self._census.missing(peers))
 
-    def ask_and_check_dispensable(self, *, spares_evasive: bool, spares_seeds: bool = False) -> bool:
+    def ask_and_check_dispensable(self, *, spares_evasive: bool) -> bool:
         """Ask about the missing members; return whether there are some, but only such that `get` can do without.
 
         Args:
             spares_evasive: whether that holds for all evasive ones, or only for those that have never published.
-            spares_seeds: whether it also holds for the seeds that have not answered.
         """
         self._ask(self._deadlines.now())
         peers = self._connections.table.peers
@@ -189,18 +188,7 @@ class MissingMembers:
             return False  # A node is about to enter.
         missing = self._fingerprints()
         spared = self._evasive if spares_evasive else self._silent
-        if spares_seeds:
-            spared = spared.union(map(fingerprint, self._connections.arrivals.seeds))
         return bool(missing) and spared.issuperset(missing)
-
-    def lacks_only_unreachable_seeds(self) -> bool:
-        """Return whether all on the link have answered or are evasive, and no seed's machine has answered in time."""
-        since = max(self._deadlines.started_at, self._sources.unreachable_since())
-        if self._deadlines.now() < since + timeouts.SEED_MACHINE.at(self._deadlines.link_round_trip):
-            return False
-        if self.has_unverified():
-            return False
-        return self.ask_and_check_dispensable(spares_evasive=True, spares_seeds=True)
 
     def has_unverified(self) -> bool:
         """Return whether a node that may be needed has announced itself, but has not answered.

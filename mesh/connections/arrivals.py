@@ -7,7 +7,7 @@ give up without such a node waits here first: `get`, `call`, `wait_for_listeners
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -57,11 +57,6 @@ class Arrivals:
     def expects_seeds(self) -> bool:
         """Whether a seed is about to announce its nodes."""
         return any(map(self._is_expected, self._seeds))
-
-    @property
-    def seeds(self) -> Collection[UUID]:
-        """The random uuids that stand for the seeds that have not answered."""
-        return self._seeds
 
     def _deadline(self, key: UUID) -> float:
         if key not in self._progress_at:

@@ -145,14 +145,8 @@ class Sources:
 
     def unanswered_seeds(self) -> list[asyncio.Future[None]]:
         """Return a future for each backend that is still waiting for the first nodes from its seeds or hubs."""
-        return [source.synced for source in self._unsynced()]
-
-    def _unsynced(self) -> list[Any]:
-        return [source for source in self._running if hasattr(source, "synced") and not source.synced.done()]
-
-    def unreachable_since(self) -> float:
-        """Return the loop time since which those backends have reached no server's machine; otherwise infinity."""
-        return max((getattr(source, "unreachable_since", inf) for source in self._unsynced()), default=inf)
+        futures = (getattr(source, "synced", None) for source in self._running)
+        return [future for future in futures if future is not None and not future.done()]
 
     def unanswered(self) -> list[str]:
         """Return a phrase for each backend whose servers have never answered."""

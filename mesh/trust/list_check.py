@@ -11,8 +11,6 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from covey.unexpected import run_until_one_ends
-
 if TYPE_CHECKING:
     from ..members.interface import Completeness
 
@@ -24,19 +22,13 @@ _POLL_INTERVAL = 0.01
 
 async def check_list(discovery: Completeness, hears_newer_list: Callable[[], bool]) -> None:
     """Wait until the node has met the members that it can find, and has the newest list among them."""
-    missing = discovery.missing_members
 
     def only_evasive_are_missing() -> bool:
         # A stopped member sends no list, and would delay every command. One that has only just fallen silent must be
         # awaited: for some seconds after its revocation, a member still sends a census, which lists the informed ones.
-        return missing.ask_and_check_dispensable(spares_evasive=True)
+        return discovery.missing_members.ask_and_check_dispensable(spares_evasive=True)
 
-    async def give_up_on_seeds() -> None:
-        # A seed on the link accepts a connection at once, even if it is busy.
-        while not missing.lacks_only_unreachable_seeds() or hears_newer_list():  # noqa: ASYNC110 - no event
-            await asyncio.sleep(_POLL_INTERVAL)
-
-    await run_until_one_ends(discovery.search(until=only_evasive_are_missing), give_up_on_seeds())
+    await discovery.search(until=only_evasive_are_missing)
     clock = asyncio.get_running_loop().time
     deadline = clock() + _LIST_TIMEOUT
     while hears_newer_list() and clock() < deadline:  # noqa: ASYNC110 - no event reports the end of a rumour

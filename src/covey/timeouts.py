@@ -91,8 +91,6 @@ RELAY_CALL = Timeout(6.0, 7)
 
 ARRIVAL = Timeout(3.0, 8)
 """The next step of a seed that is about to send its list, or of a listed node that is about to enter."""
-SEED_MACHINE = Timeout(0.25, 2)
-"""A seed's acceptance of the connection, while a new node holds its neighbours. Even a busy seed's kernel accepts."""
 REACHED_WITHIN = Timeout(1.2, 8)
 """The time in which a listed node is usually reached; after that, a failed attempt is reported."""
 RELAYED_WITHIN = Timeout(2.5, 8)

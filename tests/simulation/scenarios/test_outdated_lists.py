@@ -489,9 +489,9 @@ async def test_a_busy_member_is_awaited_in_the_first_seconds_after_a_revocation(
     assert await values_despite_busy_server(lab, 2) == {"server"}
 
 
-async def time_to_first_peer(lab, **options):
+async def time_to_first_peer(lab):
     started = lab.world.now
-    cron = await lab.start_node("cron", **options)
+    cron = await lab.start_node("cron")
     await cron.run(cron.node.wait_for_peers(1, timeout=10))
     seconds = lab.world.now - started
     await cron.exit()
@@ -536,21 +536,24 @@ async def test_the_check_of_a_busy_members_port_leaves_no_trace(world, tmp_path)
     assert (statistics.refused, statistics.refusals) == (0, {})
 
 
-@pytest.mark.parametrize("stops_one", [False, True])
 @simulated
-async def test_a_seed_whose_machine_is_down_holds_the_neighbours_only_briefly(world, tmp_path, stops_one):
+async def test_a_seed_is_awaited_although_two_members_answer(world, tmp_path):
+    """Nothing tells a site whose machines were all revoked from one whose seed is down."""
     lab = await Lab(world, tmp_path).start()
-    if stops_one:
-        lab.stolen.stop()
-        await asyncio.sleep(3)
+    await start_third_member(lab)
+    lab.server.stop()
     seed = world.host("seed", lab.link)
     world.drop(lambda _, host: host is seed)
-    assert await time_to_first_peer(lab, seeds=[seed.address]) < 0.3
+    cron = await lab.start_node("cron", seeds=[seed.address])
+    await asyncio.sleep(2.5)
+    assert not cron.node.peers()
+    await asyncio.sleep(10)
+    assert cron.node.peers()
 
 
-@pytest.mark.parametrize(("round_trip", "busy_for"), [(0, 2), (0.2, 0), (0.2, 1)])
+@pytest.mark.parametrize(("round_trip", "busy_for"), [(0, 2), (0.2, 1), (0.3, 0)])
 @simulated
-async def test_a_seed_whose_machine_answers_is_awaited(world, tmp_path, round_trip, busy_for):
+async def test_a_busy_or_distant_seed_is_awaited(world, tmp_path, round_trip, busy_for):
     """The revoked member has never heard of the seed, and its census says that all are present."""
     lab = Lab(world, tmp_path)
     seed = lab.hosts["server"]
