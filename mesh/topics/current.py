@@ -258,19 +258,33 @@ def is_deletion(message: _Message) -> bool:
 
 def is_deletion_content(encoding: int, content: bytes) -> bool:
     """Like `is_deletion`, for a message's encoding byte and content."""
-    _, data, _, properties = split(encoding, content)
-    return bool(properties) and not data and DELETED in read_properties(properties)
+    _, data, _, _ = split(encoding, content)
+    return not data and DELETED in _marks_in(encoding, content)
 
 
 def origin_of(encoding: int, content: bytes) -> int | None:
     """Return the `ORIGIN` in a message's encoding byte and content, in nanoseconds; None if it has none."""
-    _, _, _, properties = split(encoding, content)
-    return _origin_in(read_properties(properties)) if properties else None
+    return _origin_in(_marks_in(encoding, content))
 
 
 def marked_origin(message: _Message) -> int | None:
     """Like `origin_of`, for a message."""
     return _origin_in(all_properties(message))
+
+
+def is_retained_content(encoding: int, content: bytes) -> bool:
+    """Return whether a message's encoding byte and content are those of a broker's retained message."""
+    return MQTT_RETAIN in _marks_in(encoding, content)
+
+
+def presumed_dead_in(encoding: int, content: bytes) -> str | None:
+    """Return the `PRESUMED_DEAD` in a message's encoding byte and content; None if it has none."""
+    return _marks_in(encoding, content).get(PRESUMED_DEAD)
+
+
+def _marks_in(encoding: int, content: bytes) -> Mapping[str, str]:
+    _, _, _, properties = split(encoding, content)
+    return read_properties(properties) if properties else {}
 
 
 def _origin_in(properties: Mapping[str, str]) -> int | None:

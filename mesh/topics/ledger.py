@@ -36,6 +36,7 @@ from .current import (
     is_hidden,
     is_last_words,
     is_newer,
+    is_presumed,
     is_restored,
     is_same,
     is_state,
@@ -231,9 +232,9 @@ class Ledger:
         state = self._states.get(hash(copy.topic))
         if state is None:
             return False
-        if state.current is None and state.deletion is not None and is_restored(state.deletion):
-            return not is_newer(state.deletion, copy)  # The deletion has removed it from the record.
         known = state.value_of(copy.publisher.uuid)
+        if known is None and state.deletion is not None and is_restored(state.deletion):
+            return not is_newer(state.deletion, copy)  # The deletion may have removed it from the record.
         if known is None or known.published != copy.published:
             return False
         if not known.stored and copy.publisher.uuid in self._present:  # Its publisher knows its date best.
@@ -282,7 +283,9 @@ class Ledger:
             return False
         is_taken_over = current.keep and not current.stored and current.sender.uuid in self._present
         author = message.publisher.uuid
-        if is_taken_over and author in state.predecessors and current.sender.uuid != author:
+        # A keeper has decided that for its own copy, which `get` returns too.
+        is_predecessor = author in state.predecessors and not message.stored
+        if is_taken_over and is_predecessor and current.sender.uuid != author:
             return True
         return has_successor(message, state.values, self._present)
 
@@ -360,7 +363,9 @@ class Ledger:
 
     def note_conflated(self, message: _Message) -> None:
         """Record a message of a `latest` subscription, for which publishers may reorder topics."""
-        self._out_of_order[_key(message)] = message.published
+        # The author of presumed last words may return, and repeat a value with an earlier timestamp.
+        if not (message._properties and is_presumed(message)):
+            self._out_of_order[_key(message)] = message.published
 
     def forget(self, topic: str, publisher: UUID, until: float = inf) -> None:
         """Record that a publisher has forgotten its values on a topic up to a timestamp."""

@@ -19,11 +19,13 @@ from covey.bounded import BoundedTable
 from ..current import (
     SAME_TIME_NS,
     current_of,
+    is_retained_content,
     is_same,
     is_undated,
     may_have_died_later,
     origin_of,
     outline,
+    presumed_dead_in,
     rank,
     sent_of,
     silent_since,
@@ -271,6 +273,8 @@ class Heads:
         timestamp = timestamp_of(sent_of(restored)) if is_undated(sent_of(restored)) else restored.published
         if current.outline.keep and abs(timestamp - current.outline.published) < SAME_TIME_NS:
             return False
+        if self._has_replaced_death(topic, content, current):
+            return True
         others = """series CROSS JOIN publishers ON publishers.id = publisher
             WHERE topic = ? AND uuid != ? AND kept_until > 0"""
         values = topic, restored.publisher.uuid.bytes
@@ -296,6 +300,15 @@ class Heads:
             for series in self._execute(newest, values).fetchall()
             for published, encoding, original in self._execute(last_values, series).fetchall()
         )
+
+    def _has_replaced_death(self, topic: str, content: _Content, current: Candidate) -> bool:
+        """Return whether a broker's copy of a will is that of a node whose last words were replaced here."""
+        author = presumed_dead_in(*content)
+        if author is None or presumed_dead_in(*self._content(current.id)) == author:
+            return False
+        select = """SELECT 1 FROM series CROSS JOIN publishers ON publishers.id = publisher
+            WHERE topic = ? AND lower(hex(uuid)) = ? AND silent_since NOTNULL AND series.id != ?"""
+        return self._execute(select, (topic, author, current.series)).fetchone() is not None
 
     # -- messages that others still hold
 
@@ -358,6 +371,27 @@ class Heads:
         return outline(message.uuid, message.published, date, silent, keep=keep, restored=restored)
 
     # -- deleted messages
+
+    def prepare_to_forget(self, topic: str, publisher: UUID, until: int) -> None:
+        """Keep older values from returning if a broker forgets the current one, up to a timestamp.
+
+        Unlike a program, a broker does not withdraw its message. The message has expired, or was replaced elsewhere.
+        """
+        current = self.current(topic)
+        if current is None or current.publisher != publisher.bytes or current.published > until:
+            return
+        if current.silent_since is None and is_retained_content(*self._content(current.id)):
+            self._execute(
+                "UPDATE series SET state = NULL WHERE topic = ? AND id != ?", (topic, current.series)
+            )
+
+    def choose_again(self, topic: str, series: int) -> None:
+        """Choose a topic's current value by date if it was that of a series, whose last words are withdrawn."""
+        # No series has the ID 0, so the value counts as gone.
+        self._execute(
+            "UPDATE heads SET value_series = 0 WHERE topic = ? AND value_series = ?", (topic, series)
+        )
+        self.repair(topic)
 
     def repair(self, topic: str | None = None) -> None:
         """Choose again by date where the current value or the newest message is gone, on one topic or on all."""

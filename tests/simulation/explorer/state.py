@@ -191,7 +191,10 @@ class StateScenario:
 
     async def _start_watcher(self):
         watcher = await self._watcher.start_node()
-        self._running_readers = [await _follow(watcher, latest=latest) for latest in (False, True)]
+        self._running_readers = [await _follow(watcher, self._show), await _follow(watcher, latest=True)]
+
+    def _show(self, message):
+        self._timeline.show(f"    watcher gets {message.data} from {message.sender.name} on {message.topic}")
 
     async def _start(self, role):
         has_no_battery = self._has_bad_clocks and role.kind != "program" and self._clocks.random() < 0.5
@@ -456,14 +459,16 @@ class StateScenario:
         self._timeline.violation("state", detail)
 
 
-async def _follow(process, **options):
+async def _follow(process, on_message=lambda _message: None, **options):
     """Return a dict that always has a subscription's last value of each topic."""
     values = {}
 
+    def receive(message):
+        values[message.topic] = message.data
+        on_message(message)
+
     async def subscribe():
-        process.node.subscribe("house/", **options).on_message(
-            lambda one: values.update({one.topic: one.data})
-        )
+        process.node.subscribe("house/", **options).on_message(receive)
 
     await process.run(subscribe())
     return values

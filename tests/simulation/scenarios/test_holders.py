@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 import pytest
 
+from covey.mqtt.broker import ClientLimits
 from covey.tools.commands import clear, pub
 from tests.simulation import simulated
 from tests.simulation.mqtt.site import Device
@@ -312,6 +313,72 @@ async def test_an_author_that_is_alive_keeps_its_value_when_the_keeper_restarts(
     await exhibit.exit()
     await museum.restart("keeper")
     assert await museum.get() == [b"online"]
+
+
+@pytest.mark.parametrize("latest", [False, True])
+@simulated
+async def test_a_value_from_before_the_last_words_were_set_returns_with_its_author(world, tmp_path, latest):
+    museum = Museum(world, tmp_path)
+    received = await museum.follow(latest=latest)
+    exhibit = await museum.node("exhibit")
+    await exhibit.run(exhibit.node.last_words(TOPIC, b"offline"))
+    with world.cut(exhibit.host, [museum.host("display")]):
+        await asyncio.sleep(15)
+        await exhibit.run(exhibit.node.keep(TOPIC, b"online", sent=exhibit.call(time.time) - 60))
+    await asyncio.sleep(20)
+    assert data(received) == [b"offline", b"online"]
+
+
+@simulated
+async def test_a_subscription_takes_the_last_words_that_a_keeper_has_accepted(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, received = await museum.keeper(), await museum.follow()
+    first = await museum.node("first")
+    await first.run(first.node.last_words(TOPIC, b"unguarded"))
+    second = await museum.exhibit("second")
+    with world.cut(museum.host("display"), [keeper.host, first.host, second.host]):
+        await asyncio.sleep(15)
+        await second.run(second.node.last_words(TOPIC, None))
+        first.kill()
+        await asyncio.sleep(10)
+    await asyncio.sleep(20)
+    assert received[-1].data == (await museum.get())[-1] == b"unguarded"
+
+
+@simulated
+async def test_a_keeper_in_1970_recognizes_a_replaced_will_that_a_broker_has_adopted(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, dying, adopter = await museum.keeper(), await museum.broker("dying"), await museum.broker()
+    await museum.device(adopter, b"starting")  # The keeper is then connected before the will is adopted.
+    await museum.device(dying, b"online", will=(TOPIC, b"offline", 1, True))
+    dying.host.crash()
+    await asyncio.sleep(10)
+    adopter.host.crash()
+    await asyncio.sleep(10)
+    await museum.leave(b"moved")
+    keeper.host.crash()
+    broker = await museum.restart("broker")
+    await museum.restart("keeper", IN_1970)
+    assert await museum.get() == await museum.retained(broker) == [b"moved"]
+
+
+@simulated
+async def test_a_broker_gives_up_a_will_for_a_value_from_before_it_noticed_the_death(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    dying, broker = await museum.broker("dying"), await museum.broker()
+    await museum.clients.run(Device.connect(dying, "device", will=(TOPIC, b"offline", 1, True)))
+    cron = await museum.node("cron")
+    await museum.publish(cron, b"event")
+    dying.host.crash()
+    await asyncio.sleep(0.3)
+    await cron.run(cron.node.publish(TOPIC, b"moved", keep=True))
+    await cron.exit()
+    await asyncio.sleep(10)
+    assert await museum.retained(broker) == [b"moved"]
+    museum.host("keeper").crash()
+    await asyncio.sleep(10)
+    assert await museum.retained(broker) == await museum.get() == [b"moved"]
 
 
 @pytest.mark.parametrize("end", ["withdraws", "forgets", "has a successor", "is cleared"])
@@ -687,6 +754,19 @@ async def test_a_restarted_broker_yields_to_a_newer_value_from_a_clock_that_is_b
     await museum.publish(panel, b"open", keep=True)
     received = await museum.follow()
     await assert_current(museum, await museum.restart("broker"), received, b"open")
+
+
+@simulated
+async def test_a_replaced_value_does_not_return_when_a_retained_message_expires(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    broker = await museum.broker(limits=ClientLimits(retain_for=10))
+    await museum.leave(b"open")
+    await museum.device(broker, b"closed")
+    await asyncio.sleep(15)
+    assert await museum.get() == []
+    await broker.exit()
+    assert await museum.get() == []
 
 
 @pytest.mark.parametrize("end", ["exits", "forgets", "returns"])

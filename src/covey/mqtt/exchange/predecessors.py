@@ -35,7 +35,7 @@ class Predecessor(NamedTuple):
 
     publisher: bytes
     published: int
-    """Its timestamp in the mesh; 0 if that is unknown."""
+    """Its timestamp in the mesh."""
     origin: int
     """The timestamp that a restored copy has, in nanoseconds."""
     checksum: int
@@ -52,6 +52,8 @@ class Predecessor(NamedTuple):
     @classmethod
     def of_message(cls, broker: UUID, published: int, at: float, payload: bytes) -> Self:
         """Return the entry for a retained message or deletion, which a broker keeps in the mesh."""
+        # A broker notes the time just before it publishes.
+        published = min(published + current.SAME_TIME_NS, MAX_TIME)
         return cls(broker.bytes, published, int(at * 1e9), _checksum(payload))
 
     @classmethod
@@ -65,8 +67,7 @@ class Predecessor(NamedTuple):
 
     def covers(self, other: Predecessor) -> bool:
         """Return whether another value is this one, a copy of it, or an earlier value of its publisher."""
-        # A broker notes the time just before it publishes, so the timestamps need a tolerance.
-        if other.publisher == self.publisher and other.published < self.published + current.SAME_TIME_NS:
+        if other.publisher == self.publisher and other.published <= self.published:
             return True
         return other.checksum == self.checksum and abs(other.origin - self.origin) < current.SAME_TIME_NS
 

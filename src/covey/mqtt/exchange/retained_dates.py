@@ -23,6 +23,8 @@ COPY_LAG = 2 * SAME_TIME
 """Seconds by which a broker's copy of a program's value is dated before it, so that all readers prefer the original."""
 _TOLERANCE = 1.0
 """Seconds by which a clock may be off without counting as wrong."""
+_TIE = 0.001
+"""Dates that are fewer seconds apart may be the same one, converted by different paths."""
 _END_OF_1970 = 365 * 86_400
 _MAX_LEAD = 10 * 365 * 86_400
 """Two dates that are more seconds apart come from clocks of which one was never set."""
@@ -88,10 +90,14 @@ class RetainedDates:
 
     # -- corrections, for topics that have a message or deletion
 
-    def estimate(self, value: TopicMessage[Any]) -> bool:
+    def estimate(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
         """Infer an unknown date from the file from another value on its topic; return whether that has succeeded.
 
         If only the present clock is wrong, the recorded date is still comparable with the other value's timestamp.
+
+        Args:
+            value: any but the last words of a dead node, whose timestamp shows only when they were set.
+            is_copy: whether the topic's state has the same data.
         """
         topic = value.topic
         sent = self._sent_of(topic)
@@ -101,35 +107,37 @@ class RetainedDates:
         if sent < _END_OF_1970 or abs(lead) >= _MAX_LEAD:
             return False
         date = value.sent + lead
-        # The clock may have been ahead in the earlier run, and be right now.
-        is_still_in_future = date > self._started_at + _TOLERANCE
-        if is_still_in_future and self._started_at >= _END_OF_1970:
-            return False
-        self._estimates[topic] = min(date, self._started_at)
-        return True
+        if date <= self._started_at + _TOLERANCE:
+            self._estimates[topic] = min(date, self._started_at)
+            return True
+        # Another clock was wrong too. Outside 1970, it may have been only this one in the earlier run.
+        is_older_than_run = value.sent < self._started_at < _END_OF_1970
+        return is_older_than_run and self._outrank(value, is_copy=is_copy)
 
     def preserve_order(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
         """Date a topic's state after a value that it has replaced; return whether its date has changed.
 
-        Any other value is recorded as replaced if it is older.
-
-        Args:
-            value: from a program or a keeper.
-            is_copy: whether the state has the same data, and should therefore rank just below the value.
+        Any other value is recorded as replaced if it is older. The arguments are those of `estimate`.
         """
-        topic = value.topic
-        sent = self._sent_of(topic)
-        lead = value.sent - _rank(self.date_of(topic, sent))
-        if value not in self._messages.predecessors:
-            is_older_by_both_clocks = lead < -SAME_TIME and value.published / 1e9 < sent
-            # A keeper compares its value with this broker's too, and may know better.
-            if is_older_by_both_clocks and not value.stored:
-                self._messages.predecessors.add(topic, Predecessor.of_value(value))
+        if value in self._messages.predecessors:
+            return self._outrank(value, is_copy=is_copy)
+        has_older_timestamp = value.published / 1e9 < self._sent_of(value.topic)
+        is_older_by_both_clocks = has_older_timestamp and self._lead_of(value) < -SAME_TIME
+        # A keeper compares its value with this broker's too, and may know better.
+        if is_older_by_both_clocks and not value.stored:
+            self._messages.predecessors.add(value.topic, Predecessor.of_value(value))
+        return False
+
+    def _outrank(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
+        """Date a topic's state just after a value that outranks it, or just before it if it is a copy of that."""
+        tolerated_lead = margin_for(is_copy=True) if is_copy else -_TIE
+        if self._lead_of(value) <= tolerated_lead:
             return False
-        if lead <= margin_for(is_copy=is_copy):
-            return False
-        self.postpone(topic, value.sent - COPY_LAG if is_copy else value.sent + COPY_LAG)
+        self.postpone(value.topic, value.sent - COPY_LAG if is_copy else value.sent + COPY_LAG)
         return True
+
+    def _lead_of(self, value: TopicMessage[Any]) -> float:
+        return value.sent - _rank(self.date_of(value.topic, self._sent_of(value.topic)))
 
     def preserve_succession(self, will: TopicMessage[Any]) -> bool:
         """Let a topic's state succeed the dead author of last words that it has replaced; return whether they are such.

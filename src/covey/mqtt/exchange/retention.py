@@ -294,7 +294,7 @@ class Retention:
                 is_comparable and not self.supersedes(value) and self._dates.preserve_succession(value)
             )
         else:
-            is_corrected = self._dates.estimate(value)
+            is_corrected = self._dates.estimate(value, is_copy=is_copy)
             is_corrected |= is_comparable and self._dates.preserve_order(value, is_copy=is_copy)
         if known is not None and known.keeper != self._uuid:
             return
@@ -708,7 +708,8 @@ class Retention:
             return
         is_retained = known.presumed_dead.hex == current.author_of(will)
         if is_retained and seen.sent < will.sent and seen.payload_hash != hash(known.batch.payloads[0]):
-            self._correct(known.batch, will.sent)
+            self._router.correct(known.batch.copy(), seen.until)
+            self._mark_seen(known.batch, will.sent)
 
     def has_routed_last_words(self, topic: str) -> bool:
         """Whether subscribers have got last words on a topic, and no value since."""
@@ -747,12 +748,14 @@ class Retention:
         margin = margin_for(is_copy=is_copy)
         ours = self._as_value(topic, known.dating, _marks_of(known))
         is_later = current.sent_of(value) > current.rank(current.sent_of(ours)) + margin * 1e9
+        # A will is dated when the death was noticed, so an earlier value can be its successor.
+        may_be_successor = known.presumed_dead is not None and not current.is_last_words(value)
         # Brokers settle the wills of their clients among themselves.
         is_client_will = current.is_last_words(value) and current.MQTT_RETAIN in all_properties(value)
         # The keeper of the message may know the date that this broker lacks.
         is_for_keeper = value.kept and known.keeper != self._uuid and known.dating.sent == UNKNOWN_DATE
         is_left_to_others = is_client_will or is_for_keeper
-        if not is_later or is_left_to_others or self.supersedes(value):
+        if not (is_later or may_be_successor) or is_left_to_others or self.supersedes(value):
             return
 
         outlasts = (value.stored or RETAINED in all_properties(value)) and not current.is_presumed(value)

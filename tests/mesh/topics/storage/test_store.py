@@ -510,3 +510,24 @@ def test_skipping_topics_by_their_literals_loses_no_match(tmp_path: Path) -> Non
             found = {message.topic for page in pages for message in page}
             assert found >= {topic for topic in topics if pattern.matches(topic.encode())}
             assert all(literal in topic.encode() for topic in found for literal in pattern.literals)
+
+
+# -- last words
+
+
+@pytest.mark.parametrize("has_newer_rival", [False, True])
+@pytest.mark.parametrize("is_one_commit", [False, True])
+def test_false_last_words_give_way_to_the_value_that_they_have_replaced(
+    tmp_path, has_newer_rival, is_one_commit
+):
+    now = time.time_ns()
+    rival = message("a", 1, uuid=UUID(int=2), sent=now - (2 if has_newer_rival else 4) * 10**9, encoding=KEEP)
+    value = message("a", 2, sent=now - 3 * 10**9, encoding=KEEP)
+    will = message("a", 3, sent=now, silent_since=now - 10**9)
+    with opened(tmp_path / "file") as store:
+        store.add([rival])
+        for commit in [[value, will]] if is_one_commit else [[value], [will]]:
+            store.add(commit)
+        assert newest(store) == {"a": 3}
+        store.withdraw_last_words([PUBLISHER])
+        assert newest(store) == {"a": 1 if has_newer_rival else 2}
