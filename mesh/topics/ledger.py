@@ -20,6 +20,7 @@ import msgspec
 
 from covey.bounded import BoundedTable
 from covey.logs import get_logger
+from covey.system.clock import ClockSteps
 
 from ..peer import Peer
 from .current import (
@@ -150,6 +151,9 @@ class Ledger:
         """The authors of the last words that it holds."""
         self._present: set[UUID] = set()
         """Publishers of kept values that are still in the mesh."""
+        self._steps = ClockSteps()
+        self._followed_steps = 0
+        """The nanoseconds of steps of this machine's clock that the recorded dates include."""
 
     # -- decisions
 
@@ -184,6 +188,7 @@ class Ledger:
 
     def admit_kept(self, message: _Message) -> bool:
         """Return whether to deliver a value that its publisher keeps, and record it."""
+        self._follow_clock()
         self._present.add(message.sender.uuid)
         if message._properties and is_last_words(message):
             self._check_order(message)
@@ -204,6 +209,7 @@ class Ledger:
         """
         if not self.holds_values and not is_state(message):
             return False
+        self._follow_clock()
         key = _key(message)
         if is_last_words(message):
             # Their timestamp shows only when they were set. The keeper's date for them is the one that all readers get.
@@ -265,6 +271,7 @@ class Ledger:
 
     def admit_will(self, message: _Message) -> _Message | None:
         """Record the last words of a peer, and return them with their mark; None if it has a successor."""
+        self._follow_clock()
         state = self._touch(message.topic)
         will = as_last_words(message, state.value_of(message.publisher.uuid))
         self._check_order(will)
@@ -332,6 +339,7 @@ class Ledger:
 
     def note_all_kept(self, messages: Sequence[_Message]) -> None:
         """Record one or more live messages that one publisher keeps."""
+        self._follow_clock()
         sender = messages[0].sender
         self._present.add(sender.uuid)
         states = self._states
@@ -415,6 +423,17 @@ class Ledger:
                 self._discard_data(state)
 
     # -- current values
+
+    def _follow_clock(self) -> None:
+        """Move the recorded dates if this machine's clock was set, so that they stay comparable with new ones."""
+        step = self._steps.total() - self._followed_steps
+        if not step:
+            return
+        self._followed_steps += step
+        for state in self._states.values():
+            state.current = state.current and _moved(state.current, step)
+            state.deletion = state.deletion and _moved(state.deletion, step)
+            state.rivals = tuple(_moved(rival, step) for rival in state.rivals)
 
     def _touch(self, topic: str) -> _State:
         """Return the state of a topic, which becomes the last one to be evicted."""
@@ -603,6 +622,10 @@ def _is_kept_by(value: _Message, sender: Peer) -> bool:
 def _is_keepers_copy(first: _Message, second: _Message) -> bool:
     """Return whether two messages are the same, and one of them comes from a keeper."""
     return (first.stored or second.stored) and is_same(first, second)
+
+
+def _moved(value: _Message, step: int) -> _Message:
+    return value if is_undated(sent_of(value)) else msgspec.structs.replace(value, shift=value.shift + step)
 
 
 def _without_data(value: _Message) -> _Message:

@@ -380,7 +380,9 @@ class Heads:
         current = self.current(topic)
         if current is None or current.publisher != publisher.bytes or current.published > until:
             return
-        if current.silent_since is None and is_retained_content(*self._content(current.id)):
+        # A will that it keeps for another broker is forgotten because it has proved false.
+        is_adopted_will = current.keep and current.silent_since is not None
+        if not is_adopted_will and is_retained_content(*self._content(current.id)):
             self._execute(
                 "UPDATE series SET state = NULL WHERE topic = ? AND id != ?", (topic, current.series)
             )

@@ -432,6 +432,20 @@ async def test_last_words_are_delivered_after_the_readers_clock_was_set_back(wor
         assert (await museum.get())[-1] == b"offline"
 
 
+@simulated
+async def test_an_older_value_is_no_successor_after_the_keepers_clock_was_set(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("keeper", IN_1970)
+    await museum.keeper()
+    await museum.publish(await museum.node("panel"), b"paused", keep=True)
+    exhibit = await museum.exhibit()
+    museum.set_clock("keeper", 0)
+    await asyncio.sleep(3)
+    exhibit.host.crash()
+    await asyncio.sleep(10)
+    assert (await museum.get())[-1] == b"offline"
+
+
 @pytest.mark.parametrize("first_back", ["keeper", "broker"])
 @pytest.mark.parametrize("has_second_keeper", [False, True])
 @simulated
