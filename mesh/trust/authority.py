@@ -69,7 +69,7 @@ class AuthorityTrust(KeyTrust):
         self._watcher = NO_LISTENER
         """The listener of `watch`. Any handshake or announcement may bring a new certificate while that runs."""
         self._reported_missing = 0
-        self._epochs.on_rumour = self._report_missed_list
+        self._epochs.on_rumour = self._report_first_rumour
         self._timings = Timings()
         self._warned: set[tuple[str, bytes]] = set()
         """Warnings already logged, each with the certificate or list it concerns."""
@@ -475,6 +475,11 @@ class AuthorityTrust(KeyTrust):
                     shell_command(self.certificate.name),
                 )
             await asyncio.sleep(self._timings.certificate_check)
+
+    def _report_first_rumour(self) -> None:
+        # Later changes wait for the periodic check, or each forged datagram would make this node tell all its peers.
+        if not self._reported_missing:
+            self._report_missed_list()
 
     def _report_missed_list(self) -> None:
         missing = self._epochs.missing()

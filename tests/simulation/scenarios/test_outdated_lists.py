@@ -8,7 +8,7 @@ import pytest
 
 import covey
 from covey.mesh.connections import hold
-from covey.mesh.headers import HEADER_TOPICS
+from covey.mesh.headers import HEADER_MISSED_LIST, HEADER_TOPICS
 from covey.mesh.topics.multicast import tuning
 from covey.mesh.trust import list_check
 from covey.mesh.trust.authority import AuthorityTrust
@@ -498,14 +498,31 @@ async def time_to_first_peer(lab):
     return seconds
 
 
+def spread_rumour(member, lists_ahead, serial=0):
+    """Let a member hear a datagram that it cannot open. One in a thousand datagrams of another mesh looks like this."""
+    epochs = member.node._config.trust._epochs
+    rest = serial.to_bytes(22)
+    nonce = epochs._masked((epochs.newest + lists_ahead).to_bytes(2), rest) + rest
+    member.call(epochs.opening_key, nonce)
+
+
+@simulated
+async def test_changing_rumours_do_not_make_a_member_announce_each(world, tmp_path):
+    lab = await Lab(world, tmp_path).start()
+    announcer = lab.server.node._runtime.connections.announcer
+    stated = []
+    for serial in range(100):
+        spread_rumour(lab.server, 1 + serial // 10, serial)
+        await asyncio.sleep(0.01)
+        stated.append(announcer.advertisement.headers.get(HEADER_MISSED_LIST))
+    assert stated[0] == "1"
+    assert len(set(stated)) <= 2
+
+
 @simulated
 async def test_a_false_rumour_of_a_list_delays_new_nodes_only_for_a_while(world, tmp_path):
     lab = await Lab(world, tmp_path).start()
-    epochs = lab.server.node._config.trust._epochs
-    # One in a thousand datagrams of another mesh looks like this.
-    rest = bytes(22)
-    nonce = epochs._masked((epochs.newest + 1).to_bytes(2), rest) + rest
-    lab.server.call(epochs.opening_key, nonce)
+    spread_rumour(lab.server, 1)
     await asyncio.sleep(3)
     assert await time_to_first_peer(lab) > 3
     await asyncio.sleep(15)
