@@ -6,7 +6,7 @@ Such a listener never uses the wildcard address, not even while its interfaces h
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from covey.errors import ResourceError
@@ -50,6 +50,11 @@ def _named(pins: Sequence[str]) -> list[Interface]:
     return [row for row in rows if row.address and row.has(Flag.UP) and is_pinned(row, pins)]
 
 
+def _unnamed_addresses(pins: Sequence[str]) -> set[str]:
+    rows = (candidate.interface for candidate in current_candidates(pins))
+    return {row.scoped for row in rows if not is_pinned(row, pins)}
+
+
 def _bindable(rows: Iterable[Interface]) -> list[str]:
     """Return each usable address once: IPv4 first, and link-local IPv6 last."""
     ordered = sorted(rows, key=lambda row: (row.family, row.is_link_local))
@@ -57,26 +62,33 @@ def _bindable(rows: Iterable[Interface]) -> list[str]:
 
 
 class AddressFollower:
-    """Makes a listener serve each new address, and close the sockets of those that were lost longest ago.
+    """Makes a listener serve each new address, and close the sockets of old ones.
+
+    A lost address is closed once an interface that is not named has it, or once several others were lost after it.
 
     Args:
-        find: returns the current addresses.
+        pins: the named interfaces.
+        find: returns their current addresses.
         listen: starts listening at an address and returns how to stop, or raises ResourceError.
-        served: the addresses that have sockets already, which stay open.
+        served: the addresses that have sockets already, each with how to stop. The loopback's stay open.
     """
 
     def __init__(
         self,
-        find: Callable[[], Sequence[str]],
+        pins: Sequence[str],
+        find: Callable[[Sequence[str]], Sequence[str]],
         listen: Callable[[str], Awaitable[Stop]],
-        served: Iterable[str],
+        served: Mapping[str, Stop],
     ) -> None:
+        self._pins = pins
         self._find = find
         self._listen = listen
-        self._served = set(map(_identity, served))
         self._failed: set[str] = set()
         self._opened: dict[str, dict[int, Stop]] = {}
         """The sockets of each host and zone, in the order in which the hosts were last present."""
+        for address, stop in served.items():
+            host, zone = _identity(address)
+            self._opened.setdefault(host, {})[zone] = stop
 
     async def run(self) -> None:
         """Follow the interfaces until cancelled."""
@@ -86,7 +98,7 @@ class AddressFollower:
             while await changed.wait():
                 changed.clear()
                 try:
-                    is_complete = await self.serve(self._find())
+                    is_complete = await self.serve(self._find(self._pins))
                 except (OSError, MemoryError):  # The process is out of file descriptors or memory.
                     is_complete = False
                 if not is_complete:
@@ -98,7 +110,7 @@ class AddressFollower:
         failed = set()
         for address in addresses:
             host, zone = _identity(address)
-            if (host, zone) in self._served:
+            if zone in self._opened.get(host, ()):
                 continue
             try:
                 stop = await self._listen(address)
@@ -107,19 +119,20 @@ class AddressFollower:
                     _log.warning("cannot listen on %s yet: %s", address, error)
                 failed.add(address)
             else:
-                self._served.add((host, zone))
                 self._opened.setdefault(host, {})[zone] = stop
         self._failed = failed
         return not failed
 
     async def _close_lost(self, addresses: Sequence[str]) -> None:
-        present = {address.partition("%")[0] for address in addresses}
+        present = {address.partition("%")[0] for address in addresses} | {LOOPBACK}
         for host in present & self._opened.keys():
             self._opened[host] = self._opened.pop(host)
         lost = [host for host in self._opened if host not in present]
-        for host in lost[:-_MAX_LOST]:
-            for zone, stop in self._opened.pop(host).items():
-                self._served.remove((host, zone))
+        if not lost:
+            return
+        moved = _unnamed_addresses(self._pins).intersection(lost)
+        for host in moved.union(lost[:-_MAX_LOST]):
+            for stop in self._opened.pop(host).values():
                 await stop()
 
 

@@ -264,13 +264,14 @@ async def _follow_addresses(
     served: Sequence[str],
     listen_at: Callable[[str], socket.socket],
     accept: Callable[[ListeningSocket], Stop],
+    stops: Sequence[Stop],
 ) -> None:
     """Open a bound socket's port at the new addresses of its node's interfaces."""
 
     async def listen(address: str) -> Stop:
         return accept(_with_endpoint(listen_at(address)))
 
-    follower = AddressFollower(partial(node_addresses, interfaces), listen, served)
+    follower = AddressFollower(interfaces, node_addresses, listen, dict(zip(served, stops, strict=True)))
     await keep_running("the addresses of a socket", follower.run)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from errno import ENOENT
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from covey.errors import EndpointError, OptionError, SocketClosed
@@ -286,17 +287,17 @@ class _NamedBinding:
         self._listeners = accept(offer.listening)
         self._following: asyncio.Task[None] | None = None
         if offer.follow is not None:
-            self._following = asyncio.create_task(offer.follow(self._add), name="new addresses")
+            closers = [partial(self._remove, listener) for listener in self._listeners]
+            self._following = asyncio.create_task(offer.follow(self._add, closers), name="new addresses")
 
     def _add(self, listening: ListeningSocket) -> Callable[[], Awaitable[None]]:
         [listener] = self._accept([listening])
-
-        async def remove() -> None:
-            self._listeners.remove(listener)
-            await listener.close()
-
         self._listeners.append(listener)
-        return remove
+        return partial(self._remove, listener)
+
+    async def _remove(self, listener: Listener) -> None:
+        self._listeners.remove(listener)
+        await listener.close()
 
     async def close(self) -> None:
         """Withdraw the name."""

@@ -79,10 +79,10 @@ async def listening(
         return (await listen(address, port)).stop
 
     # Look the addresses up first, so that all of them work as soon as loopback does.
-    find = partial(all_addresses, interfaces)
-    first = await asyncio.to_thread(find)
-    port = (await listen(LOOPBACK, port)).port
-    follower = AddressFollower(find, add, [LOOPBACK])
+    first = await asyncio.to_thread(all_addresses, interfaces)
+    loopback = await listen(LOOPBACK, port)
+    port = loopback.port
+    follower = AddressFollower(interfaces, all_addresses, add, {LOOPBACK: loopback.stop})
     await follower.serve(first)
     task = asyncio.create_task(
         keep_running("the addresses of a listener", follower.run), name="new addresses"

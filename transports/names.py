@@ -28,7 +28,8 @@ class BoundSocket(Value):
     """Its `BoundName.listener_id`; a connection that leads to another listener fails."""
 
 
-Accept = Callable[[ListeningSocket], Callable[[], Awaitable[None]]]
+Close = Callable[[], Awaitable[None]]
+Accept = Callable[[ListeningSocket], Close]
 """Starts accepting connections on a socket, and returns what closes it."""
 
 
@@ -44,8 +45,9 @@ class BoundName(Value):
     """Withdraws the name."""
     listener_id: bytes = b""
     """Tells this socket from earlier and later owners of its port."""
-    follow: Callable[[Accept], Coroutine[None, None, None]] | None = None
-    """Runs until cancelled, and passes on a socket for each new address; None if all addresses are served."""
+    follow: Callable[[Accept, Sequence[Close]], Coroutine[None, None, None]] | None = None
+    """Runs until cancelled, and passes on a socket for each new address; None if all addresses are served. It
+    also receives what closes each socket of `listening`."""
 
 
 class NameService(Protocol):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from math import inf
@@ -320,9 +320,10 @@ class GossipSource:
         """Whether the hub listens only on named interfaces."""
         return bool(self.network.interfaces) and not self.network.must_bind
 
-    def _hub_addresses(self) -> list[str]:
+    @staticmethod
+    def _hub_addresses(pins: Sequence[str]) -> list[str]:
         """Return the addresses of the named interfaces, without link-local ones, which nobody gives as a seed."""
-        return [address for address in node_addresses(self.network.interfaces) if "%" not in address]
+        return [address for address in node_addresses(pins) if "%" not in address]
 
     async def _follow_addresses(self, router: Router) -> None:
         """Open the hub's port at the other addresses of the named interfaces, and at new ones."""
@@ -340,7 +341,8 @@ class GossipSource:
             with suppress(EndpointError):  # Another hub has the port there.
                 await router.unbind(endpoint)
 
-        await AddressFollower(self._hub_addresses, listen, [first.host]).run()
+        served = {first.host: partial(stop, self.endpoint)}
+        await AddressFollower(self.network.interfaces, self._hub_addresses, listen, served).run()
 
     async def _bind(self) -> None:
         """Bind the hub's endpoint. Unless `must_bind` is set, carry on without a hub if the port is in use."""
@@ -351,7 +353,7 @@ class GossipSource:
             try:
                 bind = self.network.bind
                 if self._is_restricted:
-                    if not (addresses := self._hub_addresses()):
+                    if not (addresses := self._hub_addresses(self.network.interfaces)):
                         return  # There may be addresses later.
                     port = parse_tcp(bind, for_bind=True).port
                     bind = f"tcp://{TcpAddress(addresses[0], port)}"

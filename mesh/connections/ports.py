@@ -167,13 +167,15 @@ class Ports:
     ) -> AddressFollower:
         """Return what keeps the same ports open at the current addresses of named interfaces.
 
+        Call it before `PeerListener` takes the sockets.
+
         Args:
             on_changed: called when `sockets` has changed.
             unbind: closes the ports at an address, if `PeerListener` has taken their sockets.
         """
 
-        def find() -> list[str]:
-            if found := node_addresses(interfaces):  # Otherwise the former ones may be back in a moment.
+        def find(pins: Sequence[str]) -> list[str]:
+            if found := node_addresses(pins):  # Otherwise the former ones may be back in a moment.
                 self.addresses[:] = found  # `OwnAddresses` shares this list.
             return found
 
@@ -197,7 +199,11 @@ class Ports:
             topics.close()
             on_changed()
 
-        return AddressFollower(find, listen, self.addresses)
+        served = {
+            address: partial(stop, address, mailbox, topics)
+            for address, mailbox, topics in zip(self.addresses, self.mailbox, self.topics, strict=True)
+        }
+        return AddressFollower(interfaces, find, listen, served)
 
     def close(self) -> None:
         """Close the remaining sockets."""

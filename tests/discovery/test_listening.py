@@ -63,17 +63,23 @@ def ports_at(host, address):
     return {port for bound, port in listeners_of(host) if bound == address}
 
 
-@pytest.mark.parametrize("listener", LISTENERS)
-async def test_a_listener_that_starts_before_dhcp_serves_only_its_interface_and_follows_it(lan, listener):
+async def start_listener(host, listener):
+    """Start a program on eth1; return the number of its ports."""
     arguments, count = LISTENERS[listener]
-    (host,) = lan(1).hosts
-    host.add_interface("eth1", "10.88.0.1/24", network="br1")
-    host.shell("ip -4 addr flush dev eth1; ip addr add fd00::1/64 dev eth1 nodad")
     if arguments is None:
         await host.start([sys.executable, "-c", NAMED_SOCKET])
     else:
         await host.start(covey_command(*arguments, "--interface", "eth1"))
     await until(lambda: len({port for _, port in listeners_of(host)}) == count)
+    return count
+
+
+@pytest.mark.parametrize("listener", LISTENERS)
+async def test_a_listener_that_starts_before_dhcp_serves_only_its_interface_and_follows_it(lan, listener):
+    (host,) = lan(1).hosts
+    host.add_interface("eth1", "10.88.0.1/24", network="br1")
+    host.shell("ip -4 addr flush dev eth1; ip addr add fd00::1/64 dev eth1 nodad")
+    count = await start_listener(host, listener)
 
     host.shell("ip addr add 10.88.0.1/24 dev eth1")
     await until(lambda: len(ports_at(host, "10.88.0.1")) == count)
@@ -90,6 +96,18 @@ async def test_a_listener_that_starts_before_dhcp_serves_only_its_interface_and_
     await until(lambda: not ports_at(host, "10.88.1.1"))
     host.shell("ip addr add 10.88.1.1/24 dev eth1")
     await until(lambda: len(ports_at(host, "10.88.1.1")) == count)
+
+
+@pytest.mark.parametrize("listener", LISTENERS)
+async def test_an_address_is_not_served_while_another_interface_has_it(lan, listener):
+    (host,) = lan(1).hosts
+    host.add_interface("eth1", "10.88.0.1/24", network="br1")
+    count = await start_listener(host, listener)
+    for _ in ("the first sockets", "later ones"):
+        await until(lambda: len(ports_at(host, "10.88.0.1")) == count)
+        host.shell("ip addr del 10.88.0.1/24 dev eth1; ip addr add 10.88.0.1/24 dev eth0")
+        await until(lambda: not ports_at(host, "10.88.0.1"))
+        host.shell("ip addr del 10.88.0.1/24 dev eth0; ip addr add 10.88.0.1/24 dev eth1")
 
 
 async def test_a_port_from_a_range_is_free_at_the_addresses_of_the_interface(lan):
