@@ -44,6 +44,8 @@ SAME_TIME: Final = 0.1
 the publisher's clock, which may be off by half a round trip. With less, readers could choose different values; with
 more, deaths in a clear order would count as simultaneous."""
 SAME_TIME_NS: Final = int(SAME_TIME * 1e9)
+COPY_LAG: Final = 2 * SAME_TIME
+"""Seconds by which a broker's copy of a program's value is dated before it, so that all readers prefer the original."""
 
 _UNDATED = "now"
 _MAX_DIGITS = 18

@@ -17,6 +17,7 @@ from uuid import UUID
 from covey.bounded import BoundedTable
 
 from ..current import (
+    COPY_LAG,
     SAME_TIME_NS,
     current_of,
     is_retained_content,
@@ -278,7 +279,8 @@ class Heads:
         others = """series CROSS JOIN publishers ON publishers.id = publisher
             WHERE topic = ? AND uuid != ? AND kept_until > 0"""
         values = topic, restored.publisher.uuid.bytes
-        select = f"SELECT 1 FROM {others} AND abs(kept_until - ?) < {SAME_TIME_NS}"
+        max_lag = SAME_TIME_NS + int(COPY_LAG * 1e9)
+        select = f"SELECT 1 FROM {others} AND kept_until - ? BETWEEN {-SAME_TIME_NS} AND {max_lag}"
         if self._execute(select, (*values, timestamp)).fetchone() is not None:
             return True
 

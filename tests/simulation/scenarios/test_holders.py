@@ -199,6 +199,43 @@ async def test_a_keeper_in_1970_recognizes_a_message_that_a_broker_in_1970_has_r
 
 
 @simulated
+async def test_a_keeper_in_1970_recognizes_a_brokers_copy_of_a_replaced_value(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper = await museum.keeper()
+    await museum.device(await museum.broker(), b"ajar")
+    await museum.leave(b"open")
+    panel = await museum.node("panel")
+    await museum.publish(panel, b"closed", keep=True)
+    await panel.exit()
+    keeper.host.crash()
+    broker = await museum.restart("broker")
+    await museum.restart("keeper", IN_1970)
+    assert await museum.get() == await museum.retained(broker) == [b"closed"]
+
+
+@simulated
+async def test_brokers_agree_on_a_will_that_has_replaced_another(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, broker = await museum.keeper(), await museum.broker()
+    await museum.device(broker, b"online", will=(TOPIC, b"offline", 1, True))
+    broker.host.crash()
+    await asyncio.sleep(10)
+    broker = await museum.restart("broker")
+    await museum.clients.run(Device.connect(broker, "device", will=(TOPIC, b"gone", 1, True)))
+    await asyncio.sleep(1)
+    broker.host.crash()
+    await asyncio.sleep(10)
+    await keeper.exit()
+    brokers = [await museum.restart("broker"), await museum.broker("broker1")]
+    await museum.keeper()
+    for broker in brokers:
+        assert await museum.retained(broker) == await museum.get() == [b"gone"]
+    museum.host("keeper").crash()
+    await asyncio.sleep(10)
+    assert await museum.retained(brokers[1]) == [b"gone"]
+
+
+@simulated
 async def test_a_subscription_gets_a_value_again_when_a_replaced_deletion_has_ended_it(world, tmp_path):
     museum = Museum(world, tmp_path)
     await museum.keeper()

@@ -12,15 +12,13 @@ import time
 from typing import Any, NamedTuple
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics.current import SAME_TIME, future_begins, silent_since
+from covey.mesh.topics.current import COPY_LAG, SAME_TIME, future_begins, silent_since
 from covey.mesh.topics.message import TopicMessage
 from covey.system.clock import ClockSteps
 
 from .predecessors import Predecessor
 from .retained import MAX_RETAINED, UNKNOWN_DATE, RetainedMessage, RetainedMessages, moved
 
-COPY_LAG = 2 * SAME_TIME
-"""Seconds by which a broker's copy of a program's value is dated before it, so that all readers prefer the original."""
 _TOLERANCE = 1.0
 """Seconds by which a clock may be off without counting as wrong."""
 _TIE = 0.001

@@ -45,7 +45,7 @@ from .retained import (
     RetainedMessage,
     RetainedMessages,
 )
-from .retained_dates import COPY_LAG, RetainedDates, margin_for
+from .retained_dates import RetainedDates, margin_for
 from .statements import LastWill, Retained
 from .wills import ClientWills
 
@@ -476,7 +476,7 @@ class Retention:
         is_presumed = change.presumed_dead is not None
 
         # A presumed will is slightly older than the state that it replaces; see `_presume_will`.
-        head_start = HALF_TICK if is_presumed and not was_presumed else 0.0
+        head_start = HALF_TICK if is_presumed else 0.0
         if change.at < known_at - head_start:
             return False
         # Only the broker that was taken for dead can refute its will with the message or tombstone that the will has
@@ -768,7 +768,7 @@ class Retention:
                 self._forget(topic)
         if outlasts and has_content and self.messages.has_room(batch):
             batch.retain = True
-            sent = min(value.sent, time.time()) - COPY_LAG
+            sent = min(value.sent, time.time()) - current.COPY_LAG
             at = max(at, sent)
             self._brokers.broadcast(Retained.repeating(self._keep(batch, at, Dating(sent), None)))
             self.messages.predecessors.add(topic, Predecessor.of_value(value))
