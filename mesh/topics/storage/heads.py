@@ -46,7 +46,7 @@ _MAX_SEARCHED = 10_000
 """The publishers whose last values a restored one is compared with, and the rows before their last words that are
 searched for those values. Messages have no index by topic, and a wrong date usually outranks only recent changes."""
 _MAX_EARLIER = 32
-"""The values of each of those publishers that are compared while the age of the current value is unknown."""
+"""The values of each of those publishers that are compared if a date seems to be wrong."""
 _MAX_POSTPONEMENTS = 3
 """How often a value is dated after one that it has replaced. Two keepers that have seen two values in opposite orders
 would otherwise never stop."""
@@ -290,18 +290,20 @@ class Heads:
         if data == _data_of(self._content(current.id)):
             return False
         origin = origin_of(*content) or timestamp
-        # A value of unknown age loses to any date, so the earlier values of each publisher matter too.
-        count = _MAX_EARLIER if is_undated(current.date) else 1
         last_values = f"""SELECT published, encoding, data FROM messages
-            WHERE id BETWEEN ? AND ? AND series = ? AND encoding & {KEEP} ORDER BY id DESC LIMIT {count}"""
-        newest = f"""SELECT max(first, state - {_MAX_SEARCHED}), state, series.id FROM {others}
+            WHERE id BETWEEN ? AND ? AND series = ? AND encoding & {KEEP} ORDER BY id DESC LIMIT ?"""
+        newest = f"""SELECT max(first, state - {_MAX_SEARCHED}), state, series.id, kept_until FROM {others}
             ORDER BY state DESC LIMIT {_MAX_REPLACED}"""
-        return any(
-            _data_of((encoding, original)) == data
-            and abs((origin_of(encoding, original) or published) - origin) < SAME_TIME_NS
-            for series in self._execute(newest, values).fetchall()
-            for published, encoding, original in self._execute(last_values, series).fetchall()
-        )
+        seems_newer = sent_of(restored) > current.date
+        for *span, kept_until in self._execute(newest, values).fetchall():
+            # Searching a publisher's earlier values is slow, so it needs a sign that a date is wrong.
+            is_suspect = is_undated(current.date) or (seems_newer and origin < kept_until)
+            count = _MAX_EARLIER if is_suspect else 1
+            for published, encoding, original in self._execute(last_values, (*span, count)).fetchall():
+                has_same_origin = abs((origin_of(encoding, original) or published) - origin) < SAME_TIME_NS
+                if has_same_origin and _data_of((encoding, original)) == data:
+                    return True
+        return False
 
     def _has_replaced_death(self, topic: str, content: _Content, current: Candidate) -> bool:
         """Return whether a broker's copy of a will is that of a node whose last words were replaced here."""

@@ -163,8 +163,11 @@ async def test_a_replaced_value_stays_replaced_when_a_broker_restores_it(world, 
     assert await museum.get() == await museum.retained(broker) == [b"closed"]
 
 
+@pytest.mark.parametrize(("keeper_error", "broker_error"), [(IN_1970, 0), (0, -30)])
 @simulated
-async def test_a_keeper_in_1970_recognizes_a_value_that_its_own_publisher_has_replaced(world, tmp_path):
+async def test_a_keeper_recognizes_a_value_that_its_own_publisher_has_replaced(
+    world, tmp_path, keeper_error, broker_error
+):
     museum = Museum(world, tmp_path)
     await museum.keeper()
     first, second = await museum.broker("broker0"), await museum.broker("broker1")
@@ -174,8 +177,9 @@ async def test_a_keeper_in_1970_recognizes_a_value_that_its_own_publisher_has_re
         await museum.device(first, value)
     for name in ("keeper", "broker0"):
         museum.host(name).crash()
-    second = await museum.restart("broker1")
-    await museum.restart("keeper", IN_1970)
+    await asyncio.sleep(60)
+    second = await museum.restart("broker1", broker_error)
+    await museum.restart("keeper", keeper_error)
     assert await museum.get() == await museum.retained(second) == [b"closed"]
 
 
