@@ -12,11 +12,12 @@ from covey.mqtt.exchange.predecessors import Predecessor, Predecessors
 
 SECOND = 10**9
 PANEL, OTHER = UUID(int=1), UUID(int=2)
+RESTORED = {current.RESTORED: "0"}
 
 
 def value(publisher, seconds, data=b"open", marks=None):
     properties = encode_properties(marks)
-    return TopicMessage("door", data, Peer(publisher, "", ""), seconds * SECOND, _properties=properties)
+    return TopicMessage("door", data, Peer(publisher, "", ""), int(seconds * SECOND), _properties=properties)
 
 
 def last_words(author):
@@ -36,10 +37,12 @@ def recorded(*values):
         (value(PANEL, 100), True),
         (value(PANEL, 99, b"earlier"), True),
         (value(PANEL, 101), False),
-        (value(OTHER, 100), True),
-        (value(OTHER, 3700, marks=current.origin_mark(100)), True),
-        (value(OTHER, 100, b"closed"), False),
-        (value(OTHER, 99), False),
+        (value(PANEL, 100.05), False),
+        (value(OTHER, 100), False),
+        (value(OTHER, 100, marks=RESTORED), True),
+        (value(OTHER, 3700, marks=RESTORED | current.origin_mark(100)), True),
+        (value(OTHER, 100, b"closed", RESTORED), False),
+        (value(OTHER, 99, marks=RESTORED), False),
         (last_words(PANEL), False),
     ],
 )
@@ -48,6 +51,10 @@ def test_a_value_is_recognized_by_its_publisher_or_as_a_copy(candidate, is_recog
     restored = recorded()
     restored.restore("door", predecessors.encode("door"))
     assert (candidate in predecessors) == (candidate in restored) == is_recognized
+
+
+def test_an_original_is_recognized_by_its_restored_copy():
+    assert value(PANEL, 100) in recorded(value(OTHER, 100, marks=RESTORED))
 
 
 def test_a_pending_value_counts_only_after_a_later_change():
@@ -75,7 +82,7 @@ def test_a_death_is_forgotten_when_its_node_returns(is_replaced_first):
 def test_the_record_of_a_topic_is_bounded_and_keeps_the_latest_publishers():
     values = [value(UUID(int=number), number) for number in range(1, 1000)]
     predecessors = recorded(*values)
-    assert len(predecessors.encode("door")) < 300
+    assert len(predecessors.encode("door")) < 320
     assert [one in predecessors for one in (values[0], values[-8], values[-1])] == [False, True, True]
 
 

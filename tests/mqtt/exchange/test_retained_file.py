@@ -6,6 +6,7 @@ import asyncio
 import sqlite3
 import threading
 import time
+from contextlib import closing
 from uuid import UUID
 
 import pytest
@@ -57,6 +58,54 @@ async def test_a_file_serves_one_broker_and_nothing_else(serve, tmp_path):
     database.close()
     with pytest.raises(ResourceError, match="is not a file of"):
         await serve("third", store=other)
+
+
+VERSION_1 = """PRAGMA application_id = 1668249197;
+CREATE TABLE retained (
+    topic TEXT PRIMARY KEY, payload BLOB NOT NULL, qos INTEGER NOT NULL, properties BLOB NOT NULL, at REAL NOT NULL,
+    ends REAL);
+"""
+VERSION_2 = f"""{VERSION_1}
+ALTER TABLE retained ADD COLUMN sent REAL;
+ALTER TABLE retained ADD COLUMN silent_since REAL NOT NULL DEFAULT 0;
+ALTER TABLE retained ADD COLUMN presumed_dead BLOB;
+PRAGMA user_version = 2;
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("schema", [VERSION_1, VERSION_2], ids=["version 1", "version 2"])
+async def test_an_earlier_file_opens_completely_and_stays_usable_for_earlier_releases(
+    serve, tmp_path, schema
+):
+    store = str(tmp_path / "retained.db")
+    at = time.time() - 600
+    rows = [("door", b"", 0, b"", at, None), ("lamp", b"on", 1, b"\x26\0\1a\0\1b", at, at + 3600)]
+    with closing(sqlite3.connect(store, isolation_level=None)) as database:
+        database.executescript(schema)
+        database.executemany(
+            "INSERT INTO retained (topic, payload, qos, properties, at, ends) VALUES (?, ?, ?, ?, ?, ?)", rows
+        )
+
+    _, node = await serve(store=store)
+    (lamp,) = await node.get("**")
+    assert (lamp.topic, lamp.data, lamp.properties["a"]) == ("lamp", b"on", "b")
+    assert lamp.sent == pytest.approx(at, abs=1)
+    await serve.stops[node]()
+
+    with closing(sqlite3.connect(store, isolation_level=None)) as database:
+        assert database.execute("PRAGMA user_version").fetchone() == (3,)
+        found = database.execute("SELECT * FROM retained ORDER BY topic").fetchall()
+        assert [row[:5] for row in found] == [row[:5] for row in rows]
+        assert [row[5] for row in found] == [None, pytest.approx(at + 3600, abs=1)]
+        # This is how e159cee4 replaces and deletes messages.
+        replacement = "lamp", b"off", 0, b"", at + 1, None, at + 1, 0.0, None
+        database.execute("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", replacement)
+        database.execute("DELETE FROM retained WHERE payload = x''")
+        assert database.execute("SELECT topic FROM predecessors").fetchall() == [("lamp",)]
+
+    _, node = await serve(store=store)
+    assert [message.data for message in await node.get("**")] == [b"off"]
 
 
 async def test_closing_stores_all_changes_although_a_write_is_in_progress(tmp_path, monkeypatch):

@@ -654,3 +654,104 @@ async def test_after_false_last_words_a_new_mqtt_client_gets_the_value_as_retain
     for _ in range(2):
         messages = await house.clients.run(retained_at(broker, TOPIC))
         assert [(message.payload, message.retain) for message in messages] == [(b"online", True)]
+
+
+# -- with right clocks, a broker's record of replaced values changes nothing
+
+
+async def watching_lamp(house, broker):
+    lamp = await house.clients.run(Device.connect(broker, "lamp"))
+    await house.clients.run(lamp.subscribe(TOPIC))
+    await asyncio.sleep(1)
+    return lamp
+
+
+@pytest.mark.parametrize("reverts", ["panel", "guard"])
+@pytest.mark.parametrize("exits", [False, True])
+@simulated
+async def test_a_value_that_is_set_again_at_once_is_not_taken_for_the_replaced_one(
+    world, tmp_path, reverts, exits
+):
+    house = House(world, tmp_path)
+    await house.keeper()
+    broker = await house.broker()
+    programs = {name: await house.node(name) for name in ("panel", "guard")}
+    for program in programs.values():
+        await program.run(program.node.publish(TOPIC, b"event"))
+    lamp = await watching_lamp(house, broker)
+    received = await house.follow()
+
+    await programs["panel"].run(programs["panel"].node.publish(TOPIC, b"locked", keep=True))
+    await asyncio.sleep(0.02)
+    await house.clients.run(lamp.publish(TOPIC, b"open", retain=True))
+    await asyncio.sleep(0.02)
+    await house.publish(programs[reverts], b"locked", keep=True)
+    if exits:
+        await programs[reverts].exit()
+    assert (await house.retained(broker))[-1] == (await house.get())[-1] == b"locked"
+    assert data(received)[-3:] == [b"locked", b"open", b"locked"]
+
+
+@pytest.mark.parametrize("gap", [0.03, 0.15])
+@simulated
+async def test_a_brokers_copy_is_not_repeated_after_two_quick_changes(world, tmp_path, gap):
+    house = House(world, tmp_path)
+    await house.keeper()
+    broker = await house.broker()
+    await house.device(broker, b"ajar")
+    panel, guard = await house.node("panel"), await house.node("guard")
+    for program in (panel, guard):
+        await program.run(program.node.retain(TOPIC, b"ajar"))
+    received = await house.follow()
+
+    first = asyncio.ensure_future(guard.run(guard.node.retain(TOPIC, b"open")))
+    await asyncio.sleep(gap)
+    await asyncio.gather(first, panel.run(panel.node.retain(TOPIC, b"closed")))
+    await asyncio.sleep(1)
+    with world.cut(panel.host, [broker.host]):  # The broker gets the older value first.
+        lamp = await house.clients.run(Device.connect(broker, "lamp"))
+        await house.clients.run(lamp.subscribe(TOPIC))
+        await asyncio.sleep(0.3)
+    await asyncio.sleep(3)
+    assert data(received)[-2:] == [b"open", b"closed"]
+    assert lamp.payloads[-1] == b"closed"
+    reader = await house.node("reader")
+    assert (await reader.run(reader.node.get(TOPIC)))[-1].sender.name == "panel"
+
+
+@simulated
+async def test_a_message_that_returns_after_forget_does_not_outrank_a_newer_value(world, tmp_path):
+    house = House(world, tmp_path)
+    await house.keeper()
+    broker = await house.broker()
+    await house.device(broker, b"oldest")
+    await house.publish(await house.node("panel"), b"older", keep=True)
+    guard = await house.node("guard")
+    await guard.run(guard.node.retain(TOPIC, b"newest"))
+    lamp = await house.clients.run(Device.connect(broker, "lamp"))
+    with world.cut(guard.host, [broker.host]):  # The broker gets the older value first.
+        await house.clients.run(lamp.subscribe(TOPIC))
+        await asyncio.sleep(0.3)
+    await asyncio.sleep(3)
+    await guard.run(guard.node.forget(TOPIC))
+    await asyncio.sleep(5)
+    assert (await house.retained(broker))[-1] == (await house.get())[-1] == b"older"
+
+
+@simulated
+async def test_last_words_count_again_if_their_author_has_returned_to_a_restarted_broker(world, tmp_path):
+    house = House(world, tmp_path)
+    keeper, broker = await house.keeper(), await house.broker()
+    await watching_lamp(house, broker)
+    robot = await house.node("robot")
+    await robot.run(robot.node.last_words(TOPIC, b"offline"))
+    await house.publish(robot, b"online", keep=True)
+    with world.cut(robot.host, [broker.host, keeper.host]):
+        await asyncio.sleep(15)
+        await house.device(broker, b"moved")
+        await broker.exit()
+        broker = await house.broker()
+    await asyncio.sleep(30)
+    robot.host.crash()
+    await asyncio.sleep(15)
+    assert await house.retained(broker) == await house.get() == [b"offline"]

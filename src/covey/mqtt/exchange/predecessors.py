@@ -6,7 +6,6 @@ is recognized by its data and its original timestamp, and last words after a dea
 
 from __future__ import annotations
 
-import hashlib
 import zlib
 from collections.abc import Callable
 from struct import Struct
@@ -15,7 +14,7 @@ from uuid import UUID
 
 from covey.bounded import BoundedTable
 from covey.mesh.topics import current
-from covey.mesh.topics.message import TopicMessage
+from covey.mesh.topics.message import TopicMessage, all_properties
 from covey.mesh.topics.wire import MAX_TIME
 
 _MAX_TOPICS = 200_000
@@ -26,50 +25,61 @@ _MAX_PUBLISHERS = 8
 """The publishers of a topic that are remembered. A wrong clock usually misplaces only the recent changes."""
 _CHECKED_BYTES = 4096
 """The checksum covers only the start of the data, so that large values cost no more time than small ones."""
-_ENTRY = Struct("!16sqqI")
-_DATED_ENTRY = Struct("!d16sqqI")
+_ENTRY = Struct("!16s?qqI?")
+_DATED_ENTRY = Struct("!16s?qqI?d")
+_SOURCE_SIZE = 17
+"""An entry begins with its source, which is the publisher and `is_death`. A topic has one entry for each source."""
 
 
 class Predecessor(NamedTuple):
     """A publisher's last value on a topic. It also stands for all earlier values of that publisher."""
 
     publisher: bytes
-    published: int
+    is_death: bool
+    """Whether it is the last words of a dead node. Their timestamp shows only when they were set."""
+    published: int = 0
     """Its timestamp in the mesh."""
-    origin: int
+    origin: int = 0
     """The timestamp that a restored copy has, in nanoseconds."""
-    checksum: int
+    checksum: int = 0
+    may_be_copy: bool = False
+    """Whether it was restored, or comes from a broker. Two other values are distinct even if they look alike."""
 
     @classmethod
     def of_value(cls, value: TopicMessage[Any]) -> Self:
         """Return the entry for a value from the mesh."""
-        if current.is_presumed(value):
-            return cls.of_death(current.author_of(value))
         published = min(value.published, MAX_TIME)
-        origin = current.marked_origin(value) or published
-        return cls(value.publisher.uuid.bytes, published, origin, _checksum(value.data))
+        origin = published
+        may_be_copy = False
+        if marks := all_properties(value):
+            if current.is_presumed(value):
+                return cls.of_death(_author_of(value))
+            origin = current.marked_origin(value) or published
+            may_be_copy = current.RESTORED in marks or current.MQTT_RETAIN in marks
+        return cls(value.publisher.uuid.bytes, False, published, origin, _checksum(value.data), may_be_copy)
 
     @classmethod
     def of_message(cls, broker: UUID, published: int, at: float, payload: bytes) -> Self:
         """Return the entry for a retained message or deletion, which a broker keeps in the mesh."""
         # A broker notes the time just before it publishes.
         published = min(published + current.SAME_TIME_NS, MAX_TIME)
-        return cls(broker.bytes, published, int(at * 1e9), _checksum(payload))
+        return cls(broker.bytes, False, published, int(at * 1e9), _checksum(payload))
 
     @classmethod
-    def of_death(cls, author: str) -> Self:
-        """Return the entry for the last words of a dead node, whose uuid is given in hexadecimal.
-
-        Their timestamp shows only when they were set, so they count as a publisher of their own.
-        """
-        digest = hashlib.blake2b(author.encode(), digest_size=16).digest()
-        return cls(digest, 0, 0, _checksum(digest))
+    def of_death(cls, author: UUID) -> Self:
+        """Return the entry for the last words of a dead node."""
+        return cls(author.bytes, is_death=True)
 
     def covers(self, other: Predecessor) -> bool:
         """Return whether another value is this one, a copy of it, or an earlier value of its publisher."""
+        if self.is_death or other.is_death:
+            return other == self
         if other.publisher == self.publisher and other.published <= self.published:
             return True
-        return other.checksum == self.checksum and abs(other.origin - self.origin) < current.SAME_TIME_NS
+        looks_alike = (
+            other.checksum == self.checksum and abs(other.origin - self.origin) < current.SAME_TIME_NS
+        )
+        return looks_alike and (self.may_be_copy or other.may_be_copy)
 
 
 class Predecessors:
@@ -87,67 +97,78 @@ class Predecessors:
 
     def __contains__(self, value: TopicMessage[Any]) -> bool:
         candidate = Predecessor.of_value(value)
-        return any(entry.covers(candidate) for entry in self._entries(value.topic))
+        entries = _ENTRY.iter_unpack(self.encode(value.topic))
+        return any(Predecessor(*fields).covers(candidate) for fields in entries)
 
     def add(self, topic: str, new: Predecessor) -> None:
         """Record a value that is not newer than a topic's message or deletion."""
-        entries = self._entries(topic)
-        others = [entry for entry in entries if entry.publisher != new.publisher]
-        is_known = any(
-            entry == new or entry.published > new.published for entry in entries if entry not in others
-        )
-        if not is_known:
-            self._set_entries(topic, [*others, new])
+        packed = _ENTRY.pack(*new)
+        others, previous = _split(self.encode(topic), packed)
+        if previous:
+            _, _, published, *_ = _ENTRY.unpack(previous)
+            if previous == packed or published > new.published:
+                return
+        self._recorded[hash(topic)] = others + packed
+        self._on_change(topic)
 
     def note_pending(self, topic: str, new: Predecessor, sent: float) -> None:
         """Note a value with its Unix time, although nothing may have replaced it yet."""
-        others = [
-            (date, entry) for date, entry in self._pending_of(topic) if entry.publisher != new.publisher
-        ]
-        self._set_pending(topic, [*others, (sent, new)])
+        packed = _DATED_ENTRY.pack(*new, sent)
+        others, _ = _split(self._pending.get(hash(topic), b""), packed)
+        self._pending[hash(topic)] = others + packed
 
     def replace_pending(self, topic: str, changed_at: float) -> None:
         """Record the pending values that are older than a change at a Unix time."""
-        pending = self._pending_of(topic)
-        for date, entry in pending:
-            if date < changed_at:
-                self.add(topic, entry)
-        self._set_pending(topic, [(date, entry) for date, entry in pending if date >= changed_at])
+        for *fields, sent in _DATED_ENTRY.iter_unpack(self._pending.pop(hash(topic), b"")):
+            if sent < changed_at:
+                self.add(topic, Predecessor(*fields))
+            else:
+                self.note_pending(topic, Predecessor(*fields), sent)
+
+    def dead_authors(self, topic: str) -> list[UUID]:
+        """Return the nodes whose last words on a topic were replaced."""
+        entries = _ENTRY.iter_unpack(self.encode(topic))
+        return [UUID(bytes=publisher) for publisher, is_death, *_ in entries if is_death]
 
     def withdraw_death(self, topic: str, author: UUID) -> None:
         """Forget the last words of a node, because it has returned."""
-        death = Predecessor.of_death(author.hex)
-        self._set_pending(topic, [(date, entry) for date, entry in self._pending_of(topic) if entry != death])
-        entries = self._entries(topic)
-        if death in entries:
-            self._set_entries(topic, [entry for entry in entries if entry != death])
+        death = Predecessor.of_death(author)
+        others, pending = _split(self._pending.get(hash(topic), b""), _DATED_ENTRY.pack(*death, 0.0))
+        if pending:
+            self._pending[hash(topic)] = others
+        others, recorded = _split(self.encode(topic), _ENTRY.pack(*death))
+        if recorded:
+            self._recorded[hash(topic)] = others
+            self._on_change(topic)
 
     def encode(self, topic: str) -> bytes:
-        """Return the record of a topic for the file."""
+        """Return the record of a topic."""
         return self._recorded.get(hash(topic), b"")
 
     def restore(self, topic: str, encoded: bytes) -> None:
-        """Take the record of a topic from the file. A damaged one is ignored."""
+        """Take a record that `encode` has returned. A damaged one from the file is ignored."""
         if len(encoded) % _ENTRY.size == 0:
             self._recorded[hash(topic)] = encoded
 
-    def _entries(self, topic: str) -> list[Predecessor]:
-        return [Predecessor(*fields) for fields in _ENTRY.iter_unpack(self.encode(topic))]
 
-    def _set_entries(self, topic: str, entries: list[Predecessor]) -> None:
-        self._recorded[hash(topic)] = b"".join(_ENTRY.pack(*entry) for entry in entries[-_MAX_PUBLISHERS:])
-        self._on_change(topic)
+def _split(entries: bytes, new: bytes) -> tuple[bytes, bytes]:
+    """Return the packed entries that stay when a new one is added, and the previous entry of its source, if any.
 
-    def _pending_of(self, topic: str) -> list[tuple[float, Predecessor]]:
-        encoded = self._pending.get(hash(topic), b"")
-        return [(date, Predecessor(*fields)) for date, *fields in _DATED_ENTRY.iter_unpack(encoded)]
+    This runs for every retained message and kept value, so it unpacks nothing.
+    """
+    size = len(new)
+    source = new[:_SOURCE_SIZE]
+    for start in range(0, len(entries), size):
+        if entries.startswith(source, start):
+            return entries[:start] + entries[start + size :], entries[start : start + size]
+    return entries[-(_MAX_PUBLISHERS - 1) * size :], b""
 
-    def _set_pending(self, topic: str, pending: list[tuple[float, Predecessor]]) -> None:
-        if not pending:
-            self._pending.pop(hash(topic), None)
-            return
-        packed = (_DATED_ENTRY.pack(date, *entry) for date, entry in pending[-_MAX_PUBLISHERS:])
-        self._pending[hash(topic)] = b"".join(packed)
+
+def _author_of(will: TopicMessage[Any]) -> UUID:
+    try:
+        return UUID(current.author_of(will))
+    except ValueError:  # Any publisher can set the mark.
+        return will.publisher.uuid
 
 
 def _checksum(data: bytes) -> int:

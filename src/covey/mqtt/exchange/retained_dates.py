@@ -128,7 +128,9 @@ class RetainedDates:
 
     def _outrank(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
         """Date a topic's state just after a value that outranks it, or just before it if it is a copy of that."""
-        tolerated_lead = margin_for(is_copy=True) if is_copy else -_TIE
+        # With right clocks, a replaced value can still lead, because the state may be a copy that is dated earlier.
+        # That does no harm while the publishers run, because readers then get the original too.
+        tolerated_lead = margin_for(is_copy=True) if is_copy or not value.stored else -_TIE
         if self._lead_of(value) <= tolerated_lead:
             return False
         self.postpone(value.topic, value.sent - COPY_LAG if is_copy else value.sent + COPY_LAG)

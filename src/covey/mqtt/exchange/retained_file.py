@@ -29,7 +29,7 @@ _SCHEMA = """CREATE TABLE retained (
 _VERSION_2_COLUMNS = ("sent REAL", "silent_since REAL NOT NULL DEFAULT 0", "presumed_dead BLOB")
 """See `Dating` and `RetainedMessage`. The rows of version 1 have no `sent`, for which `at` stands in."""
 _VERSION_3 = (
-    "CREATE TABLE predecessors (topic TEXT PRIMARY KEY, entries BLOB NOT NULL)",
+    "CREATE TABLE predecessors (topic TEXT PRIMARY KEY, entries BLOB NOT NULL) WITHOUT ROWID",
     """CREATE TRIGGER delete_predecessors AFTER DELETE ON retained
         BEGIN DELETE FROM predecessors WHERE topic = old.topic; END""",
 )

@@ -100,6 +100,8 @@ class _Replaced(NamedTuple):
     author: UUID
     at: float
     """That of the change. After any further one, the message cannot return."""
+    predecessors: bytes
+    """The topic's record from before the change. Later entries may be newer than the message."""
 
 
 class _Seen(NamedTuple):
@@ -212,6 +214,8 @@ class Retention:
             if not self.messages.predecessors.encode(batch.topic):  # Version 2 of the file has none.
                 own = Predecessor.of_message(self._uuid, 0, at, batch.payloads[0])
                 self.messages.predecessors.add(batch.topic, own)
+            for author in self.messages.predecessors.dead_authors(batch.topic):
+                self._presumed_dead[batch.topic, author] = None
             if batch.payloads[0]:
                 self.messages.put(
                     batch, at, self._uuid, dating=dating, is_own=True, presumed_dead=presumed_dead
@@ -579,7 +583,7 @@ class Retention:
             last_seen = max(last_seen, self._dates.rank_of(known) + current.SAME_TIME)
         dating = Dating(sent, min(sent, last_seen))
 
-        self.messages.predecessors.note_pending(topic, Predecessor.of_death(broker.hex), sent)
+        self.messages.predecessors.note_pending(topic, Predecessor.of_death(broker), sent)
         self._presumed_dead[topic, broker] = None
 
         seen = self._seen.get(hash(topic))
@@ -761,6 +765,7 @@ class Retention:
         outlasts = (value.stored or RETAINED in all_properties(value)) and not current.is_presumed(value)
         has_content = bool(batch.payloads[0] and value.sent) and not batch.has_expired()
         at = math.nextafter(known.at, math.inf)  # Every change by a client is later.
+        predecessors = self.messages.predecessors.encode(topic)
         if known.presumed_dead is not None:
             # The value also replaces the message before the will, which a file may still have.
             at += HALF_TICK
@@ -775,16 +780,15 @@ class Retention:
         else:
             self._clear(topic, at, 0.0)
             self._brokers.broadcast(Retained.tombstone(topic, at))
-        self._remember_replaced(known, value, at)
+        self._remember_replaced(topic, _Replaced(known, value.publisher.uuid, at, predecessors))
 
-    def _remember_replaced(self, message: RetainedMessage, value: TopicMessage[Any], at: float) -> None:
-        """Hold the message that a program's value has replaced at the time `at`, so that `withdraw` can restore it."""
-        author = value.publisher.uuid
-        earlier = self._replaced.get(value.topic)
+    def _remember_replaced(self, topic: str, replaced: _Replaced) -> None:
+        """Hold the message that a program's value has replaced, so that `withdraw` can restore it."""
+        earlier = self._replaced.get(topic)
         # A copy of the same program's previous value would be withdrawn too.
-        if earlier is not None and (earlier.author, earlier.at) == (author, message.at):
-            message = earlier.message
-        self._replaced[value.topic] = _Replaced(message, author, at)
+        if earlier is not None and (earlier.author, earlier.at) == (replaced.author, replaced.message.at):
+            replaced = earlier._replace(at=replaced.at)
+        self._replaced[topic] = replaced
 
     def withdraw(self, topic: str, author: UUID) -> None:
         """Bring back the message that a program has replaced, because it has forgotten the topic or is not dead."""
@@ -800,6 +804,7 @@ class Retention:
             return
         at = math.nextafter(replaced.at, math.inf)
         self.messages.remove(topic)
+        self.messages.predecessors.restore(topic, replaced.predecessors)
         displaced = message.displaced
         if displaced is not None:  # The will must displace it again, in case its broker returns.
             self.messages.put(displaced.batch, at + HALF_TICK, displaced.keeper, dating=displaced.dating)
