@@ -731,6 +731,21 @@ async def test_a_broker_whose_clock_is_behind_does_not_yield_to_an_older_value_t
 
 
 @simulated
+async def test_a_broker_in_1970_does_not_argue_with_a_keeper_that_knows_the_order(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    museum.set_clock("broker", 3600)
+    await museum.keeper()
+    await museum.device(await museum.broker(), b"open")
+    museum.host("broker").crash()
+    await museum.leave(b"closed")
+    await asyncio.sleep(60)
+    received = await museum.follow()
+    broker = await museum.restart("broker", IN_1970)
+    await museum.lamp(broker)
+    await assert_current(museum, broker, received, b"closed")
+
+
+@simulated
 async def test_a_broker_does_not_yield_to_a_value_that_it_has_replaced_at_another_broker(world, tmp_path):
     museum = Museum(world, tmp_path)
     keeper, broker, other = await museum.keeper(), await museum.broker(), await museum.broker("broker1")

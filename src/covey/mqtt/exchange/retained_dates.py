@@ -110,7 +110,9 @@ class RetainedDates:
             return True
         # Another clock was wrong too. Outside 1970, it may have been only this one in the earlier run.
         is_older_than_run = value.sent < self._started_at < _END_OF_1970
-        return is_older_than_run and self._outrank(value, is_copy=is_copy)
+        # A keeper that knows better answers with a later date, which must then win.
+        is_first_guess = not is_copy and self._postponement_of(topic, sent) is None
+        return is_older_than_run and is_first_guess and self._outrank(value, is_copy=is_copy)
 
     def preserve_order(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
         """Date a topic's state after a value that it has replaced; return whether its date has changed.
