@@ -2,6 +2,8 @@
 
 This file runs as a script, with the `covey` and the simulator of the tree that is measured. So it may use only the
 public API, and only those parts of the simulator that earlier commits have. To cover a new situation, widen a range.
+
+Earlier simulators cannot be changed, so `measure` and `release_hashed_objects` each correct one of their faults here.
 """
 
 from __future__ import annotations

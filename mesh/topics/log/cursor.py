@@ -33,9 +33,10 @@ _DROPPED_SHARE: Final = 10
 """A full queue drops one part in this many. Dropping less would make compactions frequent."""
 _MAX_LATEST_BYTES: Final = 1 << 20
 """A cursor with `latest` is compacted at this size, which makes the cost per message small."""
-_MAX_SHARED_BATCHES: Final = 64
-"""Next to a recorder, it may exceed that size with this many batches. The two cannot share a summary, so with large
-messages they would otherwise never get back into step."""
+_SHARED_NANOSECONDS: Final = 500_000_000
+_SHARED_PER_TOPIC: Final = 2
+"""Next to a recorder, it is compacted when its unsent batches exceed both this time and this number for one topic. The
+two cannot share a summary, so less would keep them out of step. More would let the recorder pass it old messages."""
 _MAX_SEARCHED_BATCHES: Final = 32
 """A longer queue is assumed to repeat a topic, because searching it before each batch would take quadratic time."""
 _MIN_WAITED_SIZE: Final = 4096
@@ -111,6 +112,7 @@ class Cursor:
         "_loose_batches",
         "_loose_bytes",
         "_round_until",
+        "_skipped_until",
         "acknowledged",
         "appended_bytes",
         "evicted_bytes",
@@ -165,6 +167,8 @@ class Cursor:
         self._loose_batches = 0
         self._round_until = 0
         """With `latest`, the end of the summaries that it has begun to send; see `_is_in_round`."""
+        self._skipped_until = 0
+        """With `latest`, the position of the last batch that caused a compaction."""
         self._is_kept = is_kept
 
     @property
@@ -202,6 +206,26 @@ class Cursor:
         topics = {name for batch in self.unsent for name in batch.last}
         return sum(batch.count for batch in self.unsent) <= len(topics)
 
+    def round_bytes(self) -> int:
+        """Estimate the size of one message of each topic, from the newest unsent batches."""
+        size = 0
+        topics: set[str] = set()
+        for batch in islice(reversed(self.unsent), _MAX_SEARCHED_BATCHES):
+            if not topics.isdisjoint(batch.last):
+                break
+            topics.update(batch.last)
+            size += len(batch.content)
+        return size
+
+    def is_midway(self) -> bool:
+        """Return whether it has begun to send a batch or a round. A pause would make the rest of them old."""
+        return self.offset > 0 or self._is_in_round(self.unsent[0])
+
+    def needs_new_round(self) -> bool:
+        """Return whether `latest` has skipped messages, and none of the newer ones that replace them has been begun."""
+        batch = self.unsent[0]
+        return self.latest and batch.retention is Retention.SUMMARY and not self._is_in_round(batch)
+
     # -- the queue
 
     def append(self, batch: Batch) -> None:
@@ -219,7 +243,9 @@ class Cursor:
             if self.outlet is not None:
                 self.outlet.wake(self)
         elif self.latest:
-            if self._loose_bytes + self.waited_bytes > _MAX_LATEST_BYTES and not self._may_await_recorder():
+            is_large = self._loose_bytes + self.waited_bytes > _MAX_LATEST_BYTES
+            if self._is_too_old_to_share() if self.has_recorder else is_large:
+                self._skipped_until = batch.until
                 self.compact(Reason.SKIPPED, batch.until)
         elif self._is_overfull():
             self.compact(Reason.MISSED, self._end_of_oldest())
@@ -231,8 +257,15 @@ class Cursor:
             if batch.retention is Retention.WAITED:
                 self.waited_until = batch.until
 
-    def _may_await_recorder(self) -> bool:
-        return self.has_recorder and len(self.unsent) <= _MAX_SHARED_BATCHES and not self._is_overfull()
+    def _is_too_old_to_share(self) -> bool:
+        newest = self.unsent[-1]
+        if newest.until - max(self.unsent[0].until, self._skipped_until) <= _SHARED_NANOSECONDS:
+            return self._is_overfull()
+        if len(self.unsent) > _MAX_SEARCHED_BATCHES:
+            return True
+        unbegun = islice(self.unsent, 1 if self.offset else 0, None)
+        live = (batch for batch in unbegun if batch.retention is not Retention.SUMMARY)
+        return sum(not newest.last.keys().isdisjoint(batch.last) for batch in live) > _SHARED_PER_TOPIC
 
     def _is_overfull(self) -> bool:
         if self._loose_batches > MAX_QUEUED_BATCHES:
@@ -407,7 +440,7 @@ class Cursor:
         """Record that this many bytes of the first unsent batch were sent."""
         self.offset += size
         batch = self.unsent[0]
-        if self.latest and batch.retention is Retention.SUMMARY and not self._is_in_round(batch):
+        if self.latest and self.needs_new_round():
             self._round_until = self.end
         if self.offset == len(batch.content):
             self.offset = 0

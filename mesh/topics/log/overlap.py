@@ -3,7 +3,8 @@
 A *viewer* is a cursor with `latest` or `max_age`, and its *recorder* is a plain cursor of the same connection. While
 they are at different batches, each needs its own copy. With equal turns, a stream that takes more than half of the link
 would then leave the recorder ever further behind. So its viewers together get only half of the spare capacity, and
-whichever reaches a batch first waits for the other. If not even one copy fits, they keep their equal turns.
+whichever reaches a batch first waits for the other. Each viewer keeps a minimum, so that it stays fresh. If the
+recorder could not catch up next to those minimums, all keep their equal turns.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from collections.abc import Collection, Sequence
 from math import inf
 from typing import Final
 
+from .batch import Batch
 from .cursor import Cursor
 
 _REVIEW_INTERVAL: Final = 50_000_000
@@ -22,12 +24,13 @@ _PATIENCE: Final = 10**9
 then carries both copies."""
 _MEMORY: Final = 4.0
 """The time constant of the rates, in seconds. With less, a few large messages would look like an overload."""
-_LIGHT_SHARE: Final = 1 / 32
+_LIGHT_SHARE: Final = 1 / 16
 """The lightest viewers never yield while they together want at most this fraction of their recorder's bytes, so that an
 urgent topic never waits."""
-_MIN_SHARE: Final = 1 / 64
-"""The other viewers together may always use this fraction of the capacity. More would keep a recorder from catching up
-on a link that is 95 % full."""
+_MAX_PAUSE: Final = 2.0
+"""A viewer's minimum is one message of each topic in this many seconds."""
+_MAX_MINIMUM: Final = 1 / 8
+"""The minimum is at most this fraction of what the viewer wants, or a viewer of rare messages would never yield."""
 _MIN_COVERAGE: Final = 0.75
 """A recorder must want this fraction of its viewer's bytes. With much less, equal turns are enough for it."""
 _THROTTLING_BYTES: Final = 8 << 20
@@ -40,16 +43,20 @@ class _Usage:
     Attributes:
         appended: the bytes per second that it has recently been given.
         ripple: how far that average swings around the true rate, because the bytes come in bursts.
+        round_bytes: the recent size of one message of each of its topics.
         sent: the bytes per second that it has recently sent. Those that a viewer shares with its recorder are left out.
         sent_bytes: the bytes that it has sent since the last review.
-        debt: the bytes by which a viewer has exceeded its share.
+        share: the bytes per second that a viewer may send on its own.
+        debt: the bytes by which it has exceeded that share.
     """
 
     def __init__(self, cursor: Cursor) -> None:
         self.appended = 0.0
         self.ripple = 0.0
+        self.round_bytes = 0.0
         self.sent = 0.0
         self.sent_bytes = 0.0
+        self.share = inf
         self.debt = 0.0
         self._cursor = cursor
         self._total = cursor.appended_bytes
@@ -60,13 +67,23 @@ class _Usage:
         """Add what has happened in the seconds since the last review."""
         self._span = max(seconds, min(self._span + seconds, _MEMORY))
         decay = 1 - seconds / self._span
-        step = (self._cursor.appended_bytes - self._total) / self._span
-        self.appended = decay * self.appended + step
-        self.ripple = max(decay * self.ripple, step / 2)
+        new_bytes = self._cursor.appended_bytes - self._total
+        self.appended = decay * self.appended + new_bytes / self._span
+        self.ripple = max(decay * self.ripple, new_bytes / self._span / 2)
+        self.round_bytes = max(decay * self.round_bytes, self._cursor.round_bytes())
         self.sent = decay * self.sent + self.sent_bytes / self._span
         self.debt += self.sent_bytes
         self.sent_bytes = 0.0
         self._total = self._cursor.appended_bytes
+
+    @property
+    def minimum(self) -> float:
+        """The bytes per second that keep a viewer fresh."""
+        return min(self.round_bytes / _MAX_PAUSE, _MAX_MINIMUM * self.appended)
+
+    def fits(self, capacity: float) -> bool:
+        """Return whether a capacity carries its batches."""
+        return self.appended - self.ripple < capacity
 
 
 class Overlaps:
@@ -92,14 +109,14 @@ class Overlaps:
 
     def substitute(self, cursor: Cursor) -> Cursor:
         """Return the cursor that takes this one's turn, which is usually the same."""
-        if cursor.offset or not self._yielding:
+        if not self._yielding or cursor.is_midway():
             return cursor
         batch = cursor.unsent[0]
         if (recorder := self._yielding.get(cursor)) is not None:
-            is_ahead = recorder in self._ready and recorder.unsent[0] not in cursor.unsent
+            is_ahead = recorder in self._ready and not _can_share(cursor, recorder.unsent[0])
             return recorder if is_ahead else cursor
         for viewer, recorder in self._yielding.items():
-            if recorder is cursor and batch in viewer.unsent and viewer.unsent[0] is not batch:
+            if recorder is cursor and _can_share(viewer, batch) and viewer.unsent[0] is not batch:
                 return viewer
         return cursor
 
@@ -123,7 +140,11 @@ class Overlaps:
             self._reviewed_at = now
         payers = [one for one in sharing if one in self._usage and self.recorder_of.get(one) not in sharing]
         for cursor in payers:
-            self._usage[cursor].sent_bytes += size / len(payers)
+            usage = self._usage[cursor]
+            usage.sent_bytes += size / len(payers)
+            # Until the next review, a viewer could send so many small messages that it would then pause for long.
+            if usage.sent_bytes > usage.share * _REVIEW_INTERVAL / 1e9:
+                self._yielding[cursor] = self.recorder_of[cursor]
         if self._may_search and all(cursor.is_viewer for cursor in sharing):
             self._may_search = False
             self._find_recorder(sharing[0])
@@ -136,6 +157,7 @@ class Overlaps:
             viewer.has_recorder = False
             del self.recorder_of[viewer]
             self._yielding.pop(viewer, None)
+            self._usage.pop(viewer, None)
         self._usage.pop(cursor, None)
 
     def _find_recorder(self, viewer: Cursor) -> None:
@@ -168,7 +190,8 @@ class Overlaps:
             shares = self._shares(recorder, viewers) if may_limit else {}
             for viewer in viewers:
                 usage = self._usage[viewer]
-                usage.debt = max(0.0, usage.debt - seconds * shares.get(viewer, inf))
+                usage.share = shares.get(viewer, inf)
+                usage.debt = max(0.0, usage.debt - seconds * usage.share)
                 if usage.debt:
                     self._yielding[viewer] = recorder
 
@@ -178,18 +201,24 @@ class Overlaps:
             return {}
         recorded = self._usage[recorder]
         capacity = recorded.sent + sum(self._usage[viewer].sent for viewer in viewers)
-        spare = capacity - recorded.appended
+        available = capacity
         wanted = 0.0
-        limited = []
+        minimums = {}
         for viewer in sorted(viewers, key=lambda viewer: self._usage[viewer].appended):
             viewed = self._usage[viewer]
             wanted += viewed.appended
             is_light = wanted <= _LIGHT_SHARE * recorded.appended
-            fits_once = all(usage.appended - usage.ripple < capacity for usage in (recorded, viewed))
             is_covered = recorded.appended >= _MIN_COVERAGE * viewed.appended
-            if fits_once and is_covered and not is_light:
-                limited.append(viewer)
+            if viewed.fits(capacity) and is_covered and not is_light:
+                minimums[viewer] = viewed.minimum
             else:
-                spare -= viewed.sent
-        total = max(spare / 2, _MIN_SHARE * capacity)
-        return {viewer: total / len(limited) for viewer in limited}
+                available -= viewed.sent
+        if not minimums or not recorded.fits(available - sum(minimums.values())):
+            return {}
+        share = (available - recorded.appended) / 2 / len(minimums)
+        return {viewer: max(share, minimum) for viewer, minimum in minimums.items()}
+
+
+def _can_share(viewer: Cursor, batch: Batch) -> bool:
+    """Return whether a viewer will reach a batch without first needing another copy of all its topics."""
+    return batch in viewer.unsent and not viewer.needs_new_round()

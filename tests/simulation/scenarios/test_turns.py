@@ -30,6 +30,7 @@ class Listener:
         self = cls()
         self.messages = []
         self.delays = []
+        self.arrivals = []
         self.subscription = process.call(process.node.subscribe, pattern, **options)
         await process.enter(process.call(self.subscription.on_message, self._note))
         return self
@@ -37,6 +38,11 @@ class Listener:
     def _note(self, message):
         self.messages.append(message)
         self.delays.append(time.time() - message.sent)
+        self.arrivals.append(time.time())
+
+    @property
+    def longest_gap(self):
+        return max(later - earlier for earlier, later in pairwise([*self.arrivals, time.time()]))
 
     @property
     def size(self):
@@ -693,6 +699,44 @@ async def test_a_recorder_catches_up_on_a_nearly_full_link(
     recorder = listeners[0]
     assert recorder.delays[-1] < 0.1 + 1.1 * cameras * size / rate
     assert all(viewer.size == recorder.size for viewer in listeners)
+
+
+@pytest.mark.parametrize(("load", "max_gap"), [(0.86, 2.2), (0.94, 0.5)])
+@simulated
+async def test_a_viewer_stays_fresh_whether_or_not_its_recorder_can_catch_up(world, load, max_gap):
+    recorder, viewer = await join_filming(world, 400_000, load, 1, 24_000, [{"latest": True}])
+    await asyncio.sleep(5)
+    viewer.delays.clear()
+    viewer.arrivals.clear()
+    await asyncio.sleep(25)
+    assert recorder.delays[-1] > 0.8
+    assert max(viewer.delays) < 0.5
+    assert viewer.longest_gap < max_gap
+
+
+@simulated
+async def test_a_viewer_of_small_messages_yields_without_long_pauses(world):
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = 1_000_000
+    robot.run(film_together(robot.node, 1, 50_000, 0.066))
+
+    async def steer():
+        while True:
+            await robot.node.publish("drive", bytes(4000))
+            await asyncio.sleep(0.05)
+
+    robot.run(steer())
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    recorder = await Listener.start(station, "")
+    await Listener.start(station, "cam/", latest=True)
+    commands = await Listener.start(station, "drive", max_age=0.5)
+    await asyncio.sleep(4)
+    commands.arrivals.clear()
+    await asyncio.sleep(10)
+    assert 1 < recorder.delays[-1] < 3
+    assert commands.longest_gap < 0.5
 
 
 @simulated
