@@ -417,9 +417,11 @@ async def test_an_alarm_passes_a_full_feed(world):
         assert recorder.is_in_order()
 
 
-@pytest.mark.parametrize(("ending", "seed"), [("waiting", 3), ("leaving", 5)])
+@pytest.mark.parametrize(("ending", "seed"), [("waiting", 3), ("leaving", 4), ("leaving", 5)])
 @simulated
-async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_ports(world, ending, seed):
+async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_ports(
+    world, caplog, ending, seed
+):
     robot, *stations = await start_nodes(world, stations=2, multicast=True)
     robot.host.interface.bandwidth = None
     alarms, recorder = [await Listener.start(stations[0], topic) for topic in ("alarm", "")]
@@ -439,7 +441,10 @@ async def test_an_alarm_passes_the_rest_of_a_feed_that_was_too_fast_for_all_port
     await robot.exit()
     await asyncio.sleep(5)
     assert (recorder.accounted, recorder.is_in_order(), recorder.messages[-1].value) == (51, True, "offline")
-    assert (other.accounted, alarms.accounted) == (51, 21)
+    assert alarms.accounted == 21
+    # The other station's final numbers can still be behind its full port when the robot exits.
+    has_warned = ending == "leaving" and "an unknown number of its last messages" in caplog.text
+    assert other.accounted == 51 or has_warned
     assert (recorder.subscription.missed > 0) == (ending == "leaving")
 
 
