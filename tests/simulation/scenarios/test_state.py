@@ -9,8 +9,10 @@ from contextlib import nullcontext
 import pytest
 
 from covey.errors import PermissionDenied
+from covey.mesh.internal import current_values
 from covey.mesh.topics.subscribing.traffic import overview
 from covey.mqtt.broker import ClientLimits
+from covey.mqtt.exchange import ingress
 from covey.mqtt.server import MqttServer
 from covey.mqtt.sessions.access import OpenAccess
 from covey.security.trust.patterns import NOTHING
@@ -755,3 +757,24 @@ async def test_last_words_count_again_if_their_author_has_returned_to_a_restarte
     robot.host.crash()
     await asyncio.sleep(15)
     assert await house.retained(broker) == await house.get() == [b"offline"]
+
+
+@simulated
+async def test_a_restarted_broker_seldom_reviews_its_file_if_that_fetches_much(world, tmp_path, monkeypatch):
+    house = House(world, tmp_path)
+    broker = await house.broker()
+    await house.publish(await house.node("camera"), bytes(10_000_000), keep=True)
+    await house.device(broker, b"closed")
+    await broker.exit()
+    await house.broker()
+    lookups = []
+
+    def counting(*arguments, **options):
+        lookups.append(world.now)
+        return current_values(*arguments, **options)
+
+    monkeypatch.setattr(ingress, "current_values", counting)
+    for number in range(8):
+        await house.node(f"visitor{number}")
+        await asyncio.sleep(4)
+    assert len(lookups) == 1

@@ -102,6 +102,12 @@ _MAX_RECHECKED = 10_000
 _MIN_REVIEW_PAUSE = 3.0
 """Seconds within which a new node restores its values."""
 _REVIEWED_PER_SECOND = 1000
+"""Topics from the file, on average."""
+_FETCHED_PER_SECOND = 100_000
+"""Bytes that reviews fetch, on average. They then take a few percent of a core at this broker and the holders."""
+_VALUE_OVERHEAD = 1000
+_TOPICS_PER_TURN = 200
+"""The topics of a lookup that are handled before clients get a turn."""
 _DELETION_ATTEMPTS = 10
 """How often a deletion is looked for, `_SYNC_TIMEOUT` apart. Its publisher may not be known as one yet."""
 _SYNC_TIMEOUT = 0.8
@@ -555,15 +561,23 @@ class Ingress:
             # The pause collects filters for the next lookup, but does not hold up a client that waits for it.
             await wait_event(self._is_awaited, _LOOKUP_PAUSE)
 
-    async def _fetch(self, levels: Levels, *, own: bool = True) -> None:
+    async def _fetch(self, levels: Levels, *, own: bool = True) -> int:
+        """Offer the current values within a filter, and return their approximate size in bytes."""
+        found: list[_Message] = []
         with contained("kept values for MQTT clients"), suppress(PermissionDenied):
             pattern = self._permitted_pattern("/".join(levels))
             if pattern is not None:
-                self._offer(await current_values(self._node, pattern, _LOOKUP_TIMEOUT, own=own))
-                self._write()
+                found = await current_values(self._node, pattern, _LOOKUP_TIMEOUT, own=own)
+            for count, (_, values) in enumerate(groupby(found, attrgetter("topic")), 1):
+                self._offer(values)
+                if count % _TOPICS_PER_TURN == 0:
+                    self._write()
+                    await asyncio.sleep(0)
+            self._write()
+        return sum(_VALUE_OVERHEAD + len(value.data) for value in found)
 
-    async def look_up_topics(self, topics: Collection[str], *, own: bool = True) -> None:
-        """Fetch the current values of topics, with those of their neighbours if there are many.
+    async def look_up_topics(self, topics: Collection[str], *, own: bool = True) -> int:
+        """Fetch the current values of topics, with those of their neighbours if there are many; return their size.
 
         Without `own`, this broker's messages do not hide the values that they outrank.
         """
@@ -572,7 +586,7 @@ class Ingress:
             wanted = {(levels[0], "#") for levels in wanted}
         if len(wanted) > MAX_COVERS:
             wanted = {("#",)}
-        await asyncio.gather(*(self._fetch(levels, own=own) for levels in wanted))
+        return sum(await asyncio.gather(*(self._fetch(levels, own=own) for levels in wanted)))
 
     async def review_stored(self) -> None:
         """Look up the topics from the file again after a node has joined or the clock was set, until all have changed.
@@ -584,14 +598,15 @@ class Ingress:
         started_at = time.monotonic()
         reviewed_peers: set[UUID] = set()
         reviewed_steps = 0
+        fetched = 0
         while topics := retention.topics_from_file():
             # A node that is new now may not have restored its values yet, so it counts as new once more.
             peers = self._peer_uuids()
-            await asyncio.sleep(_review_pause(time.monotonic() - started_at, len(topics)))
+            await asyncio.sleep(_review_pause(time.monotonic() - started_at, len(topics), fetched))
             has_newcomers = not self._peer_uuids() <= reviewed_peers
             if has_newcomers or retention.clock_steps != reviewed_steps:
                 reviewed_steps = retention.clock_steps
-                await self.look_up_topics(topics, own=False)
+                fetched = await self.look_up_topics(topics, own=False)
             reviewed_peers = peers
 
     def _recheck(self, topic: str) -> None:
@@ -665,9 +680,9 @@ class Ingress:
         return {peer.uuid for peer in self._node.peers()}
 
 
-def _review_pause(uptime: float, topics: int) -> float:
+def _review_pause(uptime: float, topics: int, fetched: int) -> float:
     """Return the seconds between reviews. They grow, so that a large file or a changing mesh causes few lookups."""
-    return max(_MIN_REVIEW_PAUSE, uptime / 10, topics / _REVIEWED_PER_SECOND)
+    return max(_MIN_REVIEW_PAUSE, uptime / 10, topics / _REVIEWED_PER_SECOND, fetched / _FETCHED_PER_SECOND)
 
 
 def _shortened(name: str) -> Levels:
