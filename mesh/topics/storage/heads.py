@@ -54,6 +54,8 @@ _LEAD = 2 * SAME_TIME_NS
 """How much later it is then dated. A broker gives up its message only for a value that is clearly newer."""
 _LONG_AGO = 20 * 365 * 86_400 * 10**9
 """The age of a value that must outrank one whose age is unknown. It fails every reasonable `max_age`."""
+_NOT_STORED = (1 << 63) - 1
+"""The position of a message that comes after all stored ones."""
 _SELECT = """SELECT series.id, messages.id, uuid, published, sent, stored, encoding,
         CASE WHEN messages.id = state THEN silent_since END, messages.id IS state AND is_backdated
     FROM series CROSS JOIN publishers ON publishers.id = publisher CROSS JOIN messages ON messages.id ="""
@@ -242,7 +244,7 @@ class Heads:
     def _replaces(self, topic: str, challenger: Candidate, current: Candidate | None) -> bool:
         if challenger.silent_since is None and not challenger.is_backdated:
             return _is_newer(challenger, current)
-        return self._wins(topic, challenger.outline, challenger.restored_content(), current)
+        return self._wins(topic, challenger.outline, challenger.restored_content(), current, challenger.id)
 
     def _content(self, message_id: int) -> _Content:
         select = "SELECT encoding, data FROM messages WHERE id = ?"
@@ -250,12 +252,21 @@ class Heads:
         return encoding, data
 
     def _wins(
-        self, topic: str, message: TopicMessage[Any], restored: _Content | None, current: Candidate | None
+        self,
+        topic: str,
+        message: TopicMessage[Any],
+        restored: _Content | None,
+        current: Candidate | None,
+        position: int,
     ) -> bool:
-        """Return whether a message replaces the current value. `restored` is its content if it is backdated."""
+        """Return whether a message replaces the current value.
+
+        `restored` is its content if it is backdated. `position` is its `id`: later messages of the same commit are
+        in the file already, but nothing has replaced them yet.
+        """
         if current is None:
             return True
-        if restored is not None and self._restores_replaced(topic, message, restored, current):
+        if restored is not None and self._restores_replaced(topic, message, restored, current, position):
             self._defend(topic, message, current)
             return False
         rivals = [current.outline]
@@ -268,20 +279,21 @@ class Heads:
         return current_of([*rivals, message]) is message
 
     def _restores_replaced(
-        self, topic: str, restored: TopicMessage[Any], content: _Content, current: Candidate
+        self, topic: str, restored: TopicMessage[Any], content: _Content, current: Candidate, position: int
     ) -> bool:
         """Return whether a value is one that was replaced here. Its publisher is new, but not its timestamp."""
         timestamp = timestamp_of(sent_of(restored)) if is_undated(sent_of(restored)) else restored.published
         if current.outline.keep and abs(timestamp - current.outline.published) < SAME_TIME_NS:
             return False
-        if self._has_replaced_death(topic, content, current):
+        if self._has_replaced_death(topic, content, current, position):
             return True
         others = """series CROSS JOIN publishers ON publishers.id = publisher
             WHERE topic = ? AND uuid != ? AND kept_until > 0"""
         values = topic, restored.publisher.uuid.bytes
         max_lag = SAME_TIME_NS + int(COPY_LAG * 1e9)
-        select = f"SELECT 1 FROM {others} AND kept_until - ? BETWEEN {-SAME_TIME_NS} AND {max_lag}"
-        if self._execute(select, (*values, timestamp)).fetchone() is not None:
+        select = f"""SELECT 1 FROM {others} AND kept_until - ? BETWEEN {-SAME_TIME_NS} AND {max_lag}
+            AND coalesce(state, 0) < ?"""
+        if self._execute(select, (*values, timestamp, position)).fetchone() is not None:
             return True
 
         # With a broker's wrong clock, the timestamps differ, and the original or its copy has a mark. The data must
@@ -292,10 +304,10 @@ class Heads:
         origin = origin_of(*content) or timestamp
         last_values = f"""SELECT published, encoding, data FROM messages
             WHERE id BETWEEN ? AND ? AND series = ? AND encoding & {KEEP} ORDER BY id DESC LIMIT ?"""
-        newest = f"""SELECT max(first, state - {_MAX_SEARCHED}), state, series.id, kept_until FROM {others}
+        newest = f"""SELECT max(first, state - {_MAX_SEARCHED}), min(state, ?), series.id, kept_until FROM {others}
             ORDER BY state DESC LIMIT {_MAX_REPLACED}"""
         seems_newer = sent_of(restored) > current.date
-        for *span, kept_until in self._execute(newest, values).fetchall():
+        for *span, kept_until in self._execute(newest, (position, *values)).fetchall():
             # Searching a publisher's earlier values is slow, so it needs a sign that a date is wrong.
             is_suspect = is_undated(current.date) or (seems_newer and origin < kept_until)
             count = _MAX_EARLIER if is_suspect else 1
@@ -305,14 +317,15 @@ class Heads:
                     return True
         return False
 
-    def _has_replaced_death(self, topic: str, content: _Content, current: Candidate) -> bool:
+    def _has_replaced_death(self, topic: str, content: _Content, current: Candidate, position: int) -> bool:
         """Return whether a broker's copy of a will is that of a node whose last words were replaced here."""
         author = presumed_dead_in(*content)
         if author is None or presumed_dead_in(*self._content(current.id)) == author:
             return False
         select = """SELECT 1 FROM series CROSS JOIN publishers ON publishers.id = publisher
-            WHERE topic = ? AND lower(hex(uuid)) = ? AND silent_since NOTNULL AND series.id != ?"""
-        return self._execute(select, (topic, author, current.series)).fetchone() is not None
+            WHERE topic = ? AND lower(hex(uuid)) = ? AND silent_since NOTNULL AND series.id != ?
+                AND coalesce(state, 0) < ?"""
+        return self._execute(select, (topic, author, current.series, position)).fetchone() is not None
 
     # -- messages that others still hold
 
@@ -323,7 +336,7 @@ class Heads:
         if (current is not None and _is_copy(message, current)) or self._has_seen(copy):
             self._defend(copy.topic, message, current)
             return False
-        return self._wins(copy.topic, message, _restored_content(copy), current)
+        return self._wins(copy.topic, message, _restored_content(copy), current, _NOT_STORED)
 
     def _has_seen(self, copy: StoredMessage) -> bool:
         select = """SELECT kept_until, silent_since, (SELECT published FROM messages WHERE id = coalesce(state, newest))

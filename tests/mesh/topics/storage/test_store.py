@@ -512,6 +512,22 @@ def test_skipping_topics_by_their_literals_loses_no_match(tmp_path: Path) -> Non
             assert all(literal in topic.encode() for topic in found for literal in pattern.literals)
 
 
+@pytest.mark.parametrize("is_original", [False, True])
+def test_copies_of_a_new_value_in_one_commit_are_not_taken_for_replaced_ones(tmp_path, is_original):
+    now = time.time_ns()
+
+    def value(publisher, age, data, **others):
+        sent = now - int(age * 1e9)
+        return message("a", sent, data, uuid=UUID(int=publisher), sent=sent, encoding=KEEP, **others)
+
+    copy = value(2, 10.15, b"closed", is_backdated=True)
+    other = value(3, 10.1, b"closed", is_backdated=not is_original)
+    with opened(tmp_path / "file") as store:
+        store.add([value(1, 60, b"open")])
+        store.add([copy, other])
+        assert newest(store) == {"a": other.published}
+
+
 # -- last words
 
 
