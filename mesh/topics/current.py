@@ -36,6 +36,8 @@ LAST_WORDS: Final = "$covey/last-words"
 """Marks last words. It holds the times of `_Timing`, each as the nanoseconds before `sent`."""
 PRESUMED_DEAD: Final = "$covey/presumed-dead"
 """On last words that another node keeps, the uuid of their author in hexadecimal."""
+SUCCEEDS: Final = "$covey/succeeds"
+"""On a restored value, the uuid of a dead node whose last words its holder has seen it replace, in hexadecimal."""
 MQTT_WILL: Final = "$covey/will"
 MQTT_RETAIN: Final = "$covey/retain"
 """An MQTT broker sets these on its clients' wills, and on retained messages."""
@@ -175,6 +177,8 @@ def has_successor(will: _Message, values: Sequence[_Message], running: Container
         publisher = value.publisher.uuid
         if publisher == will.publisher.uuid or not value.keep or is_last_words(value):
             continue
+        if all_properties(value).get(SUCCEEDS) == author_of(will):
+            return True
         is_running = not value.stored and publisher in running
         # Their author is running, so the node that keeps them has only taken it for dead.
         if is_running and publisher.hex == presumed_dead:
@@ -409,6 +413,8 @@ def outline(
         marks[RESTORED] = "0"
         if is_deletion_content(*restored):
             marks[DELETED] = "1"
+        if succeeded := _marks_in(*restored).get(SUCCEEDS):
+            marks[SUCCEEDS] = succeeded[: 2 * len(publisher.bytes)]
     sender = Peer(publisher, "", "")
     properties = encode_properties(marks)
     return TopicMessage(
@@ -422,10 +428,10 @@ def presumed_marks(author: UUID, silence: float) -> dict[str, str]:
 
 
 def with_marks(encoding: int, content: bytes, marks: Mapping[str, str]) -> tuple[int, bytes]:
-    """Add the marks that a message's encoding byte and content lack."""
+    """Add marks to a message's encoding byte and content."""
     encoding, data, keep, encoded = split(encoding, content)
     properties = read_properties(encoded) if encoded else {}
-    return join(encoding, data, encode_properties({**marks, **properties}), keep=keep)
+    return join(encoding, data, encode_properties({**properties, **marks}), keep=keep)
 
 
 def restored_mark(sent: int | None, now: int) -> dict[str, str]:
@@ -435,11 +441,6 @@ def restored_mark(sent: int | None, now: int) -> dict[str, str]:
     is_future = sent > now + _MAX_CLOCK_ERROR
     lead = min(sent - now, 10**_MAX_DIGITS - 1) if is_future else 0
     return {RESTORED: str(lead)}
-
-
-def successor_mark() -> dict[str, str]:
-    """Return the mark of a restored value that is known to be no copy of a value that last words have replaced."""
-    return {RESTORED: _UNDATED}
 
 
 def age_unknown_mark(sent: float) -> dict[str, str]:

@@ -46,6 +46,7 @@ from .current import (
     postponed,
     rank,
     sent_of,
+    timestamp_of,
 )
 from .message import TopicMessage, all_properties
 
@@ -460,7 +461,10 @@ class Ledger:
             return False
 
         held = message if self.holds_values else _without_data(message)
-        self._set_values(state, _merged(state.values, held))
+        rivals = state.values
+        if is_undated(sent_of(message)):
+            rivals = [value for value in rivals if not self._has_vanished_before(value, message)]
+        self._set_values(state, _merged(rivals, held))
         current = state.current
         assert current is not None
         if is_last_words(message):
@@ -476,6 +480,14 @@ class Ledger:
         if overwrites_current or current is not previous:
             self._schedule_repeat(current)
         return is_admitted
+
+    def _has_vanished_before(self, value: _Message, undated: _Message) -> bool:
+        """Return whether a value is gone with its sender, and seems older than one of unknown age.
+
+        Any known date outranks an unknown one, but only this subscription still has that value.
+        """
+        is_gone = value.keep and not value.stored and value.sender.uuid not in self._present
+        return is_gone and value.published + SAME_TIME_NS < timestamp_of(sent_of(undated))
 
     def _rewind(self, state: _State, will: _Message) -> None:
         """Let a peer that returns repeat the value that its last words hide, and replay what they have overtaken."""

@@ -762,10 +762,13 @@ async def test_a_broker_does_not_yield_to_a_value_that_it_has_replaced_at_anothe
 
 @pytest.mark.parametrize("error", [0, 3600, IN_1970])
 @pytest.mark.parametrize("author", ["exhibit", "device"])
-@pytest.mark.parametrize("has_keeper_seen_death", [False, True])
+@pytest.mark.parametrize(
+    ("has_keeper_seen_death", "keeper_error", "is_keeper_late"),
+    [(False, 0, False), (False, IN_1970, False), (False, IN_1970, True), (True, 0, False), (True, 0, True)],
+)
 @simulated
 async def test_a_restarted_broker_does_not_yield_to_last_words_that_it_has_seen_replaced(
-    world, tmp_path, error, author, has_keeper_seen_death
+    world, tmp_path, error, author, has_keeper_seen_death, keeper_error, is_keeper_late
 ):
     museum = Museum(world, tmp_path)
     keeper, broker = await museum.keeper(), await museum.broker()
@@ -785,10 +788,56 @@ async def test_a_restarted_broker_does_not_yield_to_last_words_that_it_has_seen_
     broker.host.crash()
     await asyncio.sleep(60)
     received = await museum.follow()
-    await museum.restart("keeper")
+    if not is_keeper_late:
+        await museum.restart("keeper", keeper_error)
     broker = await museum.restart("broker", error)
+    if is_keeper_late:
+        await museum.restart("keeper", keeper_error)
+        await asyncio.sleep(5)
     assert b"moved" not in await museum.get(max_age=50)
     await assert_current(museum, broker, received, b"moved")
+    await broker.exit()
+    assert await museum.get() == [b"moved"]
+
+
+@simulated
+async def test_a_late_author_dies_again_after_a_broker_has_outranked_its_last_words(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, broker = await museum.keeper(), await museum.broker()
+    await museum.lamp(broker)
+    exhibit, received = await museum.exhibit(), await museum.follow()
+    await keeper.exit()
+    with world.cut(exhibit.host, [museum.host(name) for name in ("keeper", "broker", "display", "reader")]):
+        await asyncio.sleep(15)
+        await museum.device(broker, b"moved")
+        broker.host.crash()
+        await museum.restart("keeper")
+        broker = await museum.restart("broker")
+        assert await museum.get() == [b"moved"]
+    await asyncio.sleep(20)
+    exhibit.host.crash()
+    await asyncio.sleep(10)
+    await assert_current(museum, broker, received, b"offline")
+
+
+@pytest.mark.parametrize("is_newer", [False, True])
+@simulated
+async def test_a_subscription_compares_a_value_of_unknown_age_with_a_vanished_one(world, tmp_path, is_newer):
+    museum = Museum(world, tmp_path)
+    broker, received = await museum.broker(), await museum.follow()
+    await museum.device(broker, b"open")
+    if is_newer:
+        with world.cut(museum.host("display"), [broker.host]):
+            await museum.device(broker, b"closed")
+            broker.host.crash()
+    else:
+        broker.host.crash()
+        panel = await museum.node("panel")
+        await museum.publish(panel, b"closed", keep=True)
+        await panel.exit()
+    await asyncio.sleep(15)
+    await museum.restart("broker", IN_1970)
+    assert data(received) == [b"open", b"closed"]
 
 
 @simulated

@@ -126,6 +126,10 @@ class MeshLink:
         """Return a timestamp that is later than those of all messages that this node has published."""
         return timestamp_of(self._node)
 
+    def earliest_date(self) -> float:
+        """Return a Unix time that is before all real ones, but still has a timestamp of its own."""
+        return time.time() - self.timestamp() / 1e9 + 1
+
     def peers(self) -> set[UUID]:
         """Return the other members of the mesh."""
         return {peer.uuid for peer in self._node.peers()}

@@ -12,7 +12,7 @@ import time
 from typing import Any, NamedTuple
 
 from covey.bounded import BoundedTable
-from covey.mesh.topics.current import COPY_LAG, SAME_TIME, future_begins, silent_since
+from covey.mesh.topics.current import COPY_LAG, SAME_TIME, future_begins
 from covey.mesh.topics.message import TopicMessage
 from covey.system.clock import ClockSteps
 
@@ -33,8 +33,6 @@ class _Postponement(NamedTuple):
 
     sent: float
     earliest: float
-    follows_death: bool
-    """Whether it is known to have replaced the last words of a dead node."""
 
 
 class RetainedDates:
@@ -66,11 +64,6 @@ class RetainedDates:
         if postponement is None:
             return date
         return postponement.earliest if date == UNKNOWN_DATE else max(date, postponement.earliest)
-
-    def follows_death(self, topic: str, sent: float) -> bool:
-        """Return whether a topic's message must outrank last words that others still hold."""
-        postponement = self._postponement_of(topic, sent)
-        return postponement is not None and postponement.follows_death
 
     def _postponement_of(self, topic: str, sent: float) -> _Postponement | None:
         postponement = self._postponements.get(topic)
@@ -141,25 +134,9 @@ class RetainedDates:
     def _lead_of(self, value: TopicMessage[Any]) -> float:
         return value.sent - _rank(self.date_of(value.topic, self._sent_of(value.topic)))
 
-    def preserve_succession(self, will: TopicMessage[Any]) -> bool:
-        """Let a topic's state succeed the dead author of last words that it has replaced; return whether they are such.
-
-        A keeper that was off dates them when it restarts, so a date after theirs would make an old message seem fresh.
-        """
-        silence = silent_since(will)
-        if silence is None or will not in self._messages.predecessors:
-            return False
-        self.postpone(will.topic, silence / 1e9 + COPY_LAG, follows_death=True)
-        return True
-
-    def postpone(self, topic: str, earliest: float, *, follows_death: bool = False) -> None:
+    def postpone(self, topic: str, earliest: float) -> None:
         """Note that a topic's message or deletion was not published before a date."""
-        sent = self._sent_of(topic)
-        earliest = min(earliest, time.time())
-        if (previous := self._postponement_of(topic, sent)) is not None:
-            earliest = max(earliest, previous.earliest)
-            follows_death |= previous.follows_death
-        self._postponements[topic] = _Postponement(sent, earliest, follows_death)
+        self._postponements[topic] = _Postponement(self._sent_of(topic), min(earliest, time.time()))
 
     def _sent_of(self, topic: str) -> float:
         sent = self._messages.sent_of(topic)
@@ -177,9 +154,9 @@ class RetainedDates:
         self._followed = total
         self._started_at += step
         self._estimates = {}
-        for topic, (sent, earliest, follows_death) in [*self._postponements.items()]:
+        for topic, (sent, earliest) in [*self._postponements.items()]:
             recorded = sent if self._recorded.get(topic) == sent else moved(sent, step)
-            self._postponements[topic] = _Postponement(recorded, earliest + step, follows_death)
+            self._postponements[topic] = _Postponement(recorded, earliest + step)
         for message in [*self._messages.all()]:
             redated = self.after_step(message, step)
             if redated != message:

@@ -70,8 +70,8 @@ separately, so an earlier correction could miss one of them."""
 _MAX_DATE_ERROR = 10**9
 """Nanoseconds by which a broker may misjudge another's clock. If dates that close counted, two brokers could each take
 their own change for the newer one."""
-_BEFORE_ALL = -4e9
-"""The Unix time with which a message of unknown age is kept. Readers take a corrected date only if it is later."""
+_REVISION_STEP = 0.001
+"""Seconds by which a message is dated later when only its marks change, so that keepers take it for a new one."""
 _ANY_BROKER = Peer(UUID(int=0), "", "")
 _NO_ROOM = "there is no room for the retained messages of another broker"
 
@@ -102,6 +102,14 @@ class _Replaced(NamedTuple):
     """That of the change. After any further one, the message cannot return."""
     predecessors: bytes
     """The topic's record from before the change. Later entries may be newer than the message."""
+
+
+class _Succession(NamedTuple):
+    """The dead node whose last words on a topic others still hold, although they were replaced here."""
+
+    author: UUID | None = None
+    revision: int = 0
+    """How often that has changed."""
 
 
 class _Seen(NamedTuple):
@@ -162,8 +170,9 @@ class Retention:
         """Topics whose subscribers may have received retained messages out of order."""
         self._adoption_due = math.inf
         self._dates = RetainedDates(self.messages)
-        self._redated: BoundedTable[str, None] = BoundedTable(MAX_RETAINED)
-        """The topics whose date has changed since running subscriptions got their message or deletion."""
+        self._reranked: BoundedTable[str, None] = BoundedTable(MAX_RETAINED)
+        """The topics whose date or marks have changed since running subscriptions got their message or deletion."""
+        self._succeeded: BoundedTable[str, _Succession] = BoundedTable(_MAX_DEATHS)
         self._replaced: BoundedTable[str, _Replaced] = BoundedTable(_MAX_REPLACED)
         self._presumed_dead: BoundedTable[tuple[str, UUID], None] = BoundedTable(_MAX_DEATHS)
         """The topics that have got last words or wills, with their authors, which may only have been cut off."""
@@ -251,15 +260,20 @@ class Retention:
         """Return the date with which to keep a message or deletion, and the marks that qualify that date."""
         date = self._dates.date_of(topic, sent)
         timestamp = self._timestamp_of(topic, sent)
+        marks = self._succession_mark(topic)
+        lead = self._succeeded.get(topic, _Succession()).revision * _REVISION_STEP
         if date == UNKNOWN_DATE:
-            return _BEFORE_ALL, current.age_unknown_mark(timestamp)
-        marks = self._successor_mark(topic, sent)
+            # Readers take a corrected date only if it is later, and in 1970 that one may be negative.
+            return self._mesh.earliest_date() + lead, marks | current.age_unknown_mark(timestamp)
         if abs(timestamp - date) >= current.SAME_TIME:
             marks |= current.origin_mark(timestamp)
-        return date, marks
+        return date + lead, marks
 
-    def _successor_mark(self, topic: str, sent: float) -> dict[str, str]:
-        return current.successor_mark() if self._dates.follows_death(topic, sent) else {}
+    def _succession_mark(self, topic: str) -> dict[str, str]:
+        author, _ = self._succeeded.get(topic, _Succession())
+        if author is None or author not in self.messages.predecessors.dead_authors(topic):
+            return {}
+        return {current.SUCCEEDS: author.hex}
 
     def _timestamp_of(self, topic: str, sent: float) -> float:
         """Return what identifies a topic's message or deletion, and ranks it among other values of unknown age.
@@ -282,10 +296,10 @@ class Retention:
         date = self._dates.date_of(topic, dating.sent)
         return dating.moved(date - dating.sent)._replace(sent=date)
 
-    def _correct_date(self, value: TopicMessage[Any]) -> None:
-        """Correct the date of a topic's message or deletion by another value, and tell the mesh."""
+    def _correct_rank(self, value: TopicMessage[Any]) -> None:
+        """Correct the date or the marks of a topic's message or deletion by another value, and tell the mesh."""
         topic = value.topic
-        if self.messages.sent_of(topic) is None or not value.sent:
+        if self.messages.sent_of(topic) is None:
             return
         known = self.messages.get(topic)
         payload = b"" if known is None else known.batch.payloads[0]
@@ -293,26 +307,47 @@ class Retention:
         # Brokers settle their messages and the wills of their clients among themselves.
         is_will = known is not None and known.presumed_dead is not None
         is_comparable = not is_will and not _is_kept_by_broker(value)
+        is_corrected = False
         if current.is_presumed(value):
-            is_corrected = (
-                is_comparable and not self.supersedes(value) and self._dates.preserve_succession(value)
-            )
-        else:
+            is_corrected = is_comparable and self._preserve_succession(value)
+        elif value.sent:
             is_corrected = self._dates.estimate(value, is_copy=is_copy)
             is_corrected |= is_comparable and self._dates.preserve_order(value, is_copy=is_copy)
-        if known is not None and known.keeper != self._uuid:
+        if not self._is_kept_here(topic):
             return
 
         if is_corrected:
-            self._redated[topic] = None
-            if known is None:
-                self._keep_deletion(topic)
-            else:
-                self._keep_in_mesh(known)
-        # Running subscriptions have ranked the two by the wrong date.
-        if topic in self._redated and not is_copy and self.supersedes(value):
-            del self._redated[topic]
+            self._reranked[topic] = None
+            self._keep_again(topic)
+        # Running subscriptions have ranked the two wrongly.
+        if topic in self._reranked and not is_copy and self.supersedes(value):
+            del self._reranked[topic]
             self._mesh.repeat(topic)
+
+    def _preserve_succession(self, will: TopicMessage[Any]) -> bool:
+        """Let a topic's state outrank a dead node's last words if it has replaced them; return whether that is new.
+
+        A keeper that was off dates them when it restarts, so a date after theirs would make an old message seem fresh.
+        """
+        if will not in self.messages.predecessors or self.supersedes(will):
+            return False
+        self._set_succeeded(will.topic, UUID(bytes=Predecessor.of_value(will).publisher))
+        return True
+
+    def _set_succeeded(self, topic: str, author: UUID | None) -> None:
+        _, revision = self._succeeded.get(topic, _Succession())
+        self._succeeded[topic] = _Succession(author, revision + 1)
+
+    def _is_kept_here(self, topic: str) -> bool:
+        known = self.messages.get(topic)
+        return topic in self.messages.deleted if known is None else known.keeper == self._uuid
+
+    def _keep_again(self, topic: str) -> None:
+        known = self.messages.get(topic)
+        if known is None:
+            self._keep_deletion(topic)
+        else:
+            self._keep_in_mesh(known)
 
     def _follow_keeper(self, value: TopicMessage[Any]) -> None:
         """Take over the date with which another broker keeps a message, if that broker has corrected it."""
@@ -340,7 +375,7 @@ class Retention:
         for topic, replaced in [*self._replaced.items()]:
             self._replaced[topic] = replaced._replace(message=self._dates.after_step(replaced.message, step))
         self.clock_steps += 1
-        self._redated.update(dict.fromkeys(self.topics_from_file()))
+        self._reranked.update(dict.fromkeys(self.topics_from_file()))
         self.keep_restored()
         self._brokers.clock_changed()
 
@@ -725,7 +760,7 @@ class Retention:
         if value.sender.uuid in self._brokers and not value.stored:
             self._follow_keeper(value)
             return
-        self._correct_date(value)
+        self._correct_rank(value)
         if current.is_deletion(value):
             self._learn_deletion(value)
         elif value.stored and current.is_last_words(value):
@@ -759,7 +794,8 @@ class Retention:
         # The keeper of the message may know the date that this broker lacks.
         is_for_keeper = value.kept and known.keeper != self._uuid and known.dating.sent == UNKNOWN_DATE
         is_left_to_others = is_client_will or is_for_keeper
-        if not (is_later or may_be_successor) or is_left_to_others or self.supersedes(value):
+        may_outrank = is_later or may_be_successor
+        if not may_outrank or is_left_to_others or self.supersedes(value):
             return
 
         outlasts = (value.stored or RETAINED in all_properties(value)) and not current.is_presumed(value)
@@ -794,6 +830,11 @@ class Retention:
         """Bring back the message that a program has replaced, because it has forgotten the topic or is not dead."""
         self._presumed_dead.pop((topic, author), None)
         self.messages.predecessors.withdraw_death(topic, author)
+        if self._succeeded.get(topic, _Succession()).author == author:  # Its next death must count.
+            self._set_succeeded(topic, None)
+            if self._is_kept_here(topic):
+                self._keep_again(topic)
+                self._mesh.repeat(topic)
         replaced = self._replaced.get(topic)
         if replaced is None or replaced.author != author:
             return
@@ -872,8 +913,8 @@ class Retention:
     def _as_value(self, topic: str, dating: Dating, marks: dict[str, str]) -> TopicMessage[Any]:
         """Return a retained message or a deletion as a kept value without content, to compare it with others."""
         if dating.is_restored:
-            marks = {**marks, current.RESTORED: "0", **self._successor_mark(topic, dating.sent)}
-        properties = encode_properties({**marks, current.MQTT_RETAIN: "1"})
+            marks = {**marks, current.RESTORED: "0"}
+        properties = encode_properties({**marks, **self._succession_mark(topic), current.MQTT_RETAIN: "1"})
         date = self._dates.date_of(topic, dating.sent)
         timestamp = int(1e9 * (self._timestamp_of(topic, dating.sent) if date == UNKNOWN_DATE else date))
         value = TopicMessage[Any]("", b"", _ANY_BROKER, timestamp, keep=True, _properties=properties)
