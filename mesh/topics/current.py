@@ -37,7 +37,7 @@ LAST_WORDS: Final = "$covey/last-words"
 PRESUMED_DEAD: Final = "$covey/presumed-dead"
 """On last words that another node keeps, the uuid of their author in hexadecimal."""
 SUCCEEDS: Final = "$covey/succeeds"
-"""On a restored value, the uuid of a dead node whose last words its holder has seen it replace, in hexadecimal."""
+"""Marks a restored value that its holder has seen replace the last words of a dead node; see `succession_mark`."""
 MQTT_WILL: Final = "$covey/will"
 MQTT_RETAIN: Final = "$covey/retain"
 """An MQTT broker sets these on its clients' wills, and on retained messages."""
@@ -52,6 +52,8 @@ COPY_LAG: Final = 2 * SAME_TIME
 _UNDATED = "now"
 _MAX_DIGITS = 18
 """Any publisher can set a mark, so longer numbers are truncated to fit into 63 bits."""
+_MAX_SUCCEEDS = 32 + 1 + _MAX_DIGITS
+"""The characters of `SUCCEEDS` that count: a uuid, a space and a number."""
 _MAX_CLOCK_ERROR = 10**9
 """A value that is dated more nanoseconds than this ahead is from the future. Estimates of other clocks are seldom that
 wrong, so a clock was set back. With less, a fresh value from a slow path could rank lowest; with more, an old value
@@ -177,7 +179,7 @@ def has_successor(will: _Message, values: Sequence[_Message], running: Container
         publisher = value.publisher.uuid
         if publisher == will.publisher.uuid or not value.keep or is_last_words(value):
             continue
-        if all_properties(value).get(SUCCEEDS) == author_of(will):
+        if _is_marked_successor(value, author_of(will), timing.silent_since):
             return True
         is_running = not value.stored and publisher in running
         # Their author is running, so the node that keeps them has only taken it for dead.
@@ -194,6 +196,15 @@ def has_successor(will: _Message, values: Sequence[_Message], running: Container
         if has_replaced_value and is_running and not is_restored(value):
             return True
     return False
+
+
+def _is_marked_successor(value: _Message, author: str, silent_since: int) -> bool:
+    """Return whether a value is marked as the successor of a node, and that node has not been heard since."""
+    succeeded, _, lead = all_properties(value).get(SUCCEEDS, "").partition(" ")
+    if succeeded != author:
+        return False
+    sent = sent_of(value)
+    return is_undated(sent) or silent_since <= sent + 1000 * _number(lead)
 
 
 def may_have_died_later(will: _Message, other: _Message) -> bool:
@@ -414,7 +425,7 @@ def outline(
         if is_deletion_content(*restored):
             marks[DELETED] = "1"
         if succeeded := _marks_in(*restored).get(SUCCEEDS):
-            marks[SUCCEEDS] = succeeded[: 2 * len(publisher.bytes)]
+            marks[SUCCEEDS] = succeeded[:_MAX_SUCCEEDS]
     sender = Peer(publisher, "", "")
     properties = encode_properties(marks)
     return TopicMessage(
@@ -441,6 +452,15 @@ def restored_mark(sent: int | None, now: int) -> dict[str, str]:
     is_future = sent > now + _MAX_CLOCK_ERROR
     lead = min(sent - now, 10**_MAX_DIGITS - 1) if is_future else 0
     return {RESTORED: str(lead)}
+
+
+def succession_mark(author: UUID, lead: float) -> dict[str, str]:
+    """Return the mark of a value that has replaced a node's last words.
+
+    The mark may outlast its holder, so it covers only a silence that began up to `lead` seconds after the value's date.
+    If the node was only late, its real death then counts.
+    """
+    return {SUCCEEDS: f"{author.hex} {max(0, int(lead * 1e6))}"}
 
 
 def age_unknown_mark(sent: float) -> dict[str, str]:

@@ -486,6 +486,8 @@ class Ledger:
 
         Any known date outranks an unknown one, but only this subscription still has that value.
         """
+        if is_undated(sent_of(value)):  # Its timestamp is arbitrary, and `current_of` can compare the two.
+            return False
         is_gone = value.keep and not value.stored and value.sender.uuid not in self._present
         return is_gone and value.published + SAME_TIME_NS < timestamp_of(sent_of(undated))
 

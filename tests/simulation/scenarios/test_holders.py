@@ -800,8 +800,11 @@ async def test_a_restarted_broker_does_not_yield_to_last_words_that_it_has_seen_
     assert await museum.get() == [b"moved"]
 
 
+@pytest.mark.parametrize("meanwhile", [None, "broker exits", "broker restarts"])
 @simulated
-async def test_a_late_author_dies_again_after_a_broker_has_outranked_its_last_words(world, tmp_path):
+async def test_a_late_author_dies_again_after_a_broker_has_outranked_its_last_words(
+    world, tmp_path, meanwhile
+):
     museum = Museum(world, tmp_path)
     keeper, broker = await museum.keeper(), await museum.broker()
     await museum.lamp(broker)
@@ -814,10 +817,16 @@ async def test_a_late_author_dies_again_after_a_broker_has_outranked_its_last_wo
         await museum.restart("keeper")
         broker = await museum.restart("broker")
         assert await museum.get() == [b"moved"]
+        if meanwhile == "broker exits":
+            await broker.exit()
+        elif meanwhile == "broker restarts":
+            broker = await museum.restart("broker")
     await asyncio.sleep(20)
     exhibit.host.crash()
     await asyncio.sleep(10)
-    await assert_current(museum, broker, received, b"offline")
+    assert await museum.get() == data(received)[-1:] == [b"offline"]
+    if meanwhile != "broker exits":
+        await assert_current(museum, broker, received, b"offline")
 
 
 @pytest.mark.parametrize("is_newer", [False, True])
@@ -838,6 +847,22 @@ async def test_a_subscription_compares_a_value_of_unknown_age_with_a_vanished_on
     await asyncio.sleep(15)
     await museum.restart("broker", IN_1970)
     assert data(received) == [b"open", b"closed"]
+
+
+@simulated
+async def test_a_subscription_keeps_the_newer_of_two_values_of_unknown_age(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    first, second = await museum.broker("broker0"), await museum.broker("broker1")
+    await museum.device(first, b"open")
+    second.host.crash()
+    await asyncio.sleep(10)
+    await museum.device(first, b"closed")
+    first = await museum.restart("broker0", IN_1970)
+    received = await museum.follow()
+    first.host.crash()
+    await asyncio.sleep(15)
+    await museum.restart("broker1", IN_1970)
+    assert data(received)[-1] == b"closed"
 
 
 @simulated

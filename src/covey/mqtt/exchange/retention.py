@@ -108,6 +108,8 @@ class _Succession(NamedTuple):
     """The dead node whose last words on a topic others still hold, although they were replaced here."""
 
     author: UUID | None = None
+    until: float = 0.0
+    """A Unix time just after its last sign of life, as those last words have it."""
     revision: int = 0
     """How often that has changed."""
 
@@ -260,7 +262,7 @@ class Retention:
         """Return the date with which to keep a message or deletion, and the marks that qualify that date."""
         date = self._dates.date_of(topic, sent)
         timestamp = self._timestamp_of(topic, sent)
-        marks = self._succession_mark(topic)
+        marks = self._succession_mark(topic, date)
         lead = self._succeeded.get(topic, _Succession()).revision * _REVISION_STEP
         if date == UNKNOWN_DATE:
             # Readers take a corrected date only if it is later, and in 1970 that one may be negative.
@@ -269,11 +271,11 @@ class Retention:
             marks |= current.origin_mark(timestamp)
         return date + lead, marks
 
-    def _succession_mark(self, topic: str) -> dict[str, str]:
-        author, _ = self._succeeded.get(topic, _Succession())
+    def _succession_mark(self, topic: str, date: float) -> dict[str, str]:
+        author, until, _ = self._succeeded.get(topic, _Succession())
         if author is None or author not in self.messages.predecessors.dead_authors(topic):
             return {}
-        return {current.SUCCEEDS: author.hex}
+        return current.succession_mark(author, 0.0 if date == UNKNOWN_DATE else until - date)
 
     def _timestamp_of(self, topic: str, sent: float) -> float:
         """Return what identifies a topic's message or deletion, and ranks it among other values of unknown age.
@@ -329,14 +331,16 @@ class Retention:
 
         A keeper that was off dates them when it restarts, so a date after theirs would make an old message seem fresh.
         """
-        if will not in self.messages.predecessors or self.supersedes(will):
+        silent_since = current.silent_since(will)
+        if silent_since is None or will not in self.messages.predecessors or self.supersedes(will):
             return False
-        self._set_succeeded(will.topic, UUID(bytes=Predecessor.of_value(will).publisher))
+        author = UUID(bytes=Predecessor.of_value(will).publisher)
+        self._set_succeeded(will.topic, author, silent_since / 1e9 + current.COPY_LAG)
         return True
 
-    def _set_succeeded(self, topic: str, author: UUID | None) -> None:
-        _, revision = self._succeeded.get(topic, _Succession())
-        self._succeeded[topic] = _Succession(author, revision + 1)
+    def _set_succeeded(self, topic: str, author: UUID | None, until: float = 0.0) -> None:
+        revision = self._succeeded.get(topic, _Succession()).revision
+        self._succeeded[topic] = _Succession(author, until, revision + 1)
 
     def _is_kept_here(self, topic: str) -> bool:
         known = self.messages.get(topic)
@@ -374,6 +378,8 @@ class Retention:
             self._seen[key] = seen._replace(sent=seen.sent + step)
         for topic, replaced in [*self._replaced.items()]:
             self._replaced[topic] = replaced._replace(message=self._dates.after_step(replaced.message, step))
+        for topic, succession in [*self._succeeded.items()]:
+            self._succeeded[topic] = succession._replace(until=succession.until + step)
         self.clock_steps += 1
         self._reranked.update(dict.fromkeys(self.topics_from_file()))
         self.keep_restored()
@@ -914,8 +920,9 @@ class Retention:
         """Return a retained message or a deletion as a kept value without content, to compare it with others."""
         if dating.is_restored:
             marks = {**marks, current.RESTORED: "0"}
-        properties = encode_properties({**marks, **self._succession_mark(topic), current.MQTT_RETAIN: "1"})
         date = self._dates.date_of(topic, dating.sent)
+        marks = {**marks, **self._succession_mark(topic, date), current.MQTT_RETAIN: "1"}
+        properties = encode_properties(marks)
         timestamp = int(1e9 * (self._timestamp_of(topic, dating.sent) if date == UNKNOWN_DATE else date))
         value = TopicMessage[Any]("", b"", _ANY_BROKER, timestamp, keep=True, _properties=properties)
         return current.as_undated(value) if date == UNKNOWN_DATE else value
