@@ -439,10 +439,10 @@ def presumed_marks(author: UUID, silence: float) -> dict[str, str]:
 
 
 def with_marks(encoding: int, content: bytes, marks: Mapping[str, str]) -> tuple[int, bytes]:
-    """Add marks to a message's encoding byte and content."""
+    """Add the marks that a message's encoding byte and content lack."""
     encoding, data, keep, encoded = split(encoding, content)
     properties = read_properties(encoded) if encoded else {}
-    return join(encoding, data, encode_properties({**properties, **marks}), keep=keep)
+    return join(encoding, data, encode_properties({**marks, **properties}), keep=keep)
 
 
 def restored_mark(sent: int | None, now: int) -> dict[str, str]:
@@ -460,7 +460,11 @@ def succession_mark(author: UUID, lead: float) -> dict[str, str]:
     The mark may outlast its holder, so it covers only a silence that began up to `lead` seconds after the value's date.
     If the node was only late, its real death then counts.
     """
-    return {SUCCEEDS: f"{author.hex} {max(0, int(lead * 1e6))}"}
+    if (
+        lead < 0
+    ):  # The date suffices once the value is known to be no copy. Earlier releases read this mark too.
+        return {RESTORED: _UNDATED}
+    return {SUCCEEDS: f"{author.hex} {int(lead * 1e6)}"}
 
 
 def age_unknown_mark(sent: float) -> dict[str, str]:

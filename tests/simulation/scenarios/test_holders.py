@@ -8,6 +8,8 @@ from dataclasses import dataclass
 
 import pytest
 
+from covey.mesh.topics.current import SUCCEEDS
+from covey.mesh.topics.message import all_properties
 from covey.mqtt.broker import ClientLimits
 from covey.tools.commands import clear, pub
 from tests.simulation import simulated
@@ -796,6 +798,8 @@ async def test_a_restarted_broker_does_not_yield_to_last_words_that_it_has_seen_
         await asyncio.sleep(5)
     assert b"moved" not in await museum.get(max_age=50)
     await assert_current(museum, broker, received, b"moved")
+    if not error and not keeper_error and not has_keeper_seen_death:  # Earlier releases ignore this mark.
+        assert SUCCEEDS not in all_properties(received[-1])
     await broker.exit()
     assert await museum.get() == [b"moved"]
 
