@@ -200,11 +200,16 @@ def has_successor(will: _Message, values: Sequence[_Message], running: Container
 
 def _is_marked_successor(value: _Message, author: str, silent_since: int) -> bool:
     """Return whether a value is marked as the successor of a node, and that node has not been heard since."""
-    succeeded, _, lead = all_properties(value).get(SUCCEEDS, "").partition(" ")
+    succeeded, _, _ = all_properties(value).get(SUCCEEDS, "").partition(" ")
     if succeeded != author:
         return False
-    sent = sent_of(value)
-    return is_undated(sent) or silent_since <= sent + 1000 * _number(lead)
+    return is_undated(sent_of(value)) or silent_since <= outranks_until(value)
+
+
+def outranks_until(message: _Message) -> int:
+    """Return the date after which a sign of life makes last words outrank a message."""
+    _, _, lead = all_properties(message).get(SUCCEEDS, "").partition(" ")
+    return sent_of(message) + 1000 * _number(lead)
 
 
 def may_have_died_later(will: _Message, other: _Message) -> bool:
@@ -460,9 +465,8 @@ def succession_mark(author: UUID, lead: float) -> dict[str, str]:
     The mark may outlast its holder, so it covers only a silence that began up to `lead` seconds after the value's date.
     If the node was only late, its real death then counts.
     """
-    if (
-        lead < 0
-    ):  # The date suffices once the value is known to be no copy. Earlier releases read this mark too.
+    # The date suffices once the value is known to be no copy. Earlier releases read this mark too.
+    if lead < 0:
         return {RESTORED: _UNDATED}
     return {SUCCEEDS: f"{author.hex} {int(lead * 1e6)}"}
 

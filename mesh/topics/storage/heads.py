@@ -26,6 +26,7 @@ from ..current import (
     may_have_died_later,
     origin_of,
     outline,
+    outranks_until,
     presumed_dead_in,
     rank,
     sent_of,
@@ -370,7 +371,7 @@ class Heads:
         if is_disputed or current_of([ours, theirs]) is ours:
             return
         silence = sent_of(ours) - (silent_since(ours) or sent_of(ours))
-        self._postpone(topic, current, sent_of(theirs) + _LEAD + silence)
+        self._postpone(topic, current, outranks_until(theirs) + _LEAD + silence)
 
     def _postpone(self, topic: str, current: Candidate, date: int) -> None:
         count = self._postponements.get(current.id, 0)

@@ -829,8 +829,9 @@ async def test_a_late_author_dies_again_after_a_broker_has_outranked_its_last_wo
     exhibit.host.crash()
     await asyncio.sleep(10)
     assert await museum.get() == data(received)[-1:] == [b"offline"]
-    if meanwhile != "broker exits":
-        await assert_current(museum, broker, received, b"offline")
+    if meanwhile == "broker exits":
+        broker = await museum.restart("broker")
+    await assert_current(museum, broker, received, b"offline")
 
 
 @pytest.mark.parametrize("is_newer", [False, True])

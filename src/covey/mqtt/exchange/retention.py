@@ -335,6 +335,9 @@ class Retention:
         if silent_since is None or will not in self.messages.predecessors or self.supersedes(will):
             return False
         author = UUID(bytes=Predecessor.of_value(will).publisher)
+        # A keeper that has seen the node die again answers with a later sign of life, which must then win.
+        if self._succeeded.get(will.topic, _Succession()).author == author:
+            return False
         self._set_succeeded(will.topic, author, silent_since / 1e9 + current.COPY_LAG)
         return True
 
