@@ -804,6 +804,30 @@ async def test_a_restarted_broker_does_not_yield_to_last_words_that_it_has_seen_
     assert await museum.get() == [b"moved"]
 
 
+@pytest.mark.parametrize("keeper_error", [0, IN_1970])
+@simulated
+async def test_a_message_survives_if_only_one_broker_has_seen_it_replace_last_words(
+    world, tmp_path, keeper_error
+):
+    museum = Museum(world, tmp_path)
+    keeper, broker, other = await museum.keeper(), await museum.broker(), await museum.broker("broker1")
+    await museum.lamp(broker)
+    exhibit = await museum.exhibit()
+    for process in (keeper, exhibit):
+        process.host.crash()
+    await asyncio.sleep(10)
+    await museum.device(other, b"moved")
+    for process in (broker, other):
+        process.host.crash()
+    received = await museum.follow()
+    await museum.restart("keeper", keeper_error)
+    other = await museum.restart("broker1")
+    with world.cut(broker.host, [other.host]):
+        broker = await museum.restart("broker")
+    await assert_current(museum, broker, received, b"moved")
+    assert await museum.retained(other) == [b"moved"]
+
+
 @pytest.mark.parametrize("meanwhile", [None, "broker exits", "broker restarts"])
 @simulated
 async def test_a_late_author_dies_again_after_a_broker_has_outranked_its_last_words(

@@ -315,6 +315,8 @@ class Cluster:
         if newer is not None:
             self._exchange.publish(newer)
             return
+        if not is_news and self._retention.outrank_yield(statement):
+            return
         dating = statement.dating(other.date_shift)
         if self._retention.outrank_older(statement, other.peer.uuid, dating):
             return

@@ -459,6 +459,22 @@ class Retention:
         self.messages.put(known.batch, change.at, self._uuid, dating=known.dating, is_own=True)
         return known.batch.copy()
 
+    def outrank_yield(self, change: Retained) -> bool:
+        """Restate a message that a broker has given up before it met this one, if this one knew better.
+
+        The other broker had not seen that the last words to which it yielded were replaced. Keepers have taken the
+        message in their place, so the topic would be left with neither. Returns whether the change has lost.
+        """
+        known = self.messages.get(change.topic)
+        if known is None or change.payload or change.sent != 0:
+            return False
+        is_this_message = known.at < change.at <= known.at + HALF_TICK
+        was_defended = self._succeeded.get(change.topic, _Succession()).author is not None
+        if not (is_this_message and was_defended):
+            return False
+        self._adopt(known._replace(at=math.nextafter(change.at, math.inf)))
+        return True
+
     def outrank_older(self, change: Retained, broker: UUID, dating: Dating) -> bool:
         """If a repeated change is older than the known one but has the later `at`, restate the known one after it.
 
