@@ -51,8 +51,8 @@ _MAX_EARLIER = 32
 _MAX_POSTPONEMENTS = 3
 """How often a value is dated after one that it has replaced. Two keepers that have seen two values in opposite orders
 would otherwise never stop."""
-_LEAD = 2 * SAME_TIME_NS
-"""How much later it is then dated. A broker gives up its message only for a value that is clearly newer."""
+_LEAD = int(COPY_LAG * 1e9) + 2 * SAME_TIME_NS
+"""How much later it is then dated. Even a broker's copy of it must be clearly newer than the replaced value."""
 _LONG_AGO = 20 * 365 * 86_400 * 10**9
 """The age of a value that must outrank one whose age is unknown. It fails every reasonable `max_age`."""
 _NOT_STORED = (1 << 63) - 1
