@@ -34,6 +34,9 @@ ORIGIN: Final = "$covey/origin"
 """When a message was retained, as all brokers have recorded it. It is set only if the timestamp is another time."""
 LAST_WORDS: Final = "$covey/last-words"
 """Marks last words. It holds the times of `_Timing`, each as the nanoseconds before `sent`."""
+REPLACES: Final = "$covey/replaces"
+"""On the last words of a node that fell silent, the timestamp of its kept value. Unlike their own timestamp, it can
+tell a real death from an earlier, false one."""
 PRESUMED_DEAD: Final = "$covey/presumed-dead"
 """On last words that another node keeps, the uuid of their author in hexadecimal."""
 SUCCEEDS: Final = "$covey/succeeds"
@@ -286,12 +289,17 @@ def is_deletion_content(encoding: int, content: bytes) -> bool:
 
 def origin_of(encoding: int, content: bytes) -> int | None:
     """Return the `ORIGIN` in a message's encoding byte and content, in nanoseconds; None if it has none."""
-    return _origin_in(_marks_in(encoding, content))
+    return _timestamp_in(_marks_in(encoding, content), ORIGIN)
 
 
 def marked_origin(message: _Message) -> int | None:
     """Like `origin_of`, for a message."""
-    return _origin_in(all_properties(message))
+    return _timestamp_in(all_properties(message), ORIGIN)
+
+
+def replaced_timestamp(encoding: int, content: bytes) -> int:
+    """Return the `REPLACES` in a message's encoding byte and content, in nanoseconds; -1 if it has none."""
+    return _timestamp_in(_marks_in(encoding, content), REPLACES) or -1
 
 
 def is_retained_content(encoding: int, content: bytes) -> bool:
@@ -309,8 +317,8 @@ def _marks_in(encoding: int, content: bytes) -> Mapping[str, str]:
     return read_properties(properties) if properties else {}
 
 
-def _origin_in(properties: Mapping[str, str]) -> int | None:
-    mark = properties.get(ORIGIN)
+def _timestamp_in(properties: Mapping[str, str], name: str) -> int | None:
+    mark = properties.get(name)
     return None if mark is None else min(1000 * _number(mark), _BELOW_ALL)
 
 
@@ -388,6 +396,7 @@ def as_last_words(will: _Message, replaced: _Message | None) -> _Message:
         value_age = max(0, sent - sent_of(replaced))
         if silence:  # The value is a sign of life too, and its copies are dated slightly differently.
             mark = str(max(1, min(silence, value_age - SAME_TIME_NS)))
+            properties = {**properties, REPLACES: str(replaced.published // 1000)}
         if not is_mqtt_will:  # Another broker is no successor, because its value may be that of any client.
             mark += f" {value_age}"
     try:

@@ -456,14 +456,15 @@ class Ledger:
             if state.current is not None and not is_newer(message, state.current):
                 self._schedule_repeat(state.current)
             return True
-        deletion = state.deletion
-        if deletion is not None and is_deleted(message, deletion):
-            return False
-
-        held = message if self.holds_values else _without_data(message)
         rivals = state.values
         if is_undated(sent_of(message)):
             rivals = [value for value in rivals if not self._has_vanished_before(value, message)]
+            if state.deletion is not None and self._has_vanished_before(state.deletion, message):
+                state.deletion = None
+        if state.deletion is not None and is_deleted(message, state.deletion):
+            return False
+
+        held = message if self.holds_values else _without_data(message)
         self._set_values(state, _merged(rivals, held))
         current = state.current
         assert current is not None
@@ -482,7 +483,7 @@ class Ledger:
         return is_admitted
 
     def _has_vanished_before(self, value: _Message, undated: _Message) -> bool:
-        """Return whether a value is gone with its sender, and seems older than one of unknown age.
+        """Return whether a value or deletion is gone with its sender, and seems older than one of unknown age.
 
         Any known date outranks an unknown one, but only this subscription still has that value.
         """

@@ -1,7 +1,7 @@
 """Records which messages of a keeper's file are current.
 
 A message is compared with its topic's current value once, when it arrives, and the table `heads` has the result.
-Dates are compared again only when a topic has lost its current value. `current.py` has the rule for every decision.
+Dates are compared again only when a topic's current value is deleted. `current.py` has the rule for every decision.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from ..current import (
     outranks_until,
     presumed_dead_in,
     rank,
+    replaced_timestamp,
     sent_of,
     silent_since,
     timestamp_of,
@@ -40,6 +41,8 @@ from .schema import in_lists
 
 _MAX_POSTPONED = 10_000
 """The values whose postponements are counted, so that memory does not grow with the file."""
+_MAX_DISPLACED = 10_000
+"""The last words that can be withdrawn without comparing the dates of all earlier values again."""
 _MAX_SUCCESSORS = 8
 """The newest values that last words are compared with. Any one of them is enough to make them lose."""
 _MAX_REPLACED = 8
@@ -120,6 +123,13 @@ class _Head(NamedTuple):
     plain: int | None = None
 
 
+class _Displaced(NamedTuple):
+    """The series of a topic's current value before some last words, and the first `id` that was stored after that."""
+
+    series: int | None = None
+    since: int = 0
+
+
 _Rivals = Mapping[int | None, Candidate]
 """Messages by the ID of their series."""
 
@@ -144,6 +154,8 @@ class Heads:
         self._execute_many = database.executemany
         self._dates = dates
         self._postponements: BoundedTable[int, int] = BoundedTable(_MAX_POSTPONED)
+        self._displaced: BoundedTable[int | None, _Displaced] = BoundedTable(_MAX_DISPLACED)
+        """By the series of last words that may prove false."""
 
     # -- reading
 
@@ -346,7 +358,8 @@ class Heads:
             if copy.encoding & KEEP:
                 is_seen = copy.published <= kept_until
             else:  # The timestamp of last words shows only when they were set, so it does not rank them among values.
-                is_seen = silent is not None and copy.published <= published
+                is_later_death = replaced_timestamp(copy.encoding, copy.data) > kept_until
+                is_seen = silent is not None and copy.published <= published and not is_later_death
             if is_seen:
                 return True
         return False
@@ -388,6 +401,36 @@ class Heads:
         restored = _restored_content(message)
         return outline(message.uuid, message.published, date, silent, keep=keep, restored=restored)
 
+    # -- false last words
+
+    def note_presumed(self, topic: str, series: int, since: int) -> None:
+        """Remember a topic's current value before a series gets last words, in a commit that begins with an `id`."""
+        self._displaced[series] = _Displaced(self._read_heads([topic])[topic].value, since)
+
+    def withdraw(self, topic: str, series: int) -> None:
+        """Choose a topic's current value again if it was that of a series, whose last words are withdrawn."""
+        if self._read_heads([topic])[topic].value == series:
+            self._set_current(topic, self._choose_again(topic, series))
+            return
+        # If other last words have displaced these and prove false too, the value from before both must return.
+        displaced = self._displaced.pop(series, _Displaced())
+        for will in self._candidates("state", "topic = ? AND silent_since NOTNULL", topic):
+            if self._displaced.get(will.series, _Displaced()).series == series:
+                self._displaced[will.series] = displaced
+
+    def _choose_again(self, topic: str, lost: int | None) -> Candidate | None:
+        """Return a topic's current value after a series has lost it. Dates decide only if nothing is recorded."""
+        displaced = self._displaced.pop(lost, _Displaced())
+        where = "topic = ? AND (series.id = ? OR state >= ?)"
+        candidates = [] if displaced.series is None else self._candidates("state", where, topic, *displaced)
+        if not any(candidate.series == displaced.series for candidate in candidates):
+            return _choose(self._candidates("state", "topic = ?", topic))
+        current, *later = candidates
+        for candidate in later:
+            if self._replaces(topic, candidate, current):
+                current = candidate
+        return current
+
     # -- deleted messages
 
     def prepare_to_forget(self, topic: str, publisher: UUID, until: int) -> None:
@@ -405,16 +448,8 @@ class Heads:
                 "UPDATE series SET state = NULL WHERE topic = ? AND id != ?", (topic, current.series)
             )
 
-    def choose_again(self, topic: str, series: int) -> None:
-        """Choose a topic's current value by date if it was that of a series, whose last words are withdrawn."""
-        # No series has the ID 0, so the value counts as gone.
-        self._execute(
-            "UPDATE heads SET value_series = 0 WHERE topic = ? AND value_series = ?", (topic, series)
-        )
-        self.repair(topic)
-
     def repair(self, topic: str | None = None) -> None:
-        """Choose again by date where the current value or the newest message is gone, on one topic or on all."""
+        """Choose again where the current value or the newest message is gone, on one topic or on all."""
         where = "1" if topic is None else "topic = ?"
         values = () if topic is None else (topic,)
         has_series = "EXISTS (SELECT 1 FROM series WHERE series.topic = heads.topic)"
@@ -422,16 +457,17 @@ class Heads:
         select = f"""SELECT topic, value_series, {_HAS_VALUE} FROM heads WHERE {where}
             AND (value_series NOTNULL AND NOT {_HAS_VALUE} OR plain_series NOTNULL AND NOT {_HAS_PLAIN})"""
         for name, value, has_value in self._execute(select, values).fetchall():
-            if has_value:
-                current = self._candidate("state", value)
-            else:
-                current = _choose(self._candidates("state", "topic = ?", name))
-            candidates = self._candidates("plain", "topic = ?", name)
-            newest = _choose(candidates if current is None else [current, *candidates])
-            value_series = None if current is None else current.series
-            newer_plain = None if newest is current else newest
-            plain_series = None if newer_plain is None else newer_plain.series
-            self._write({name: _Head(value_series, plain_series)})
+            current = self._candidate("state", value) if has_value else self._choose_again(name, value)
+            self._set_current(name, current)
+
+    def _set_current(self, topic: str, current: Candidate | None) -> None:
+        """Record a topic's current value, and choose its newest message by date."""
+        candidates = self._candidates("plain", "topic = ?", topic)
+        newest = _choose(candidates if current is None else [current, *candidates])
+        value_series = None if current is None else current.series
+        newer_plain = None if newest is current else newest
+        plain_series = None if newer_plain is None else newer_plain.series
+        self._write({topic: _Head(value_series, plain_series)})
 
 
 def _contested(changes: Sequence[Change], heads: Mapping[str, _Head]) -> list[int]:

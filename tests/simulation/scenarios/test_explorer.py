@@ -18,7 +18,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(2700)]  # `.ci/run` gives th
 SEEDS = [
     *(f"{first}-{first + 19}" for first in range(1, 100, 20)),
     *(f"{seeds} {part}" for seeds in ("1-4", "5-20") for part in ("--trial", "--brief")),
-    *(f"{seeds} --state" for seeds in ("1-4", "5-12", "13-20", "51,67,77,96,112,842,853")),
+    *(
+        f"{seeds} --state"
+        for seeds in ("1-4", "5-12", "13-20", "51,67,77,96,112,842,853", "160,274,563,827,844")
+    ),
     "1-2 --nodes 2 --faults congest",
     "1-2 --nodes 2 --faults flap congest stop silence",
 ]

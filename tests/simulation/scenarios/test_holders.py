@@ -570,6 +570,56 @@ async def test_a_keeper_learns_last_words_that_had_once_proved_false(world, tmp_
     assert await museum.get() == [b"offline"]
 
 
+@pytest.mark.parametrize("error", [0, IN_1970])
+@simulated
+async def test_a_keeper_that_has_missed_an_authors_return_learns_of_its_death(world, tmp_path, error):
+    museum = Museum(world, tmp_path)
+    keeper, witness = await museum.keeper(), await museum.keeper("witness")
+    exhibit = await museum.exhibit()
+    with world.cut(keeper.host, [exhibit.host, witness.host]):
+        await asyncio.sleep(15)
+        keeper.host.crash()
+    saved_at = exhibit.call(time.time)
+    await museum.publish(exhibit, b"playing", keep=True)
+    exhibit.kill()
+    await asyncio.sleep(10)
+    witness.host.crash()
+    exhibit = await museum.node("exhibit")
+    await exhibit.run(exhibit.node.keep(TOPIC, b"playing", sent=saved_at))
+    await museum.restart("keeper", error)
+    witness = await museum.restart("witness")
+    await witness.exit()
+    await exhibit.exit()
+    assert await museum.get() == [b"offline"]
+
+
+@pytest.mark.parametrize("authors", [1, 2])
+@pytest.mark.parametrize("first_to_return", [0, -1])
+@simulated
+async def test_false_last_words_give_way_to_the_value_that_was_current(
+    world, tmp_path, authors, first_to_return
+):
+    museum = Museum(world, tmp_path)
+    keeper = await museum.keeper()
+    for name, error, value in (("panel", 3600, b"open"), ("remote", 0, b"closed")):
+        museum.set_clock(name, error)
+        process = await museum.node(name)
+        await museum.publish(process, value, keep=True)
+        await process.exit()
+    keeper = await museum.restart("keeper", IN_1970)
+    exhibits = [await museum.node(f"exhibit{number}") for number in range(authors)]
+    cuts = [ExitStack() for _ in exhibits]
+    for exhibit, cut in zip(exhibits, cuts, strict=True):
+        await exhibit.run(exhibit.node.last_words(TOPIC, b"offline"))
+        await asyncio.sleep(2)
+        cut.enter_context(world.cut(keeper.host, [exhibit.host]))
+        await asyncio.sleep(10)
+    for cut in (cuts.pop(first_to_return), *cuts):
+        cut.close()
+        await asyncio.sleep(20)
+    assert await museum.get() == [b"closed"]
+
+
 @pytest.mark.parametrize("error", [3600, IN_1970])
 @simulated
 async def test_last_words_stay_current_when_the_value_that_they_replaced_is_restored(world, tmp_path, error):
@@ -859,11 +909,14 @@ async def test_a_late_author_dies_again_after_a_broker_has_outranked_its_last_wo
 
 
 @pytest.mark.parametrize("is_newer", [False, True])
+@pytest.mark.parametrize("first", [b"open", b""])
 @simulated
-async def test_a_subscription_compares_a_value_of_unknown_age_with_a_vanished_one(world, tmp_path, is_newer):
+async def test_a_subscription_compares_a_value_of_unknown_age_with_a_vanished_one(
+    world, tmp_path, is_newer, first
+):
     museum = Museum(world, tmp_path)
     broker, received = await museum.broker(), await museum.follow()
-    await museum.device(broker, b"open")
+    await museum.device(broker, first)
     if is_newer:
         with world.cut(museum.host("display"), [broker.host]):
             await museum.device(broker, b"closed")
@@ -875,7 +928,7 @@ async def test_a_subscription_compares_a_value_of_unknown_age_with_a_vanished_on
         await panel.exit()
     await asyncio.sleep(15)
     await museum.restart("broker", IN_1970)
-    assert data(received) == [b"open", b"closed"]
+    assert data(received) == [first, b"closed"]
 
 
 @simulated
