@@ -56,6 +56,8 @@ _MAX_POSTPONEMENTS = 3
 would otherwise never stop."""
 _LEAD = int(COPY_LAG * 1e9) + 2 * SAME_TIME_NS
 """How much later it is then dated. Even a broker's copy of it must be clearly newer than the replaced value."""
+_ROUNDING = 10_000
+"""Nanoseconds by which a timestamp can change when it passes through a float and a mark."""
 _LONG_AGO = 20 * 365 * 86_400 * 10**9
 """The age of a value that must outrank one whose age is unknown. It fails every reasonable `max_age`."""
 _NOT_STORED = (1 << 63) - 1
@@ -325,8 +327,10 @@ class Heads:
             is_suspect = is_undated(current.date) or (seems_newer and origin < kept_until)
             count = _MAX_EARLIER if is_suspect else 1
             for published, encoding, original in self._execute(last_values, (*span, count)).fetchall():
-                has_same_origin = abs((origin_of(encoding, original) or published) - origin) < SAME_TIME_NS
-                if has_same_origin and _data_of((encoding, original)) == data:
+                difference = abs((origin_of(encoding, original) or published) - origin)
+                # A broker's copy of a program's value has the exact timestamp, but may have another encoding.
+                is_original = difference < _ROUNDING and not is_retained_content(encoding, original)
+                if is_original or (difference < SAME_TIME_NS and _data_of((encoding, original)) == data):
                     return True
         return False
 

@@ -100,9 +100,10 @@ async def test_an_earlier_file_opens_completely_and_stays_usable_for_earlier_rel
         assert [row[5] for row in found] == [None, pytest.approx(at + 3600, abs=1)]
         # This is how e159cee4 replaces and deletes messages.
         replacement = "lamp", b"off", 0, b"", at + 1, None, at + 1, 0.0, None
+        database.execute("UPDATE predecessors SET origin = 1")
         database.execute("INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", replacement)
         database.execute("DELETE FROM retained WHERE payload = x''")
-        assert database.execute("SELECT topic FROM predecessors").fetchall() == [("lamp",)]
+        assert database.execute("SELECT topic, origin FROM predecessors").fetchall() == [("lamp", 0)]
 
     _, node = await serve(store=store)
     assert [message.data for message in await node.get("**")] == [b"off"]

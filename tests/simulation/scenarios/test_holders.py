@@ -204,18 +204,38 @@ async def test_a_keeper_in_1970_recognizes_a_message_that_a_broker_in_1970_has_r
     assert await museum.get() == [b"closed"]
 
 
+@pytest.mark.parametrize("value", [b"open", {"angle": 90}])
+@pytest.mark.parametrize(
+    "errors",
+    [
+        {"keeper": IN_1970},
+        {"broker": 40},
+        {"broker": -3600, "keeper": IN_1970},
+        {"broker": IN_1970, "keeper": IN_1970},
+        {"remote": 3600, "keeper": 3600},
+        {"remote": -3600, "keeper": IN_1970},
+    ],
+    ids=str,
+)
 @simulated
-async def test_a_keeper_in_1970_recognizes_a_brokers_copy_of_a_replaced_value(world, tmp_path):
+async def test_a_keeper_recognizes_a_brokers_copy_of_a_replaced_value(world, tmp_path, errors, value):
+    """The keeper's clock is wrong after the power failure, and the others before it."""
     museum = Museum(world, tmp_path)
+    for name in ("broker", "remote"):
+        museum.set_clock(name, errors.get(name, 0))
     keeper = await museum.keeper()
     await museum.device(await museum.broker(), b"ajar")
-    await museum.leave(b"open")
-    panel = await museum.node("panel")
+    remote, panel = await museum.node("remote"), await museum.node("panel")
+    await remote.run(remote.node.retain(TOPIC, value))
+    await remote.exit()
+    await asyncio.sleep(1)
     await museum.publish(panel, b"closed", keep=True)
     await panel.exit()
     keeper.host.crash()
+    await asyncio.sleep(60)
     broker = await museum.restart("broker")
-    await museum.restart("keeper", IN_1970)
+    await museum.restart("keeper", errors.get("keeper", 0))
+    await asyncio.sleep(5)
     assert await museum.get() == await museum.retained(broker) == [b"closed"]
 
 

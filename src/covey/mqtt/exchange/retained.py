@@ -46,10 +46,12 @@ class Dating(NamedTuple):
     """For a presumed will, when its broker was last heard."""
     is_restored: bool = False
     """Whether its keeper has it from a file or from another broker."""
+    origin: float = 0.0
+    """For a copy of a value from the mesh, the timestamp of the original, which identifies it whatever the clocks."""
 
     def moved(self, seconds: float) -> Dating:
         """Return the same dates by a clock that is some seconds ahead. They may then be before 1970."""
-        return Dating(moved(self.sent, seconds), moved(self.silent_since, seconds), self.is_restored)
+        return self._replace(sent=moved(self.sent, seconds), silent_since=moved(self.silent_since, seconds))
 
 
 def moved(date: float, seconds: float) -> float:

@@ -29,14 +29,17 @@ _SCHEMA = """CREATE TABLE retained (
 _VERSION_2_COLUMNS = ("sent REAL", "silent_since REAL NOT NULL DEFAULT 0", "presumed_dead BLOB")
 """See `Dating` and `RetainedMessage`. The rows of version 1 have no `sent`, for which `at` stands in."""
 _VERSION_3 = (
-    "CREATE TABLE predecessors (topic TEXT PRIMARY KEY, entries BLOB NOT NULL) WITHOUT ROWID",
+    """CREATE TABLE predecessors (topic TEXT PRIMARY KEY, entries BLOB NOT NULL, origin REAL NOT NULL)
+        WITHOUT ROWID""",
     """CREATE TRIGGER delete_predecessors AFTER DELETE ON retained
         BEGIN DELETE FROM predecessors WHERE topic = old.topic; END""",
+    """CREATE TRIGGER reset_origin AFTER INSERT ON retained
+        BEGIN UPDATE predecessors SET origin = 0 WHERE topic = new.topic AND origin; END""",
 )
-"""See `Predecessors`. With a table of their own, earlier releases can still write to the file."""
+"""See `Predecessors` and `Dating`. With a table of their own, earlier releases can still write to the file."""
 _COLUMNS = "topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead"
-_Row = tuple[str, bytes, int, bytes, float, float | None, float | None, float, bytes | None, bytes]
-"""The `_COLUMNS`, and the encoded predecessors."""
+_Row = tuple[str, bytes, int, bytes, float, float | None, float | None, float, bytes | None, bytes, float]
+"""The `_COLUMNS`, the encoded predecessors, and the origin."""
 
 
 class RetainedFile:
@@ -70,12 +73,15 @@ class RetainedFile:
             raise
         self._retained.changed = set()
         found = []
-        for topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead, entries in rows:
+        for row in rows:
+            topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead, entries, origin = (
+                row
+            )
             self._retained.predecessors.restore(topic, entries)
             # The file has Unix times, because monotonic ones mean nothing after a reboot.
             expires = 0.0 if ends is None else ends - time.time() + time.monotonic()
             batch = Batch(topic, [payload], qos, retain=True, properties=properties, expires=expires)
-            dating = Dating(at if sent is None else sent, silent_since, is_restored=True)
+            dating = Dating(at if sent is None else sent, silent_since, is_restored=True, origin=origin)
             found.append(
                 RestoredMessage(batch, at, dating, UUID(bytes=presumed_dead) if presumed_dead else None)
             )
@@ -124,7 +130,7 @@ class RetainedFile:
                 execute(statement)
             execute("PRAGMA user_version = 3")
         tables = "retained LEFT JOIN predecessors USING (topic)"
-        cursor = execute(f"SELECT {_COLUMNS}, coalesce(entries, x'') FROM {tables}")
+        cursor = execute(f"SELECT {_COLUMNS}, coalesce(entries, x''), coalesce(origin, 0.0) FROM {tables}")
         rows: list[_Row] = cursor.fetchall()
         execute("COMMIT")
         return rows
@@ -198,23 +204,23 @@ class RetainedFile:
             # Without a tombstone, the time 0 makes `_store` delete the row.
             cleared_at = self._retained.cleared.get(topic, 0.0)
             deleted_at = self._retained.deleted.get(topic, 0.0)
-            return topic, b"", 0, b"", cleared_at, None, deleted_at, 0.0, None, entries
+            return topic, b"", 0, b"", cleared_at, None, deleted_at, 0.0, None, entries, 0.0
         batch = message.batch
         expires = message.batch.expires
         ends = expires + time.time() - time.monotonic() if expires else None
-        sent, silent_since, _ = message.dating
+        sent, silent_since, _, origin = message.dating
         presumed_dead = None if message.presumed_dead is None else message.presumed_dead.bytes
         content = batch.payloads[0], batch.qos, batch.properties
-        return topic, *content, message.at, ends, sent, silent_since, presumed_dead, entries
+        return topic, *content, message.at, ends, sent, silent_since, presumed_dead, entries, origin
 
     def _store(self, rows: list[_Row]) -> None:
         with closing(self._database.cursor()) as cursor:
             cursor.execute("BEGIN")
             try:
                 insert = "INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
-                cursor.executemany(insert, (row[:-1] for row in rows))
-                insert = "INSERT OR REPLACE INTO predecessors VALUES (?, ?)"
-                cursor.executemany(insert, ((row[0], row[-1]) for row in rows))
+                cursor.executemany(insert, (row[:-2] for row in rows))
+                insert = "INSERT OR REPLACE INTO predecessors VALUES (?, ?, ?)"
+                cursor.executemany(insert, ((row[0], *row[-2:]) for row in rows))
                 oldest = time.time() - TOMBSTONE_LIFETIME
                 cursor.execute("DELETE FROM retained WHERE payload = x'' AND at < ?", (oldest,))
                 cursor.execute("COMMIT")

@@ -208,9 +208,8 @@ class Retention:
         topic = change.topic
         if not change.is_repeated:  # The date of a repeated change may be wrong.
             self.messages.predecessors.replace_pending(topic, sent)
-        self.messages.predecessors.add(
-            topic, Predecessor.of_message(broker, change.timestamp, change.at, change.payload)
-        )
+        entry = Predecessor.of_message(broker, change.timestamp, change.origin or change.at, change.payload)
+        self.messages.predecessors.add(topic, entry)
 
     def restore(self, stored: Iterable[RestoredMessage]) -> None:
         """Retain the messages from a file, without keeping them in the mesh. The limits apply only to later ones."""
@@ -836,8 +835,10 @@ class Retention:
             batch.retain = True
             sent = min(value.sent, time.time()) - current.COPY_LAG
             at = max(at, sent)
-            self._brokers.broadcast(Retained.repeating(self._keep(batch, at, Dating(sent), None)))
-            self.messages.predecessors.add(topic, Predecessor.of_value(value))
+            original = Predecessor.of_value(value)
+            dating = Dating(sent, origin=original.origin / 1e9)
+            self._brokers.broadcast(Retained.repeating(self._keep(batch, at, dating, None)))
+            self.messages.predecessors.add(topic, original)
         else:
             self._clear(topic, at, 0.0)
             self._brokers.broadcast(Retained.tombstone(topic, at))
@@ -1019,8 +1020,10 @@ def _is_kept_by_broker(value: TopicMessage[Any]) -> bool:
 
 
 def _marks_of(message: RetainedMessage) -> dict[str, str]:
-    """Return the marks that make a presumed will last words in the mesh."""
-    sent, silent_since, _ = message.dating
+    """Return the marks that identify a copy, or that make a presumed will last words in the mesh."""
+    sent, silent_since, _, origin = message.dating
+    if origin:
+        return current.origin_mark(origin)
     if message.presumed_dead is None or not silent_since:
         return {}
     return current.presumed_marks(message.presumed_dead, sent - silent_since)

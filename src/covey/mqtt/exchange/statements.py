@@ -16,7 +16,7 @@ from covey.values import Value
 
 from ..protocol.messages import Batch, deadline
 from ..protocol.packets import NEVER
-from .retained import UNKNOWN_DATE, Dating, RetainedMessage
+from .retained import UNKNOWN_DATE, Dating, RetainedMessage, moved
 
 _MAX_TIME = 8e9
 """The latest Unix time that is accepted. In nanoseconds, it still fits into a signed 64-bit integer."""
@@ -48,6 +48,7 @@ class Retained(Value, tag="retained"):
     sent: UnixTime | None = None
     silent_since: UnixTime = 0.0
     is_restored: bool = False
+    origin: UnixTime = 0.0
     """The fields of `Dating`, by the sender's clock. A tombstone that binds only brokers has the time 0."""
     timestamp: Timestamp = 0
     """The sender's present timestamp in the mesh, before which it has published no newer value; 0 if it is not told."""
@@ -63,8 +64,8 @@ class Retained(Value, tag="retained"):
     def repeating(cls, message: RetainedMessage) -> Retained:
         """Return the statement for a message that was retained earlier."""
         statement = cls.of(message.batch, message.at)
-        sent, silent_since, is_restored = message.dating
-        dating = Dating(_told(sent), _told(silent_since), is_restored)
+        sent, silent_since, is_restored, origin = message.dating
+        dating = Dating(_told(sent), _told(silent_since), is_restored, min(origin, _MAX_TIME))
         return replace(statement, is_repeated=True, presumed_dead=message.presumed_dead, **dating._asdict())
 
     @classmethod
@@ -75,8 +76,9 @@ class Retained(Value, tag="retained"):
     def dating(self, shift: float) -> Dating:
         """Return the dates by this machine's clock, which is `shift` seconds ahead of the sender's."""
         sent = self.at if self.sent is None else self.sent
-        sent, silent_since, is_restored = Dating(sent, self.silent_since, self.is_restored).moved(shift)
-        return Dating(min(sent, _MAX_TIME), min(silent_since, _MAX_TIME), is_restored)
+        sent = min(moved(sent, shift), _MAX_TIME)
+        silent_since = min(moved(self.silent_since, shift), _MAX_TIME)
+        return Dating(sent, silent_since, self.is_restored, self.origin)
 
     def batch(self) -> Batch:
         """Return the message."""
