@@ -140,8 +140,8 @@ class Heads:
     """The current value and the newest message of each topic. Changes need a transaction.
 
     Attributes:
-        unannounced: the topics whose current value is from another keeper, or has got a later date. Subscribers have
-            yet to learn of that.
+        unannounced: the topics whose current value is from another keeper, has got a later date, or has returned after
+            false last words. Subscribers have yet to learn of that.
     """
 
     CURRENT_VALUES = f"""SELECT topic, state AS id, newest
@@ -415,6 +415,7 @@ class Heads:
         """Choose a topic's current value again if it was that of a series, whose last words are withdrawn."""
         if self._read_heads([topic])[topic].value == series:
             self._set_current(topic, self._choose_again(topic, series))
+            self.unannounced.add(topic)
             return
         # If other last words have displaced these and prove false too, the value from before both must return.
         displaced = self._displaced.pop(series, _Displaced())
