@@ -458,7 +458,9 @@ class Ledger:
             return True
         rivals = state.values
         if is_undated(sent_of(message)):
-            rivals = [value for value in rivals if not self._has_vanished_before(value, message)]
+            if previous is not None and self._has_vanished_before(previous, message):
+                # The values that it has replaced must not take its place, unless new readers get them too.
+                rivals = [value for value in rivals if value.keep and value.sender.uuid in self._present]
             if state.deletion is not None and self._has_vanished_before(state.deletion, message):
                 state.deletion = None
         if state.deletion is not None and is_deleted(message, state.deletion):

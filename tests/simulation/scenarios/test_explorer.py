@@ -20,7 +20,13 @@ SEEDS = [
     *(f"{seeds} {part}" for seeds in ("1-4", "5-20") for part in ("--trial", "--brief")),
     *(
         f"{seeds} --state"
-        for seeds in ("1-4", "5-12", "13-20", "51,67,77,96,112,842,853", "160,274,429,563,827,844,1018")
+        for seeds in (
+            "1-4",
+            "5-12",
+            "13-20",
+            "51,67,77,96,112,842,853",
+            "160,274,429,563,827,844,1018,1056,1071",
+        )
     ),
     "1-2 --nodes 2 --faults congest",
     "1-2 --nodes 2 --faults flap congest stop silence",

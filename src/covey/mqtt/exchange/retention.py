@@ -517,7 +517,8 @@ class Retention:
         # Without present dates, the recorded ones are still comparable.
         has_dates = dating.sent != UNKNOWN_DATE and self._dates.rank_of(will) != -math.inf
         changed_at = dating.sent if has_dates else change.at
-        if changed_at >= will.dating.silent_since:
+        will_dating = self._present_dating(change.topic, will.dating) if has_dates else will.dating
+        if changed_at >= will_dating.silent_since:
             return False
         self._adopt(will._replace(at=change.at - HALF_TICK))
         return True
