@@ -35,8 +35,8 @@ ORIGIN: Final = "$covey/origin"
 LAST_WORDS: Final = "$covey/last-words"
 """Marks last words. It holds the times of `_Timing`, each as the nanoseconds before `sent`."""
 REPLACES: Final = "$covey/replaces"
-"""On the last words of a node that fell silent, the timestamp of its kept value. Unlike their own timestamp, it can
-tell a real death from an earlier, false one."""
+"""On last words, the timestamp of their author's kept value. A keeper that has missed that value can then recognize a
+restored copy of it, and tell a real death from an earlier, false one."""
 PRESUMED_DEAD: Final = "$covey/presumed-dead"
 """On last words that another node keeps, the uuid of their author in hexadecimal."""
 SUCCEEDS: Final = "$covey/succeeds"
@@ -393,10 +393,10 @@ def as_last_words(will: _Message, replaced: _Message | None) -> _Message:
     silence = 0 if will._died is None else max(1, sent - int(will._died * 1e9))
     mark = str(silence)
     if replaced is not None:
+        properties = {**properties, REPLACES: str(replaced.published // 1000)}
         value_age = max(0, sent - sent_of(replaced))
         if silence:  # The value is a sign of life too, and its copies are dated slightly differently.
             mark = str(max(1, min(silence, value_age - SAME_TIME_NS)))
-            properties = {**properties, REPLACES: str(replaced.published // 1000)}
         if not is_mqtt_will:  # Another broker is no successor, because its value may be that of any client.
             mark += f" {value_age}"
     try:
