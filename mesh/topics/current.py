@@ -247,7 +247,12 @@ def is_hidden(value: _Message, current: _Message) -> bool:
 def is_deleted(value: _Message, deletion: _Message) -> bool:
     """Return whether a deletion ends a value."""
     is_affected = is_deletable(value) or value.publisher.uuid == deletion.publisher.uuid
-    return is_affected and is_newer(deletion, value)
+    return is_affected and is_before_deletion(value, deletion)
+
+
+def is_before_deletion(value: _Message, deletion: _Message) -> bool:
+    """Return whether a value is older than a deletion, or is last words that the deletion has succeeded."""
+    return is_newer(deletion, value) or has_successor(value, [deletion], ())
 
 
 def is_same(first: _Message, second: _Message) -> bool:

@@ -31,6 +31,7 @@ from .current import (
     current_of,
     follows,
     has_successor,
+    is_before_deletion,
     is_deleted,
     is_deletion,
     is_empty_will,
@@ -512,7 +513,7 @@ class Ledger:
             may_stay = (
                 deletion.kept and value.publisher.uuid in self._present and not is_deleted(value, deletion)
             )
-            return is_newer(deletion, value) and not may_stay
+            return is_before_deletion(value, deletion) and not may_stay
 
         previous = state.current
         self._set_values(state, [value for value in state.values if not is_gone(value)])
