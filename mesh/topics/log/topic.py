@@ -78,7 +78,3 @@ class Topic:
     def has_kept_after(self, time: int) -> bool:
         """Return whether its newest kept value is later than a timestamp."""
         return bool(self.kept) and self.kept[-1].time > time
-
-    def has_published_kept_after(self, time: int) -> bool:
-        """Like `has_kept_after`, but a value that was only kept does not count, because no catch-up brings it."""
-        return self.has_kept_after(time) and self.kept[-1].number > 0
