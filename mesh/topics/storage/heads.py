@@ -450,10 +450,16 @@ class Heads:
         is_adopted_will = current.keep and current.silent_since is not None
         if is_adopted_will or not is_retained_content(*self._content(current.id)):
             return
-        # Of two simultaneous messages, the brokers may have chosen the other one.
-        others = self._candidates("state", "topic = ?", topic)
-        older = [(other.series,) for other in others if not _are_simultaneous(other, current)]
+        others = self._candidates("state", "topic = ? AND series.id != ?", topic, current.series)
+        older = [(other.series,) for other in others if not self._may_have_won(other, current)]
         self._execute_many("UPDATE series SET state = NULL WHERE id = ?", older)
+
+    def _may_have_won(self, other: Candidate, current: Candidate) -> bool:
+        """Return whether two brokers have retained messages at the same time, so that they may prefer the other one."""
+        may_be_copy = other.is_backdated or current.is_backdated
+        if may_be_copy or abs(other.date - current.date) >= SAME_TIME_NS:
+            return False
+        return is_retained_content(*self._content(other.id))
 
     def repair(self, topic: str | None = None) -> None:
         """Choose again where the current value or the newest message is gone, on one topic or on all."""
@@ -496,14 +502,6 @@ def _is_newer(new: Candidate, old: Candidate | None) -> bool:
     if new.silent_since is None and old.silent_since is None and new.publisher != old.publisher:
         return rank(new.date) >= rank(old.date)
     return current_of([old.outline, new.outline]) is new.outline
-
-
-def _are_simultaneous(first: Candidate, second: Candidate) -> bool:
-    """Return whether two messages are too close for their dates to tell their order. A copy does not count."""
-    if first.id == second.id:
-        return True
-    may_be_copy = first.is_backdated or second.is_backdated
-    return not may_be_copy and abs(first.date - second.date) < SAME_TIME_NS
 
 
 def _restored_content(message: StoredMessage) -> _Content | None:

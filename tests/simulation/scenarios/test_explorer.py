@@ -19,7 +19,10 @@ SEEDS = [
     *(f"{first}-{first + 19}" for first in range(1, 100, 20)),
     *(f"{seeds} {part}" for seeds in ("1-4", "5-20") for part in ("--trial", "--brief")),
     *(f"{seeds} --state" for seeds in ("1-4", "5-12", "13-20", "51,67,77,96,112,842,853")),
-    *(f"{seeds} --state" for seeds in ("160,274,429,563,827,844", "1018,1056,1071,1231,1265,1376,1441,1505")),
+    *(
+        f"{seeds} --state"
+        for seeds in ("160,274,429,563,827,844", "1018,1056,1071,1231,1265,1304,1376,1441,1505")
+    ),
     "1-2 --nodes 2 --faults congest",
     "1-2 --nodes 2 --faults flap congest stop silence",
 ]

@@ -81,7 +81,7 @@ class RetainedDates:
 
     # -- corrections, for topics that have a message or deletion
 
-    def estimate(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
+    def estimate(self, value: TopicMessage[Any]) -> bool:
         """Infer an unknown date from the file from another value on its topic; return whether that has succeeded.
 
         If only the present clock is wrong, the recorded date is still comparable with the other value's original
@@ -89,7 +89,6 @@ class RetainedDates:
 
         Args:
             value: any but the last words of a dead node, whose timestamp shows only when they were set.
-            is_copy: whether the topic's state has the same data.
         """
         topic = value.topic
         sent = self._sent_of(topic)
@@ -99,19 +98,19 @@ class RetainedDates:
         if sent < _END_OF_1970 or abs(lead) >= _MAX_LEAD:
             return False
         date = value.sent + lead
-        if date <= self._started_at + _TOLERANCE:
-            self._estimates[topic] = min(date, self._started_at)
-            return True
-        # Another clock was wrong too. Outside 1970, it may have been only this one in the earlier run.
-        is_older_than_run = value.sent < self._started_at < _END_OF_1970
-        # A keeper that knows better answers with a later date, which must then win.
-        is_first_guess = not is_copy and self._postponement_of(topic, sent) is None
-        return is_older_than_run and is_first_guess and self._outrank(value, is_copy=is_copy)
+        if date > self._started_at + _TOLERANCE:  # Another clock was wrong too.
+            return False
+        self._estimates[topic] = min(date, self._started_at)
+        return True
 
     def preserve_order(self, value: TopicMessage[Any], *, is_copy: bool) -> bool:
         """Date a topic's state after a value that it has replaced; return whether its date has changed.
 
-        Any other value is recorded as replaced if it is older. The arguments are those of `estimate`.
+        Any other value is recorded as replaced if it is older.
+
+        Args:
+            value: as for `estimate`.
+            is_copy: whether the topic's state has the same data.
         """
         if value in self._messages.predecessors:
             return self._outrank(value, is_copy=is_copy)

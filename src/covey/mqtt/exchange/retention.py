@@ -312,7 +312,7 @@ class Retention:
         if current.is_presumed(value):
             is_corrected = is_comparable and self._preserve_succession(value)
         elif value.sent:
-            is_corrected = self._dates.estimate(value, is_copy=is_copy)
+            is_corrected = self._dates.estimate(value)
             is_corrected |= is_comparable and self._dates.preserve_order(value, is_copy=is_copy)
         if not self._is_kept_here(topic):
             return
