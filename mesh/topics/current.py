@@ -37,6 +37,8 @@ LAST_WORDS: Final = "$covey/last-words"
 REPLACES: Final = "$covey/replaces"
 """On last words, the timestamp of their author's kept value. A keeper that has missed that value can then recognize a
 restored copy of it, and tell a real death from an earlier, false one."""
+INFERRED: Final = "$covey/inferred"
+"""Marks last words from a keeper that cannot know when it last heard their author, and has dated them at its start."""
 PRESUMED_DEAD: Final = "$covey/presumed-dead"
 """On last words that another node keeps, the uuid of their author in hexadecimal."""
 SUCCEEDS: Final = "$covey/succeeds"
@@ -383,12 +385,13 @@ def _number(text: str) -> int:
 # -- setting the marks
 
 
-def as_last_words(will: _Message, replaced: _Message | None) -> _Message:
+def as_last_words(will: _Message, replaced: _Message | None, *, is_inferred: bool = False) -> _Message:
     """Mark a peer's last words as they are delivered.
 
     Args:
         will: dated at their delivery.
         replaced: the kept value of their author, if it has one.
+        is_inferred: see `INFERRED`.
     """
     properties = all_properties(will)
     is_mqtt_will = MQTT_WILL in properties
@@ -397,6 +400,8 @@ def as_last_words(will: _Message, replaced: _Message | None) -> _Message:
     sent = sent_of(will)
     silence = 0 if will._died is None else max(1, sent - int(will._died * 1e9))
     mark = str(silence)
+    if is_inferred:
+        properties = {**properties, INFERRED: "1"}
     if replaced is not None:
         properties = {**properties, REPLACES: str(replaced.published // 1000)}
         value_age = max(0, sent - sent_of(replaced))

@@ -1,7 +1,7 @@
 """Records which messages of a keeper's file are current.
 
 A message is compared with its topic's current value once, when it arrives, and the table `heads` has the result.
-Dates are compared again only when a topic's current value is deleted. `current.py` has the rule for every decision.
+Dates are compared again only when a topic's current value is forgotten. `current.py` has the rule for every decision.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from ..current import (
     COPY_LAG,
     SAME_TIME_NS,
     current_of,
+    is_deletion_content,
     is_retained_content,
     is_same,
     is_undated,
@@ -56,7 +57,7 @@ _MAX_POSTPONEMENTS = 3
 would otherwise never stop."""
 _LEAD = int(COPY_LAG * 1e9) + 2 * SAME_TIME_NS
 """How much later it is then dated. Even a broker's copy of it must be clearly newer than the replaced value."""
-_ROUNDING = 10_000
+_MARK_PRECISION = 10_000
 """Nanoseconds by which a timestamp can change when it passes through a float and a mark."""
 _LONG_AGO = 20 * 365 * 86_400 * 10**9
 """The age of a value that must outrank one whose age is unknown. It fails every reasonable `max_age`."""
@@ -91,6 +92,11 @@ class Candidate:
     def restored_content(self) -> _Content | None:
         """Return its content if it is backdated. That is not cached, because a commit has many candidates."""
         return self.read_content(self.id) if self.is_backdated else None
+
+    def original_timestamp(self) -> int:
+        """Return when it was first published, by the clock of that publisher."""
+        timestamp = timestamp_of(self.date) if self.is_backdated and is_undated(self.date) else self.published
+        return origin_of(*self.read_content(self.id)) or timestamp
 
     @cached_property
     def outline(self) -> TopicMessage[Any]:
@@ -328,9 +334,10 @@ class Heads:
             count = _MAX_EARLIER if is_suspect else 1
             for published, encoding, original in self._execute(last_values, (*span, count)).fetchall():
                 difference = abs((origin_of(encoding, original) or published) - origin)
+                if difference < SAME_TIME_NS and _data_of((encoding, original)) == data:
+                    return True
                 # A broker's copy of a program's value has the exact timestamp, but may have another encoding.
-                is_original = difference < _ROUNDING and not is_retained_content(encoding, original)
-                if is_original or (difference < SAME_TIME_NS and _data_of((encoding, original)) == data):
+                if difference < _MARK_PRECISION and _is_value_of_program((encoding, original)):
                     return True
         return False
 
@@ -419,9 +426,10 @@ class Heads:
             return
         # If other last words have displaced these and prove false too, the value from before both must return.
         displaced = self._displaced.pop(series, _Displaced())
-        for will in self._candidates("state", "topic = ? AND silent_since NOTNULL", topic):
-            if self._displaced.get(will.series, _Displaced()).series == series:
-                self._displaced[will.series] = displaced
+        select = "SELECT id FROM series WHERE topic = ? AND state >= ? AND silent_since NOTNULL"
+        for (later,) in self._execute(select, (topic, displaced.since)).fetchall():
+            if self._displaced.get(later, _Displaced()).series == series:
+                self._displaced[later] = displaced
 
     def _choose_again(self, topic: str, lost: int | None) -> Candidate | None:
         """Return a topic's current value after a series has lost it. Dates decide only if nothing is recorded."""
@@ -511,6 +519,10 @@ def _restored_content(message: StoredMessage) -> _Content | None:
 def _data_of(content: _Content) -> bytes:
     _, data, _, _ = split(*content)
     return data
+
+
+def _is_value_of_program(content: _Content) -> bool:
+    return not (is_retained_content(*content) or is_deletion_content(*content))
 
 
 def _is_copy(message: TopicMessage[Any], candidate: Candidate) -> bool:

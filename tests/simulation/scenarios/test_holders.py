@@ -898,6 +898,93 @@ async def test_a_message_survives_if_only_one_broker_has_seen_it_replace_last_wo
     assert await museum.retained(other) == [b"moved"]
 
 
+@pytest.mark.parametrize("error", [-3600, IN_1970])
+@pytest.mark.parametrize("is_cut_off", [False, True])
+@simulated
+async def test_last_words_stay_replaced_when_a_second_keeper_boots_late(world, tmp_path, error, is_cut_off):
+    museum = Museum(world, tmp_path)
+    keeper, late, broker = await museum.keeper(), await museum.keeper("late"), await museum.broker()
+    await museum.lamp(broker)
+    for process in (keeper, late, await museum.exhibit()):
+        process.host.crash()
+    await asyncio.sleep(10)
+    await museum.device(broker, b"moved")
+    broker.host.crash()
+    await asyncio.sleep(60)
+    received = await museum.follow()
+    await museum.restart("keeper", error)
+    broker = await museum.restart("broker")
+    await asyncio.sleep(20)
+    others = [host for host in world.hosts.values() if host is not late.host]
+    with world.cut(late.host, others if is_cut_off else []):
+        await museum.restart("late", error)
+        await asyncio.sleep(10)
+    await assert_current(museum, broker, received, b"moved")
+
+
+@pytest.mark.parametrize("broker_error", [0, IN_1970])
+@pytest.mark.parametrize("is_newer", [False, True])
+@simulated
+async def test_a_keeper_in_1970_applies_a_stored_will_only_to_a_message_from_before_its_outage(
+    world, tmp_path, broker_error, is_newer
+):
+    museum = Museum(world, tmp_path)
+    keeper, broker = await museum.keeper(), await museum.broker()
+    device = await museum.device(broker, b"online", will=(TOPIC, b"offline", 1, True))
+    keeper.host.crash()
+    if is_newer:
+        await asyncio.sleep(10)
+        await museum.clients.run(device.leave())
+        await museum.device(broker, b"moved")
+    broker = await museum.restart("broker", broker_error)
+    await museum.restart("keeper", IN_1970)
+    await asyncio.sleep(10)
+    assert await museum.retained(broker) == await museum.get() == [b"moved" if is_newer else b"offline"]
+
+
+@simulated
+async def test_a_defended_message_stays_replaced_by_a_value_at_another_broker(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, broker = await museum.keeper(), await museum.broker()
+    await museum.lamp(broker)
+    for process in (keeper, await museum.exhibit()):
+        process.host.crash()
+    await asyncio.sleep(10)
+    await museum.device(broker, b"moved")
+    broker.host.crash()
+    keeper = await museum.restart("keeper")
+    broker = await museum.restart("broker")
+    await keeper.exit()
+    other = await museum.broker("broker1")
+    with world.cut(broker.host, [other.host, museum.host("panel")]):
+        await asyncio.sleep(15)
+        await museum.lamp(other)
+        panel = await museum.node("panel")
+        await museum.publish(panel, b"closed", keep=True)
+        await panel.exit()
+    await asyncio.sleep(30)
+    assert await museum.retained(broker) == await museum.retained(other) == []
+
+
+@simulated
+async def test_a_client_gets_a_value_once_although_another_brokers_copy_overtakes_it(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    await museum.keeper()
+    near, far, panel = await museum.broker(), await museum.broker("broker1"), await museum.node("panel")
+    await museum.device(near, b"open")
+    await museum.publish(panel, b"event")
+    await museum.lamp(near)
+    lamp = await museum.clients.run(Device.connect(far, "far lamp"))
+    await museum.clients.run(lamp.subscribe(TOPIC))
+    await asyncio.sleep(2)
+    with world.cut(panel.host, [far.host]):
+        retaining = panel.run(panel.node.retain(TOPIC, b"closed"))
+        await asyncio.sleep(0.1)
+    await retaining
+    await asyncio.sleep(5)
+    assert lamp.payloads == [b"open", b"closed"]
+
+
 @pytest.mark.parametrize("meanwhile", [None, "broker exits", "broker restarts"])
 @simulated
 async def test_a_late_author_dies_again_after_a_broker_has_outranked_its_last_words(

@@ -25,7 +25,7 @@ _MAX_PUBLISHERS = 8
 """The publishers of a topic that are remembered. A wrong clock usually misplaces only the recent changes."""
 _CHECKED_BYTES = 4096
 """The checksum covers only the start of the data, so that large values cost no more time than small ones."""
-_ROUNDING = 500
+_FLOAT_PRECISION = 500
 """Nanoseconds by which a timestamp can change as a float. Two changes of a topic are further apart."""
 _ENTRY = Struct("!16s?qqI?")
 _DATED_ENTRY = Struct("!16s?qqI?d")
@@ -106,7 +106,9 @@ class Predecessors:
         """Return whether the record has a message with this original timestamp and payload."""
         entries = (Predecessor(*fields) for fields in _ENTRY.iter_unpack(self.encode(topic)))
         checksum = _checksum(payload)
-        return any(abs(one.origin - origin * 1e9) < _ROUNDING and one.checksum == checksum for one in entries)
+        return any(
+            abs(one.origin - origin * 1e9) < _FLOAT_PRECISION and one.checksum == checksum for one in entries
+        )
 
     def add(self, topic: str, new: Predecessor) -> None:
         """Record a value that is not newer than a topic's message or deletion."""

@@ -291,7 +291,11 @@ class Retention:
 
     def _tombstone(self, topic: str, at: float) -> Retained:
         deleted_at = self.messages.deleted.get(topic, 0.0)
-        return Retained.tombstone(topic, at, deleted_at and self._dates.date_of(topic, deleted_at))
+        tombstone = Retained.tombstone(topic, at, deleted_at and self._dates.date_of(topic, deleted_at))
+        replaced = self._replaced.get(topic)
+        if replaced is None or replaced.at != at:
+            return tombstone
+        return replace(tombstone, yielded_to=replaced.author)
 
     def _present_dating(self, topic: str, dating: Dating) -> Dating:
         date = self._dates.date_of(topic, dating.sent)
@@ -335,7 +339,8 @@ class Retention:
             return False
         author = UUID(bytes=Predecessor.of_value(will).publisher)
         # A keeper that has seen the node die again answers with a later sign of life, which must then win.
-        if self._succeeded.get(will.topic, _Succession()).author == author:
+        is_defended = self._succeeded.get(will.topic, _Succession()).author == author
+        if is_defended and current.INFERRED not in all_properties(will):
             return False
         self._set_succeeded(will.topic, author, silent_since / 1e9 + current.COPY_LAG)
         return True
@@ -465,10 +470,10 @@ class Retention:
         message in their place, so the topic would be left with neither. Returns whether the change has lost.
         """
         known = self.messages.get(change.topic)
-        if known is None or change.payload or change.sent != 0:
+        if known is None or change.yielded_to is None:
             return False
         is_this_message = known.at < change.at <= known.at + HALF_TICK
-        was_defended = self._succeeded.get(change.topic, _Succession()).author is not None
+        was_defended = self._succeeded.get(change.topic, _Succession()).author == change.yielded_to
         if not (is_this_message and was_defended):
             return False
         self._adopt(known._replace(at=math.nextafter(change.at, math.inf)))
@@ -592,9 +597,20 @@ class Retention:
         if refutes_will and not comes_through_ingress:
             # Subscribers have received a false will, and nothing else will tell them.
             self._correct(batch, change.at)
+        elif change.origin and self._router.has_subscribers(topic):
+            # The copy may have overtaken its original, which subscribers then get as it is published.
+            asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._offer_copy, batch, change.at)
         elif change.payload:
             self._offer(batch, max(change.at, known_at), published)
         return True
+
+    def _offer_copy(self, batch: Batch, at: float) -> None:
+        """Deliver another broker's copy of a value, unless the original has come or the topic has changed."""
+        seen = self._seen.get(hash(batch.topic))
+        has_original = seen is not None and seen.payload_hash == hash(batch.payloads[0])
+        if self.messages.known_at(batch.topic) == at and not has_original:
+            self._offer(batch, at)
+            self._write()
 
     def own_statement(self, topic: str) -> Retained | None:
         """Return the state of a topic, unless it is for another broker to tell."""
@@ -791,6 +807,8 @@ class Retention:
             self._follow_keeper(value)
             return
         self._correct_rank(value)
+        if not value.sent and _is_kept_by_broker(value):
+            return  # Only the statements of its broker can order it.
         if current.is_deletion(value):
             self._learn_deletion(value)
         elif value.stored and current.is_last_words(value):

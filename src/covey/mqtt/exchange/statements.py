@@ -52,6 +52,8 @@ class Retained(Value, tag="retained"):
     """The fields of `Dating`, by the sender's clock. A tombstone that binds only brokers has the time 0."""
     timestamp: Timestamp = 0
     """The sender's present timestamp in the mesh, before which it has published no newer value; 0 if it is not told."""
+    yielded_to: UUID | None = None
+    """For a tombstone that binds only brokers, the node whose value or last words have replaced the message."""
 
     @classmethod
     def of(cls, batch: Batch, at: float, sent: float | None = None) -> Retained:
