@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from .batch import Row
+from ..current import presumed_dead_in
+from .batch import ENCODING, Row
 from .cursor import Cursor
 
 _MAX_BATCHED_SIZE: Final = 48 << 10
@@ -78,3 +79,13 @@ class Topic:
     def has_kept_after(self, time: int) -> bool:
         """Return whether its newest kept value is later than a timestamp."""
         return bool(self.kept) and self.kept[-1].time > time
+
+    def needs_repetition(self, position: int) -> bool:
+        """Return whether a subscription that returns from an outage at a position must get the kept values again."""
+        if not self.has_kept_after(position):
+            return True
+        newest = self.kept[-1]
+        if newest.number:
+            return False  # It was published, so the catch-up has it.
+        # A broker that was cut off has presumed the wills of the others, and is about to withdraw them.
+        return presumed_dead_in(newest.flags & ENCODING, newest.data) is None

@@ -119,6 +119,36 @@ async def test_an_event_is_stored_for_programs_but_never_retained(world, tmp_pat
     assert await house.get() == data(await house.follow()) == [b"open"]
 
 
+@pytest.mark.parametrize("latest", [False, True])
+@simulated
+async def test_a_subscription_that_was_cut_off_gets_a_value_that_was_restored_meanwhile(
+    world, tmp_path, latest
+):
+    house = House(world, tmp_path)
+    panel, received = await house.node("panel"), await house.follow(latest=latest)
+    await house.publish(panel, b"open", keep=True)
+    with world.cut(house.host("display"), [panel.host]):
+        await asyncio.sleep(15)
+        await panel.run(panel.node.keep(TOPIC, b"closed", sent=panel.call(time.time) - 1))
+    await asyncio.sleep(15)
+    assert data(received) == [b"open", b"closed"]
+
+
+@simulated
+async def test_a_subscription_gets_no_will_that_a_broker_has_presumed_while_it_was_cut_off(world, tmp_path):
+    house = House(world, tmp_path)
+    broker, isolated, received = await house.broker(), await house.broker("isolated"), await house.follow()
+    await house.device(isolated, b"event", retain=False)
+    await house.clients.run(Device.connect(broker, "sensor", will=(TOPIC, b"offline", 1, True)))
+    await asyncio.sleep(2)
+    with world.cut(isolated.host, [broker.host]):
+        with world.cut(isolated.host, [house.host("display")]):
+            await asyncio.sleep(15)
+        await asyncio.sleep(10)
+    await asyncio.sleep(10)
+    assert data(received) == [b"event"]
+
+
 @pytest.mark.parametrize("retain", [False, True])
 @simulated
 async def test_a_keeper_retains_a_will_only_if_its_client_asked_for_that(world, tmp_path, retain):
