@@ -38,7 +38,8 @@ REPLACES: Final = "$covey/replaces"
 """On last words, the timestamp of their author's kept value. A keeper that has missed that value can then recognize a
 restored copy of it, and tell a real death from an earlier, false one."""
 INFERRED: Final = "$covey/inferred"
-"""Marks last words from a keeper that cannot know when it last heard their author, and has dated them at its start."""
+"""Marks last words from a keeper that cannot know when it last heard their author, and has dated them at its start.
+It holds that date, which tells the guesses of two keepers apart."""
 PRESUMED_DEAD: Final = "$covey/presumed-dead"
 """On last words that another node keeps, the uuid of their author in hexadecimal."""
 SUCCEEDS: Final = "$covey/succeeds"
@@ -401,7 +402,7 @@ def as_last_words(will: _Message, replaced: _Message | None, *, is_inferred: boo
     silence = 0 if will._died is None else max(1, sent - int(will._died * 1e9))
     mark = str(silence)
     if is_inferred:
-        properties = {**properties, INFERRED: "1"}
+        properties = {**properties, INFERRED: str(max(0, sent // 1000))}
     if replaced is not None:
         properties = {**properties, REPLACES: str(replaced.published // 1000)}
         value_age = max(0, sent - sent_of(replaced))

@@ -139,10 +139,6 @@ class Dates:
         is_behind = started_at < max(self._ended_at - _TOLERANCE, _END_OF_1970)
         return None if is_behind else self._ended_at * _MS
 
-    def recorded_end(self) -> int | None:
-        """Like `last_run_ended`, but by the clock of that run; None if that was never set."""
-        return None if self._ended_at < _END_OF_1970 else self._ended_at * _MS
-
     def of_arrival(self, published: int, sent: int) -> int:
         """Return the date of a message that is not stored yet."""
         if is_undated(sent):

@@ -93,11 +93,6 @@ class Candidate:
         """Return its content if it is backdated. That is not cached, because a commit has many candidates."""
         return self.read_content(self.id) if self.is_backdated else None
 
-    def original_timestamp(self) -> int:
-        """Return when it was first published, by the clock of that publisher."""
-        timestamp = timestamp_of(self.date) if self.is_backdated and is_undated(self.date) else self.published
-        return origin_of(*self.read_content(self.id)) or timestamp
-
     @cached_property
     def outline(self) -> TopicMessage[Any]:
         """The message as `current_of` reads it."""

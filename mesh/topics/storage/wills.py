@@ -10,14 +10,16 @@ from uuid import UUID
 from covey.logs import get_logger
 
 from ...peer import Peer
-from ..current import SAME_TIME_NS, as_last_words, is_deletion_content, silent_since
+from ..current import SAME_TIME_NS, as_last_words, is_backdated, is_deletion_content, sent_of, silent_since
 from ..message import Role, StoredMessage, content_of, message_of
 from .ages import Dates
-from .heads import Candidate, Heads
+from .heads import Heads
 
 _log = get_logger(__name__)
 _OVERHEAD = 60
 """Approximate bytes that last words occupy in the file in addition to their topic, which is there twice, and data."""
+_POWER_FAILURE_SPREAD = 5 * 10**9
+"""Nanoseconds by which a broker's last message may follow a keeper's last commit when both machines lose power."""
 
 
 class StoredWills:
@@ -83,25 +85,28 @@ class StoredWills:
         current = self._heads.current(will.topic)
         if current is None or silent_since(current.outline) is not None:
             return None
-        if is_deletion_content(*current.read_content(current.id)):
+        select = "SELECT encoding, data FROM messages WHERE id = ?"
+        if is_deletion_content(*self._execute(select, (current.id,)).fetchone()):
             return None
-        own = self._heads.state_of(will.topic, will.uuid)
-        if own is not None and not own.outline.keep:
-            return None  # They were delivered already.
+        value = current.outline
+        heard_at = self._dates.last_run_ended() or now
         # A value that is new to the file is a successor's, or comes from a keeper that has heard their author later
         # and knows its last words better. A broker may also have only restored an old value.
-        is_restored_copy = current.is_backdated and self._precedes_outage(current, own)
+        is_restored_copy = is_backdated(value) and sent_of(value) < heard_at + _POWER_FAILURE_SPREAD
         if self._dates.is_from_this_run(current.id) and not is_restored_copy:
             return None
 
-        heard_at = self._dates.last_run_ended()
-        died = min(max(heard_at or now, current.date + SAME_TIME_NS), now)
+        died = min(max(heard_at, sent_of(value) + SAME_TIME_NS), now)
         author = Peer(will.uuid, will.name, "")
         shift = now - will.published
         message = message_of(
             will.topic, will.data, author, will.published, shift, will.encoding, _died=died / 1e9
         )
-        message = as_last_words(message, None if own is None else own.outline, is_inferred=not heard_at)
+        own = self._heads.state_of(will.topic, will.uuid)
+        if own is not None and not own.outline.keep:
+            return None  # They were delivered already.
+        is_inferred = not self._dates.last_run_ended()
+        message = as_last_words(message, None if own is None else own.outline, is_inferred=is_inferred)
         silence = silent_since(message)
         if silence is None:
             return None
@@ -110,15 +115,3 @@ class StoredWills:
         return StoredMessage(
             will.topic, will.uuid, will.name, *times, *content_of(message), silent_since=silence - step
         )
-
-    def _precedes_outage(self, restored: Candidate, own: Candidate | None) -> bool:
-        """Return whether a value may be from before the last keeper ended. `own` is that of the last words' author."""
-        if heard_at := self._dates.last_run_ended():
-            return restored.date < heard_at + SAME_TIME_NS
-        # Without present dates, the recorded ones are still comparable.
-        ended_at = self._dates.recorded_end()
-        if ended_at is None:
-            return True
-        if own is not None:  # The clock of their author may have been ahead.
-            ended_at = max(ended_at, own.original_timestamp())
-        return restored.original_timestamp() < ended_at + SAME_TIME_NS

@@ -922,24 +922,41 @@ async def test_last_words_stay_replaced_when_a_second_keeper_boots_late(world, t
     await assert_current(museum, broker, received, b"moved")
 
 
-@pytest.mark.parametrize("broker_error", [0, IN_1970])
-@pytest.mark.parametrize("is_newer", [False, True])
+@pytest.mark.parametrize("error", [0, IN_1970])
 @simulated
-async def test_a_keeper_in_1970_applies_a_stored_will_only_to_a_message_from_before_its_outage(
-    world, tmp_path, broker_error, is_newer
+async def test_a_device_is_offline_although_its_broker_has_briefly_outlived_the_keeper(
+    world, tmp_path, error
 ):
     museum = Museum(world, tmp_path)
     keeper, broker = await museum.keeper(), await museum.broker()
     device = await museum.device(broker, b"online", will=(TOPIC, b"offline", 1, True))
     keeper.host.crash()
-    if is_newer:
-        await asyncio.sleep(10)
-        await museum.clients.run(device.leave())
-        await museum.device(broker, b"moved")
-    broker = await museum.restart("broker", broker_error)
-    await museum.restart("keeper", IN_1970)
+    await museum.clients.run(device.publish(TOPIC, b"playing", retain=True))
+    await asyncio.sleep(1)
+    broker = await museum.restart("broker")
+    await museum.restart("keeper", error)
     await asyncio.sleep(10)
-    assert await museum.retained(broker) == await museum.get() == [b"moved" if is_newer else b"offline"]
+    assert await museum.retained(broker) == await museum.get() == [b"offline"]
+
+
+@simulated
+async def test_a_second_death_counts_although_the_keeper_has_only_inferred_it(world, tmp_path):
+    museum = Museum(world, tmp_path)
+    keeper, broker = await museum.keeper(), await museum.broker()
+    await museum.lamp(broker)
+    exhibit = await museum.exhibit()
+    with world.cut(exhibit.host, [keeper.host, broker.host]):
+        await asyncio.sleep(10)
+        await museum.device(broker, b"moved")
+        broker.host.crash()
+        await asyncio.sleep(5)
+    await asyncio.sleep(20)
+    await museum.publish(exhibit, b"playing", keep=True)
+    exhibit.host.crash()
+    await museum.restart("keeper", IN_1970)
+    broker = await museum.restart("broker")
+    await asyncio.sleep(20)
+    assert await museum.retained(broker) == await museum.get() == [b"offline"]
 
 
 @simulated

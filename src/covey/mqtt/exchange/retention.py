@@ -112,6 +112,8 @@ class _Succession(NamedTuple):
     """A Unix time just after its last sign of life, as those last words have it."""
     revision: int = 0
     """How often that has changed."""
+    inference: str = ""
+    """The `INFERRED` mark of those last words, if they have one."""
 
 
 class _Seen(NamedTuple):
@@ -271,7 +273,7 @@ class Retention:
         return date + lead, marks
 
     def _succession_mark(self, topic: str, date: float) -> dict[str, str]:
-        author, until, _ = self._succeeded.get(topic, _Succession())
+        author, until, *_ = self._succeeded.get(topic, _Succession())
         if author is None or author not in self.messages.predecessors.dead_authors(topic):
             return {}
         return current.succession_mark(author, 0.0 if date == UNKNOWN_DATE else until - date)
@@ -338,16 +340,20 @@ class Retention:
         if silent_since is None or will not in self.messages.predecessors or self.supersedes(will):
             return False
         author = UUID(bytes=Predecessor.of_value(will).publisher)
-        # A keeper that has seen the node die again answers with a later sign of life, which must then win.
-        is_defended = self._succeeded.get(will.topic, _Succession()).author == author
-        if is_defended and current.INFERRED not in all_properties(will):
+        inference = all_properties(will).get(current.INFERRED, "")[:32]
+        # A keeper that has seen the node alive again answers with a later sign of life, which must then win. The guess
+        # of another keeper is no such answer.
+        earlier = self._succeeded.get(will.topic, _Succession())
+        if earlier.author == author and inference in ("", earlier.inference):
             return False
-        self._set_succeeded(will.topic, author, silent_since / 1e9 + current.COPY_LAG)
+        self._set_succeeded(will.topic, author, silent_since / 1e9 + current.COPY_LAG, inference)
         return True
 
-    def _set_succeeded(self, topic: str, author: UUID | None, until: float = 0.0) -> None:
+    def _set_succeeded(
+        self, topic: str, author: UUID | None, until: float = 0.0, inference: str = ""
+    ) -> None:
         revision = self._succeeded.get(topic, _Succession()).revision
-        self._succeeded[topic] = _Succession(author, until, revision + 1)
+        self._succeeded[topic] = _Succession(author, until, revision + 1, inference)
 
     def _is_kept_here(self, topic: str) -> bool:
         known = self.messages.get(topic)
@@ -599,17 +605,16 @@ class Retention:
             self._correct(batch, change.at)
         elif change.origin and self._router.has_subscribers(topic):
             # The copy may have overtaken its original, which subscribers then get as it is published.
-            asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._offer_copy, batch, change.at)
+            asyncio.get_running_loop().call_later(_CORRECTION_DELAY, self._offer_copy, batch, dating.sent)
         elif change.payload:
             self._offer(batch, max(change.at, known_at), published)
         return True
 
-    def _offer_copy(self, batch: Batch, at: float) -> None:
-        """Deliver another broker's copy of a value, unless the original has come or the topic has changed."""
+    def _offer_copy(self, batch: Batch, sent: float) -> None:
+        """Deliver another broker's copy of a value, unless subscribers have got the original or a later value."""
         seen = self._seen.get(hash(batch.topic))
-        has_original = seen is not None and seen.payload_hash == hash(batch.payloads[0])
-        if self.messages.known_at(batch.topic) == at and not has_original:
-            self._offer(batch, at)
+        if seen is None or seen.sent < sent:
+            self._offer(batch, sent)
             self._write()
 
     def own_statement(self, topic: str) -> Retained | None:
