@@ -40,6 +40,8 @@ _MAX_CALLS = 120
 _MAX_MESSAGES = 8000
 _MAX_BURSTS = 120
 _SETTLE = 3.0
+_MAX_IDLE_TIME = 60
+"""Seconds between bursts. Longer pauses show nothing new, and would exceed the time limit of a workload."""
 _DRAIN = 20.0
 """Seconds after the last message in which subscribers may catch up. Later messages count as lost."""
 _ITEMS_PER_STREAM = 10
@@ -378,7 +380,8 @@ class Publisher:
         count = max(12, min(_MAX_MESSAGES // spec["subscribers"], int(max_bytes / wire_size)))
         self._burst = min(spec["burst"], count // 4)
         self._bursts = min(_MAX_BURSTS, count // self._burst)
-        self._interval = max(0.001, self._burst * wire_size / (spec["load"] * spec["mbit"] * 1e6 / 8))
+        busy_time = self._burst * wire_size / (spec["mbit"] * 1e6 / 8)
+        self._interval = max(0.001, min(busy_time / spec["load"], busy_time + _MAX_IDLE_TIME))
         self.seconds = self._interval * self._bursts
 
     def begin_measuring(self) -> None:
