@@ -84,8 +84,7 @@ class RetainedDates:
     def estimate(self, value: TopicMessage[Any]) -> bool:
         """Infer an unknown date from the file from another value on its topic; return whether that has succeeded.
 
-        If only the present clock is wrong, the recorded date is still comparable with the other value's original
-        timestamp.
+        If only the present clock is wrong, the recorded date is still comparable with the other value's timestamp.
 
         Args:
             value: any but the last words of a dead node, whose timestamp shows only when they were set.
@@ -94,7 +93,7 @@ class RetainedDates:
         sent = self._sent_of(topic)
         if self._recorded.get(topic) != sent or self._by_clock(topic, sent) != UNKNOWN_DATE:
             return False
-        lead = sent - Predecessor.of_value(value).origin / 1e9
+        lead = sent - value.published / 1e9
         if sent < _END_OF_1970 or abs(lead) >= _MAX_LEAD:
             return False
         date = value.sent + lead
