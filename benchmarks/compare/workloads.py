@@ -3,7 +3,7 @@
 This file runs as a script, with the `covey` and the simulator of the tree that is measured. So it may use only the
 public API, and only those parts of the simulator that earlier commits have. To cover a new situation, widen a range.
 
-Earlier simulators cannot be changed, so `measure` and `release_hashed_objects` each correct one of their faults here.
+Earlier simulators cannot be changed, so `correct_simulator` and `release_hashed_objects` correct their faults here.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from pydantic import BaseModel, Field
 
 import covey
 from tests.simulation import TCP, Link, Packet, Process, World
-from tests.simulation.world import network
+from tests.simulation.world import network, tcp
 
 Spec = dict[str, Any]
 Figures = dict[str, float]
@@ -172,6 +172,23 @@ def choose(seed: int) -> Spec:
         "late_subscriptions": random.choice([1, 50]),
         "one_machine": mbit == 1000 and random.choice([False, True]),
     }
+
+
+def correct_simulator() -> None:
+    """Remove two effects that a real kernel does not have, and that would decide a workload's figures by chance."""
+    # The shortcut for a short queue lets a small segment overtake a large one, which TCP takes for a loss.
+    network._SHORT_QUEUE = 0
+    send_more = tcp.Connection._send_more
+
+    def send_whole_segments(connection: tcp.Connection) -> None:
+        # After a loss, the window grows by a few bytes at a time, and each step would become a segment of its own.
+        room = connection._acknowledged + connection._congestion_window - connection._next
+        remainder = room % tcp._MSS
+        connection._congestion_window -= remainder
+        send_more(connection)
+        connection._congestion_window += remainder
+
+    tcp.Connection._send_more = send_whole_segments
 
 
 def release_hashed_objects() -> None:
@@ -507,8 +524,7 @@ def measure(seed: int) -> dict[str, Any]:
     """Return a seed's workload, with its figures or the error that ended it."""
     spec = choose(seed)
     workload = farm if "workers" in spec else topics
-    # The simulators' shortcut for a short queue lets a small segment overtake a large one, which TCP takes for a loss.
-    network._SHORT_QUEUE = 0
+    correct_simulator()
 
     async def scenario(world: World) -> Figures:
         # Earlier simulators count jitter as time in the switch's queue, so their default loses packets on long paths.
