@@ -89,7 +89,8 @@ class StoredWills:
         if is_deletion_content(*self._execute(select, (current.id,)).fetchone()):
             return None
         value = current.outline
-        heard_at = self._dates.last_run_ended() or now
+        last_run_ended = self._dates.last_run_ended()
+        heard_at = last_run_ended or now
         # A value that is new to the file is a successor's, or comes from a keeper that has heard their author later
         # and knows its last words better. A broker may also have only restored an old value.
         is_restored_copy = is_backdated(value) and sent_of(value) < heard_at + _POWER_FAILURE_SPREAD
@@ -105,7 +106,7 @@ class StoredWills:
         own = self._heads.state_of(will.topic, will.uuid)
         if own is not None and not own.outline.keep:
             return None  # They were delivered already.
-        is_inferred = not self._dates.last_run_ended()
+        is_inferred = not last_run_ended
         message = as_last_words(message, None if own is None else own.outline, is_inferred=is_inferred)
         silence = silent_since(message)
         if silence is None:

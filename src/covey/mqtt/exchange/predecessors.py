@@ -7,7 +7,7 @@ is recognized by its data and its original timestamp, and last words after a dea
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Any, NamedTuple, Self
 from uuid import UUID
@@ -99,15 +99,17 @@ class Predecessors:
 
     def __contains__(self, value: TopicMessage[Any]) -> bool:
         candidate = Predecessor.of_value(value)
-        entries = _ENTRY.iter_unpack(self.encode(value.topic))
-        return any(Predecessor(*fields).covers(candidate) for fields in entries)
+        return any(entry.covers(candidate) for entry in self._entries(value.topic))
+
+    def _entries(self, topic: str) -> Iterator[Predecessor]:
+        return map(Predecessor._make, _ENTRY.iter_unpack(self.encode(topic)))
 
     def has_message(self, topic: str, origin: float, payload: bytes) -> bool:
         """Return whether the record has a message with this original timestamp and payload."""
-        entries = (Predecessor(*fields) for fields in _ENTRY.iter_unpack(self.encode(topic)))
         checksum = _checksum(payload)
         return any(
-            abs(one.origin - origin * 1e9) < _FLOAT_PRECISION and one.checksum == checksum for one in entries
+            abs(entry.origin - origin * 1e9) < _FLOAT_PRECISION and entry.checksum == checksum
+            for entry in self._entries(topic)
         )
 
     def add(self, topic: str, new: Predecessor) -> None:
@@ -137,8 +139,7 @@ class Predecessors:
 
     def dead_authors(self, topic: str) -> list[UUID]:
         """Return the nodes whose last words on a topic were replaced."""
-        entries = _ENTRY.iter_unpack(self.encode(topic))
-        return [UUID(bytes=publisher) for publisher, is_death, *_ in entries if is_death]
+        return [UUID(bytes=entry.publisher) for entry in self._entries(topic) if entry.is_death]
 
     def withdraw_death(self, topic: str, author: UUID) -> None:
         """Forget the last words of a node, because it has returned."""

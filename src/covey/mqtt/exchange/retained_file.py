@@ -7,6 +7,7 @@ import os
 import sqlite3
 import time
 from contextlib import ExitStack, closing
+from typing import NamedTuple
 from uuid import UUID
 
 from covey.errors import ResourceError
@@ -38,8 +39,34 @@ _VERSION_3 = (
 )
 """See `Predecessors` and `Dating`. With a table of their own, earlier releases can still write to the file."""
 _COLUMNS = "topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead"
-_Row = tuple[str, bytes, int, bytes, float, float | None, float | None, float, bytes | None, bytes, float]
-"""The `_COLUMNS`, the encoded predecessors, and the origin."""
+
+
+class _Row(NamedTuple):
+    """The `_COLUMNS` of a topic, followed by those of its predecessors. The defaults describe a cleared topic."""
+
+    topic: str
+    payload: bytes = b""
+    qos: int = 0
+    properties: bytes = b""
+    at: float = 0.0
+    ends: float | None = None
+    sent: float | None = None
+    silent_since: float = 0.0
+    presumed_dead: bytes | None = None
+    entries: bytes = b""
+    origin: float = 0.0
+
+    def restored(self) -> RestoredMessage:
+        """Return its message or tombstone."""
+        # The file has Unix times, because monotonic ones mean nothing after a reboot.
+        expires = 0.0 if self.ends is None else self.ends - time.time() + time.monotonic()
+        batch = Batch(
+            self.topic, [self.payload], self.qos, retain=True, properties=self.properties, expires=expires
+        )
+        sent = self.at if self.sent is None else self.sent
+        dating = Dating(sent, self.silent_since, is_restored=True, origin=self.origin)
+        presumed_dead = UUID(bytes=self.presumed_dead) if self.presumed_dead else None
+        return RestoredMessage(batch, self.at, dating, presumed_dead)
 
 
 class RetainedFile:
@@ -72,20 +99,9 @@ class RetainedFile:
             await self._thread.close()
             raise
         self._retained.changed = set()
-        found = []
         for row in rows:
-            topic, payload, qos, properties, at, ends, sent, silent_since, presumed_dead, entries, origin = (
-                row
-            )
-            self._retained.predecessors.restore(topic, entries)
-            # The file has Unix times, because monotonic ones mean nothing after a reboot.
-            expires = 0.0 if ends is None else ends - time.time() + time.monotonic()
-            batch = Batch(topic, [payload], qos, retain=True, properties=properties, expires=expires)
-            dating = Dating(at if sent is None else sent, silent_since, is_restored=True, origin=origin)
-            found.append(
-                RestoredMessage(batch, at, dating, UUID(bytes=presumed_dead) if presumed_dead else None)
-            )
-        return found
+            self._retained.predecessors.restore(row.topic, row.entries)
+        return [row.restored() for row in rows]
 
     def _open(self, cleanup: ExitStack) -> list[_Row]:
         try:
@@ -131,7 +147,7 @@ class RetainedFile:
             execute("PRAGMA user_version = 3")
         tables = "retained LEFT JOIN predecessors USING (topic)"
         cursor = execute(f"SELECT {_COLUMNS}, coalesce(entries, x''), coalesce(origin, 0.0) FROM {tables}")
-        rows: list[_Row] = cursor.fetchall()
+        rows = [_Row._make(fields) for fields in cursor]
         execute("COMMIT")
         return rows
 
@@ -204,14 +220,21 @@ class RetainedFile:
             # Without a tombstone, the time 0 makes `_store` delete the row.
             cleared_at = self._retained.cleared.get(topic, 0.0)
             deleted_at = self._retained.deleted.get(topic, 0.0)
-            return topic, b"", 0, b"", cleared_at, None, deleted_at, 0.0, None, entries, 0.0
+            return _Row(topic, at=cleared_at, sent=deleted_at, entries=entries)
         batch = message.batch
-        expires = message.batch.expires
-        ends = expires + time.time() - time.monotonic() if expires else None
-        sent, silent_since, _, origin = message.dating
-        presumed_dead = None if message.presumed_dead is None else message.presumed_dead.bytes
-        content = batch.payloads[0], batch.qos, batch.properties
-        return topic, *content, message.at, ends, sent, silent_since, presumed_dead, entries, origin
+        return _Row(
+            topic,
+            batch.payloads[0],
+            batch.qos,
+            batch.properties,
+            at=message.at,
+            ends=batch.expires + time.time() - time.monotonic() if batch.expires else None,
+            sent=message.dating.sent,
+            silent_since=message.dating.silent_since,
+            presumed_dead=None if message.presumed_dead is None else message.presumed_dead.bytes,
+            entries=entries,
+            origin=message.dating.origin,
+        )
 
     def _store(self, rows: list[_Row]) -> None:
         with closing(self._database.cursor()) as cursor:
@@ -220,7 +243,7 @@ class RetainedFile:
                 insert = "INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
                 cursor.executemany(insert, (row[:-2] for row in rows))
                 insert = "INSERT OR REPLACE INTO predecessors VALUES (?, ?, ?)"
-                cursor.executemany(insert, ((row[0], *row[-2:]) for row in rows))
+                cursor.executemany(insert, ((row.topic, row.entries, row.origin) for row in rows))
                 oldest = time.time() - TOMBSTONE_LIFETIME
                 cursor.execute("DELETE FROM retained WHERE payload = x'' AND at < ?", (oldest,))
                 cursor.execute("COMMIT")

@@ -522,13 +522,13 @@ class Retention:
     def _outrank_with_will(self, will: RetainedMessage, change: Retained, dating: Dating) -> bool:
         """Let a presumed will replace a change from before its broker fell silent; return whether it does."""
         is_replaced_already = change.at <= will.at + HALF_TICK
+        if is_replaced_already or not dating.sent:
+            return False
         # A broker whose clock is behind replaces the will with the next possible `at`, which is no date. If the will
         # has replaced another, the message from before both has that `at` too.
-        is_earlier = self.messages.predecessors.has_message(
-            change.topic, change.origin or change.at, change.payload
-        )
-        has_replaced_will = change.at <= will.at + 2 * HALF_TICK and not is_earlier
-        if is_replaced_already or has_replaced_will or not dating.sent:
+        has_next_at = change.at <= will.at + 2 * HALF_TICK
+        origin = change.origin or change.at
+        if has_next_at and not self.messages.predecessors.has_message(change.topic, origin, change.payload):
             return False
         # Without present dates, the recorded ones are still comparable.
         has_dates = dating.sent != UNKNOWN_DATE and self._dates.rank_of(will) != -math.inf
