@@ -31,8 +31,6 @@ _MAX_PAUSE: Final = 2.0
 """A viewer's minimum is one message of each topic in this many seconds."""
 _MAX_MINIMUM: Final = 1 / 8
 """The minimum is at most this fraction of what the viewer wants, or a viewer of rare messages would never yield."""
-_MIN_COVERAGE: Final = 0.75
-"""A recorder must want this fraction of its viewer's bytes. With much less, equal turns are enough for it."""
 _THROTTLING_BYTES: Final = 8 << 20
 """A recorder with this backlog of `wait=True` messages may be slowing down its publisher, which hides an overload."""
 
@@ -208,8 +206,7 @@ class Overlaps:
             viewed = self._usage[viewer]
             wanted += viewed.appended
             is_light = wanted <= _LIGHT_SHARE * recorded.appended
-            is_covered = recorded.appended >= _MIN_COVERAGE * viewed.appended
-            if viewed.fits(capacity) and is_covered and not is_light:
+            if viewed.fits(capacity) and not is_light:
                 minimums[viewer] = viewed.minimum
             else:
                 available -= viewed.sent

@@ -706,6 +706,32 @@ async def test_a_recorder_catches_up_on_a_nearly_full_link(
     assert all(viewer.size == recorder.size for viewer in listeners)
 
 
+@pytest.mark.parametrize("options", [{"latest": True}, {"max_age": 0.5}])
+@simulated
+async def test_a_recorder_catches_up_next_to_a_viewer_of_further_topics(world, options):
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = 400_000
+
+    async def film():
+        while True:
+            await robot.node.publish("cam/front", bytes(46_000))
+            await robot.node.publish("cam/rear", bytes(18_000))
+            await asyncio.sleep(0.2)
+
+    robot.run(film())
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    recorder = await Listener.start(station, "cam/front")
+    viewer = await Listener.start(station, "cam/", **options)
+    await asyncio.sleep(20)
+    viewer.messages.clear()
+    await asyncio.sleep(3)
+    assert recorder.delays[-1] < 0.7
+    assert recorder.subscription.missed == 0
+    assert {message.topic for message in viewer.messages} == {"cam/front", "cam/rear"}
+
+
 @pytest.mark.parametrize(("load", "max_gap"), [(0.86, 2.2), (0.94, 0.5)])
 @simulated
 async def test_a_viewer_stays_fresh_whether_or_not_its_recorder_can_catch_up(world, load, max_gap):
