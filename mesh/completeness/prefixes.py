@@ -76,6 +76,11 @@ def header_text(digests: str, trust: Trust | None) -> str:
     return f"{digests}:{trust.members_digest}:{os.urandom(_SALT_SIZE).hex()}"
 
 
+def digests_of(header: str) -> str:
+    """Return the digests in a peer's own header."""
+    return header.partition(":")[0]
+
+
 def shareable_digests(header: str, trust: Trust | None) -> str:
     """Return the digests in a peer's header, unless that peer may distrust a node which this one trusts."""
     digests, _, rest = header.partition(":")
@@ -111,7 +116,7 @@ def may_match(header: str, topics: Iterable[str]) -> bool:
 
 def announces_match(header: str, topics: Iterable[str]) -> bool:
     """Like `may_match` for a peer's own header, but False if it has announced no prefixes."""
-    digests, _, _ = header.partition(":")
+    digests = digests_of(header)
     return bool(digests) and may_match(digests, topics)
 
 

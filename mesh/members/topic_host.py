@@ -13,7 +13,7 @@ from covey.discovery.announce.topics_listener import TopicsListener
 from covey.discovery.relay.framing import Target
 from covey.unexpected import contained
 
-from ..completeness.prefixes import announces_match, header_text, with_prefix
+from ..completeness.prefixes import announces_match, digests_of, header_text, may_match, with_prefix
 from ..completeness.tracker import Completeness
 from ..config import SMALL_MESH
 from ..connections.manager import Connections
@@ -97,9 +97,9 @@ class NodeTopicHost(TopicHost):
     def may_want(self, uuid: UUID, topic: str) -> bool:
         record = self._connections.table.records.get(uuid)
         # Beyond the link, a peer's advertisement may be outdated.
-        if record is None or record.is_off_link or not record.announced_prefixes:
+        if record is None or record.is_off_link:
             return True
-        return announces_match(record.announced_prefixes, [topic])
+        return may_match(digests_of(record.announced_prefixes), [topic])
 
     def connection_failed(self, uuid: UUID, *, has_stalled: bool) -> None:
         self._connections.connection_failed(uuid, has_stalled=has_stalled)
@@ -198,8 +198,11 @@ class NodeTopicHost(TopicHost):
         self._connections.announce(is_silent=False)
 
     def announce_subscribing(self, *, subscribes: bool) -> None:
-        self._prefixes = ""
         self._connections.announce_subscribing(subscribes=subscribes)
+        if self._prefixes:
+            # Publishers would apply them to the next subscription, whose own prefix can arrive later than a call.
+            self._prefixes = ""
+            self.announce_prefixes()
 
     def announce_prefix(self, prefix: bytes, suffix: bytes) -> None:
         prefixes = with_prefix(self._prefixes, prefix, suffix)

@@ -238,19 +238,25 @@ class PublisherSocket(Socket):
             self.count_dropped(recipient.pipe, dropped.total(), "the subscriber is too slow")
 
     def count_unconfirmed(self, session: Session, blocked: Counter[str]) -> int:
-        """Count the `wait=True` messages that a dead subscriber has not confirmed as dropped, and return how many.
+        """Count the copies of `wait=True` messages that a dead subscriber has not confirmed as dropped.
 
         Args:
-            blocked: by topic, those that are still waiting for room.
+            blocked: by topic, the messages that are still waiting for room.
+
+        Returns:
+            The number of those messages. One that overlapping subscriptions lack counts once.
         """
         unconfirmed = blocked.copy()
+        distinct = Counter[str]()
         for cursor in session.cursors.values():
-            unconfirmed.update(cursor.count_waited())
+            waited = cursor.count_waited()
+            unconfirmed.update(waited)
+            distinct |= waited
         self._count_dropped(session, unconfirmed.copy())
         if self.is_leaving:
             # Its cursors then remain until they are compacted, which must not count these again.
             session.presumed_lost = unconfirmed
-        return unconfirmed.total()
+        return blocked.total() + distinct.total()
 
     def handle_exited(self, uuid: UUID, *, has_died: bool) -> None:
         """Release the cursors of a peer that is gone, so that nobody waits for it."""

@@ -64,6 +64,22 @@ async def test_unconfirmed_messages_are_counted_and_reported_once_if_their_subsc
 
 
 @simulated
+async def test_the_warning_counts_a_message_once_for_overlapping_subscriptions(world, caplog):
+    uploader, archive = await start_pair(world)
+    node = uploader.node
+    await listen(archive, "logs/")
+    await listen(archive, "logs/1")
+    await uploader.run(node.wait_subscribed("logs/1"))
+    await asyncio.sleep(1)
+    archive.host.unplug()
+    await uploader.run(node.publish_many("logs/1", range(7), wait=True))
+    await uploader.run(node.flush(timeout=60))
+    (warning,) = warnings(caplog)
+    assert "has not confirmed 7 messages" in warning
+    assert node.statistics().publish_dropped == 2 * 7
+
+
+@simulated
 async def test_the_death_of_a_subscriber_counts_no_other_messages(world, caplog):
     uploader, archive = await start_pair(world)
     node = uploader.node
@@ -165,6 +181,27 @@ async def test_subscribe_then_call_gets_every_message_each_time(world, small_mes
     for pause in (70, 70, 0):
         await asyncio.sleep(pause)
         assert await client.run(fetch()) == 10
+
+
+@pytest.mark.parametrize("small_mesh", [16, 0], ids=["connected", "solicited"])
+@pytest.mark.parametrize("pause", [0, 1, 33])
+@simulated
+async def test_subscribe_then_call_gets_every_message_of_a_new_topic_each_time(world, small_mesh, pause):
+    server, client = await start_pair(world, small_mesh=small_mesh)
+
+    async def serve(request):
+        await server.node.publish_many(request.value, [bytes(4_000_000)] * 10, wait=True)
+        await server.node.flush()
+
+    async def fetch(topic):
+        async with client.node.subscribe(topic) as parts:
+            await client.node.call("export", topic, timeout=60)
+            return len(await parts.next_many())
+
+    await server.enter(server.call(server.node.serve, "export", serve))
+    for job in range(4):
+        await asyncio.sleep(pause)
+        assert await client.run(fetch(f"export/{job}")) == 10
 
 
 @pytest.mark.parametrize(("topic", "waits"), [("logs/1", 1), ("other", 0)])
