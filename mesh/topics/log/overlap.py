@@ -31,6 +31,9 @@ _MAX_PAUSE: Final = 2.0
 """A viewer's minimum is one message of each topic in this many seconds."""
 _MAX_MINIMUM: Final = 1 / 8
 """The minimum is at most this fraction of what the viewer wants, or a viewer of rare messages would never yield."""
+_MIN_COVERAGE: Final = 0.4
+"""A recorder must want this fraction of its viewer's bytes. With less, it needs well under half of a link that carries
+the viewer, so equal turns are enough. Waiting for the viewer's backlog would then only delay it."""
 _THROTTLING_BYTES: Final = 8 << 20
 """A recorder with this backlog of `wait=True` messages may be slowing down its publisher, which hides an overload."""
 
@@ -206,7 +209,8 @@ class Overlaps:
             viewed = self._usage[viewer]
             wanted += viewed.appended
             is_light = wanted <= _LIGHT_SHARE * recorded.appended
-            if viewed.fits(capacity) and not is_light:
+            is_covered = recorded.appended >= _MIN_COVERAGE * viewed.appended
+            if viewed.fits(capacity) and is_covered and not is_light:
                 minimums[viewer] = viewed.minimum
             else:
                 available -= viewed.sent

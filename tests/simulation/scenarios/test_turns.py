@@ -732,6 +732,28 @@ async def test_a_recorder_catches_up_next_to_a_viewer_of_further_topics(world, o
     assert {message.topic for message in viewer.messages} == {"cam/front", "cam/rear"}
 
 
+@simulated
+async def test_a_light_plain_subscription_does_not_wait_for_the_backlog_of_a_wide_viewer(world):
+    lan = world.link()
+    robot = await world.host("robot", lan).start_node()
+    robot.host.interface.bandwidth = 400_000
+    robot.run(film_together(robot.node, 1, 24_000, 0.075))
+    await asyncio.sleep(3)
+    station = await world.host("station", lan).start_node()
+    await Listener.start(station, "", max_age=5)
+    alarms = await Listener.start(station, "alarm")
+    robot.run(raise_alarms(robot.node, 1000))
+    await asyncio.sleep(5)
+    station.host.unplug()
+    await asyncio.sleep(3)
+    station.host.plug()
+    await asyncio.sleep(3)
+    alarms.delays.clear()
+    await asyncio.sleep(4)
+    assert max(alarms.delays) < 0.3
+    assert alarms.subscription.missed == 0
+
+
 @pytest.mark.parametrize(("load", "max_gap"), [(0.86, 2.2), (0.94, 0.5)])
 @simulated
 async def test_a_viewer_stays_fresh_whether_or_not_its_recorder_can_catch_up(world, load, max_gap):
