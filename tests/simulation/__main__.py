@@ -33,6 +33,7 @@ from .world.world import World
 
 _MAX_CPU_TIME = 600
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_received_signals = []
 
 
 class Stopped(BaseException):
@@ -135,6 +136,9 @@ def play_all(options):
                         process = context.Process(target=work, args=(seed, writer))
                         process.start()
                         running[reader] = seed, process
+                # Python discards the handler's exception if the signal arrives in a finalizer, such as a pipe's.
+                if _received_signals:
+                    raise Stopped(_received_signals[0])
                 for reader in wait(list(running)):
                     yield _outcome_of(reader, *running.pop(reader))
         finally:
@@ -156,6 +160,7 @@ def _signals_deferred():
 def _stop(number, _frame):
     for other in _STOP_SIGNALS:  # A second signal must not interrupt the cleanup.
         signal.signal(other, lambda *_: None)
+    _received_signals.append(number)
     raise Stopped(number)
 
 

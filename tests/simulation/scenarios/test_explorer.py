@@ -120,3 +120,19 @@ def test_a_signal_leaves_no_process_and_no_folder(number, tmp_path):
             os.killpg(explorer.pid, 0)
         assert b"seeds broke a promise" in explorer.stdout.read()
     assert not list(tmp_path.glob("covey-simulation-*"))
+
+
+_SIGNAL_IN_FINALIZER = """
+import multiprocessing.connection, os, signal, sys
+from tests.simulation.__main__ import main
+
+parent = os.getpid()
+multiprocessing.connection.Connection.__del__ = lambda _: os.getpid() == parent and signal.raise_signal(signal.SIGINT)
+sys.exit(main())
+"""
+
+
+def test_a_signal_that_arrives_in_a_finalizer_is_not_lost():
+    options = ["--seeds", "1-4", "--trial", "--nodes", "2", "--processes", "1"]
+    command = [sys.executable, "-c", _SIGNAL_IN_FINALIZER, *options]
+    assert subprocess.run(command, cwd=ROOT, capture_output=True).returncode == 128 + signal.SIGINT
