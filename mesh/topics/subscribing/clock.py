@@ -26,9 +26,12 @@ class PublisherClock:
         """Nanoseconds to add to the publisher's time to get ours, even if our clock was set since the sample."""
         return 0 if self._steps is None else self._shift + self._steps.total()
 
-    def their_time(self) -> int:
-        """Return the publisher's time."""
-        return precise_time_ns() - self.shift
+    def read(self) -> tuple[int, float]:
+        """Return the publisher's time, and `time.perf_counter` at the same moment."""
+        # A preemption between the two readings makes their difference too small.
+        readings = [(precise_time_ns(), time.perf_counter()) for _ in range(3)]
+        our_time, counter = max(readings, key=lambda reading: reading[0] - int(1e9 * reading[1]))
+        return our_time - self.shift, counter
 
     def compare(self, sent_at: int, theirs: int) -> None:
         """Add a sample. Short round trips are preferred as more precise, but that bias decays with each sample.
