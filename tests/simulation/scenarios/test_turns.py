@@ -647,14 +647,22 @@ async def test_topics_that_are_published_together_share_a_full_link_with_max_age
     assert frames.size > 0.8 * rate * 4
 
 
-async def join_filming(world, rate, load, cameras, size, viewers):
-    """Return a recorder and its viewers, which start behind because the cameras are already running."""
+async def start_late_station(world, rate, publish):
+    """Return a robot that runs `publish(node)` behind a slow link, and a station that starts some seconds later."""
     lan = world.link()
     robot = await world.host("robot", lan).start_node()
     robot.host.interface.bandwidth = rate
-    robot.run(film_together(robot.node, cameras, size, cameras * size / (load * rate)))
+    robot.run(publish(robot.node))
     await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
+    return robot, await world.host("station", lan).start_node()
+
+
+async def join_filming(world, rate, load, cameras, size, viewers):
+    """Return a recorder and its viewers, which start behind because the cameras are already running."""
+    interval = cameras * size / (load * rate)
+    _, station = await start_late_station(
+        world, rate, lambda node: film_together(node, cameras, size, interval)
+    )
     return [await Listener.start(station, "cam/", **options) for options in ({}, *viewers)]
 
 
@@ -709,19 +717,13 @@ async def test_a_recorder_catches_up_on_a_nearly_full_link(
 @pytest.mark.parametrize("options", [{"latest": True}, {"max_age": 0.5}])
 @simulated
 async def test_a_recorder_catches_up_next_to_a_viewer_of_further_topics(world, options):
-    lan = world.link()
-    robot = await world.host("robot", lan).start_node()
-    robot.host.interface.bandwidth = 400_000
-
-    async def film():
+    async def film_both(node):
         while True:
-            await robot.node.publish("cam/front", bytes(46_000))
-            await robot.node.publish("cam/rear", bytes(18_000))
+            await node.publish("cam/front", bytes(46_000))
+            await node.publish("cam/rear", bytes(18_000))
             await asyncio.sleep(0.2)
 
-    robot.run(film())
-    await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
+    _, station = await start_late_station(world, 400_000, film_both)
     recorder = await Listener.start(station, "cam/front")
     viewer = await Listener.start(station, "cam/", **options)
     await asyncio.sleep(20)
@@ -734,12 +736,9 @@ async def test_a_recorder_catches_up_next_to_a_viewer_of_further_topics(world, o
 
 @simulated
 async def test_a_light_plain_subscription_does_not_wait_for_the_backlog_of_a_wide_viewer(world):
-    lan = world.link()
-    robot = await world.host("robot", lan).start_node()
-    robot.host.interface.bandwidth = 400_000
-    robot.run(film_together(robot.node, 1, 24_000, 0.075))
-    await asyncio.sleep(3)
-    station = await world.host("station", lan).start_node()
+    robot, station = await start_late_station(
+        world, 400_000, lambda node: film_together(node, 1, 24_000, 0.075)
+    )
     await Listener.start(station, "", max_age=5)
     alarms = await Listener.start(station, "alarm")
     robot.run(raise_alarms(robot.node, 1000))

@@ -162,36 +162,15 @@ async def export(node, topic, messages, size):
 
 
 @pytest.mark.parametrize("small_mesh", [16, 0], ids=["connected", "solicited"])
-@pytest.mark.parametrize("latency", [0, 0.02])
-@pytest.mark.parametrize("megabytes", [5, 40])
+@pytest.mark.parametrize(("latency", "megabytes"), [(0, 5), (0, 40), (0.02, 5), (0.02, 40)])
+@pytest.mark.parametrize("topic", ["export", "export/{job}"], ids=["same-topic", "new-topics"])
 @simulated
-async def test_subscribe_then_call_gets_every_message_each_time(world, small_mesh, latency, megabytes):
+async def test_subscribe_then_call_gets_every_message_each_time(world, small_mesh, latency, megabytes, topic):
     server, client = await start_pair(world, small_mesh=small_mesh)
     world.delay(latency, lambda *_: True)
 
-    async def serve(_request):
-        await export(server.node, "export", 10, megabytes * 100_000)
-
-    async def fetch():
-        async with client.node.subscribe("export") as parts:
-            await client.node.call("export", b"", timeout=60)
-            return len(await parts.next_many())
-
-    await server.enter(server.call(server.node.serve, "export", serve))
-    for pause in (70, 70, 0):
-        await asyncio.sleep(pause)
-        assert await client.run(fetch()) == 10
-
-
-@pytest.mark.parametrize("small_mesh", [16, 0], ids=["connected", "solicited"])
-@pytest.mark.parametrize("pause", [0, 1, 33])
-@simulated
-async def test_subscribe_then_call_gets_every_message_of_a_new_topic_each_time(world, small_mesh, pause):
-    server, client = await start_pair(world, small_mesh=small_mesh)
-
     async def serve(request):
-        await server.node.publish_many(request.value, [bytes(4_000_000)] * 10, wait=True)
-        await server.node.flush()
+        await export(server.node, request.value, 10, megabytes * 100_000)
 
     async def fetch(topic):
         async with client.node.subscribe(topic) as parts:
@@ -199,9 +178,9 @@ async def test_subscribe_then_call_gets_every_message_of_a_new_topic_each_time(w
             return len(await parts.next_many())
 
     await server.enter(server.call(server.node.serve, "export", serve))
-    for job in range(4):
+    for job, pause in enumerate((70, 70, 0, 1, 33)):
         await asyncio.sleep(pause)
-        assert await client.run(fetch(f"export/{job}")) == 10
+        assert await client.run(fetch(topic.format(job=job))) == 10
 
 
 @pytest.mark.parametrize(("topic", "waits"), [("logs/1", 1), ("other", 0)])
