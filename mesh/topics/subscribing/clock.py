@@ -27,11 +27,13 @@ class PublisherClock:
         return 0 if self._steps is None else self._shift + self._steps.total()
 
     def read(self) -> tuple[int, float]:
-        """Return the publisher's time, and `time.perf_counter` at the same moment."""
+        """Return the publisher's time, and `time.perf_counter` at the same moment. The time is never too late."""
+        shift_before = self.shift
         # A preemption between the two readings makes their difference too small.
         readings = [(precise_time_ns(), time.perf_counter()) for _ in range(3)]
         our_time, counter = max(readings, key=lambda reading: reading[0] - int(1e9 * reading[1]))
-        return our_time - self.shift, counter
+        # Our clock may have been set between the readings, in either direction.
+        return our_time - max(shift_before, self.shift), counter
 
     def compare(self, sent_at: int, theirs: int) -> None:
         """Add a sample. Short round trips are preferred as more precise, but that bias decays with each sample.
