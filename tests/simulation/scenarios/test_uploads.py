@@ -178,7 +178,7 @@ async def test_subscribe_then_call_gets_every_message_each_time(world, small_mes
             return len(await parts.next_many())
 
     await server.enter(server.call(server.node.serve, "export", serve))
-    for job, pause in enumerate((70, 70, 0, 1, 33)):
+    for job, pause in enumerate((0, 70, 70, 0, 1, 33)):
         await asyncio.sleep(pause)
         assert await client.run(fetch(topic.format(job=job))) == 10
 
