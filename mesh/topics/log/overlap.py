@@ -33,7 +33,11 @@ _MAX_MINIMUM: Final = 1 / 8
 """The minimum is at most this fraction of what the viewer wants, or a viewer of rare messages would never yield."""
 _MIN_COVERAGE: Final = 0.4
 """A recorder must want this fraction of its viewer's bytes. With less, it needs well under half of a link that carries
-the viewer, so equal turns are enough. Waiting for the viewer's backlog would then only delay it."""
+the viewer, so equal turns are enough."""
+_MIN_COVERAGE_OF_BACKLOG: Final = 0.65
+"""The same for a viewer that can fall more than `_SHORT_BACKLOG` nanoseconds behind. A recorder that is in step with it
+also waits for the topics that it does not want, which would cost a narrower recorder more than a second copy does."""
+_SHORT_BACKLOG: Final = 10**9
 _THROTTLING_BYTES: Final = 8 << 20
 """A recorder with this backlog of `wait=True` messages may be slowing down its publisher, which hides an overload."""
 
@@ -209,7 +213,7 @@ class Overlaps:
             viewed = self._usage[viewer]
             wanted += viewed.appended
             is_light = wanted <= _LIGHT_SHARE * recorded.appended
-            is_covered = recorded.appended >= _MIN_COVERAGE * viewed.appended
+            is_covered = recorded.appended >= _min_coverage(viewer) * viewed.appended
             if viewed.fits(capacity) and is_covered and not is_light:
                 minimums[viewer] = viewed.minimum
             else:
@@ -218,6 +222,11 @@ class Overlaps:
             return {}
         share = (available - recorded.appended) / 2 / len(minimums)
         return {viewer: max(share, minimum) for viewer, minimum in minimums.items()}
+
+
+def _min_coverage(viewer: Cursor) -> float:
+    has_short_backlog = viewer.latest or viewer.max_age <= _SHORT_BACKLOG
+    return _MIN_COVERAGE if has_short_backlog else _MIN_COVERAGE_OF_BACKLOG
 
 
 def _can_share(viewer: Cursor, batch: Batch) -> bool:

@@ -714,13 +714,23 @@ async def test_a_recorder_catches_up_on_a_nearly_full_link(
     assert all(viewer.size == recorder.size for viewer in listeners)
 
 
-@pytest.mark.parametrize("options", [{"latest": True}, {"max_age": 0.5}])
+@pytest.mark.parametrize(
+    ("front_size", "rear_size", "options"),
+    [
+        (46_000, 18_000, {"latest": True}),
+        (46_000, 18_000, {"max_age": 0.5}),
+        (46_000, 18_000, {"max_age": 5}),
+        (31_000, 43_000, {"max_age": 5}),
+    ],
+)
 @simulated
-async def test_a_recorder_catches_up_next_to_a_viewer_of_further_topics(world, options):
+async def test_a_recorder_catches_up_next_to_a_viewer_of_further_topics(
+    world, front_size, rear_size, options
+):
     async def film_both(node):
         while True:
-            await node.publish("cam/front", bytes(46_000))
-            await node.publish("cam/rear", bytes(18_000))
+            await node.publish("cam/front", bytes(front_size))
+            await node.publish("cam/rear", bytes(rear_size))
             await asyncio.sleep(0.2)
 
     _, station = await start_late_station(world, 400_000, film_both)
