@@ -38,8 +38,6 @@ _MIN_COVERAGE_OF_BACKLOG: Final = 0.65
 """The same for a viewer that can fall more than `_SHORT_BACKLOG` nanoseconds behind. A recorder that is in step with it
 also waits for the topics that it does not want, which would cost a narrower recorder more than a second copy does."""
 _SHORT_BACKLOG: Final = 10**9
-_MAX_DRAINING_LOAD: Final = 0.75
-"""The backlog of a viewer that wants at most this fraction of the capacity drains quickly."""
 _THROTTLING_BYTES: Final = 8 << 20
 """A recorder with this backlog of `wait=True` messages may be slowing down its publisher, which hides an overload."""
 
@@ -215,9 +213,7 @@ class Overlaps:
             viewed = self._usage[viewer]
             wanted += viewed.appended
             is_light = wanted <= _LIGHT_SHARE * recorded.appended
-            drains_quickly = viewed.appended <= _MAX_DRAINING_LOAD * capacity
-            min_coverage = _min_coverage(viewer, is_alone=len(viewers) == 1, drains_quickly=drains_quickly)
-            is_covered = recorded.appended >= min_coverage * viewed.appended
+            is_covered = recorded.appended >= _min_coverage(viewer) * viewed.appended
             if viewed.fits(capacity) and is_covered and not is_light:
                 minimums[viewer] = viewed.minimum
             else:
@@ -228,15 +224,9 @@ class Overlaps:
         return {viewer: max(share, minimum) for viewer, minimum in minimums.items()}
 
 
-def _min_coverage(viewer: Cursor, *, is_alone: bool, drains_quickly: bool) -> float:
-    """Return the fraction of a viewer's bytes from which its recorder is better off in step with it."""
+def _min_coverage(viewer: Cursor) -> float:
     has_short_backlog = viewer.latest or viewer.max_age <= _SHORT_BACKLOG
-    if has_short_backlog:
-        return _MIN_COVERAGE
-    # Each further viewer shrinks the recorder's equal turn, so even a long backlog can be worth waiting for.
-    if not is_alone and drains_quickly:
-        return _MIN_COVERAGE
-    return _MIN_COVERAGE_OF_BACKLOG
+    return _MIN_COVERAGE if has_short_backlog else _MIN_COVERAGE_OF_BACKLOG
 
 
 def _can_share(viewer: Cursor, batch: Batch) -> bool:

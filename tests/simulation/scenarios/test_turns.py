@@ -714,13 +714,6 @@ async def test_a_recorder_catches_up_on_a_nearly_full_link(
     assert all(viewer.size == recorder.size for viewer in listeners)
 
 
-async def film_two(node, front_size, rear_size):
-    while True:
-        await node.publish("cam/front", bytes(front_size))
-        await node.publish("cam/rear", bytes(rear_size))
-        await asyncio.sleep(0.2)
-
-
 @pytest.mark.parametrize(
     ("front_size", "rear_size", "options"),
     [
@@ -734,7 +727,13 @@ async def film_two(node, front_size, rear_size):
 async def test_a_recorder_catches_up_next_to_a_viewer_of_further_topics(
     world, front_size, rear_size, options
 ):
-    _, station = await start_late_station(world, 400_000, lambda node: film_two(node, front_size, rear_size))
+    async def film_both(node):
+        while True:
+            await node.publish("cam/front", bytes(front_size))
+            await node.publish("cam/rear", bytes(rear_size))
+            await asyncio.sleep(0.2)
+
+    _, station = await start_late_station(world, 400_000, film_both)
     recorder = await Listener.start(station, "cam/front")
     viewer = await Listener.start(station, "cam/", **options)
     await asyncio.sleep(20)
@@ -743,21 +742,6 @@ async def test_a_recorder_catches_up_next_to_a_viewer_of_further_topics(
     assert recorder.delays[-1] < 0.7
     assert recorder.subscription.missed == 0
     assert {message.topic for message in viewer.messages} == {"cam/front", "cam/rear"}
-
-
-@simulated
-async def test_a_narrow_recorder_is_no_further_behind_than_several_viewers_with_long_backlogs(world):
-    _, station = await start_late_station(world, 400_000, lambda node: film_two(node, 29_000, 19_000))
-    recorder = await Listener.start(station, "cam/front")
-    for max_age in (2, 3):
-        await Listener.start(station, "cam/", max_age=max_age)
-    await asyncio.sleep(5)
-    station.host.unplug()
-    await asyncio.sleep(6)
-    station.host.plug()
-    await asyncio.sleep(40)
-    assert recorder.delays[-1] < 3
-    assert recorder.subscription.missed == 0
 
 
 @simulated
