@@ -151,12 +151,13 @@ class Admission:
         if runner.peak_duration < timeouts.QUEUED_WORK.seconds and runner.peak_step < timeouts.SLOT.seconds:
             return
         takes_last_slot = len(runner.running) + len(runner.waiting) + 1 >= runner.slots
-        if not takes_last_slot and runner.peak_step <= self._patience(uuid):
+        is_known_to_block = bool(self._wary) or runner.peak_step > self._patience(uuid)
+        if not (takes_last_slot or is_known_to_block):
             return
         if self.blocks(uuid):
             self._silent_until = self._loop.time() + _FIRST_STEP
-            self._warn_hopeful()
-        elif self._depth(uuid) == runner.slots:
+            self._warn_hopeful(but=self._wary.get(uuid.int))  # A wary caller knows what its own call does.
+        elif takes_last_slot and self._depth(uuid) == runner.slots:
             self._warn_hopeful(but=uuid)  # That caller counts its own calls.
 
     def handle_answer(self, uuid: UUID, request: Request, duration: float) -> tuple[int, bool]:
@@ -186,6 +187,8 @@ class Admission:
         if self._reservations:
             self._grant()
             self._grant_turn(duration)
+        elif must_ask:
+            self._report_vacancy(uuid)
         return (0 if must_ask else capacity), is_full
 
     def handle_stream_stopped(self, duration: float) -> None:
@@ -204,6 +207,8 @@ class Admission:
                 self._warn_hopeful()
         if self._runner.waiting:
             self._grant_turn(duration)
+        elif uuid.int in self._wary and not self._failures.is_active:
+            self._report_vacancy(uuid)
 
     def watch(self, execution: Execution, uuid: UUID, request: Request) -> None:
         """Tell a caller that its call waits: at once if the call could move, and the wait may be long."""
@@ -248,6 +253,14 @@ class Admission:
     def _report_full(self, uuid: UUID, reservation: int = 0) -> None:
         self._hopeful.pop(uuid.int, None)
         self._send(uuid, reservation, 0)
+
+    def _report_vacancy(self, uuid: UUID) -> None:
+        """Permit a caller's next call if no other wants the slot. Open providers would get them all otherwise."""
+        runner = self._runner
+        if runner.running or runner.waiting or self._reservations or self._promises:
+            return
+        self._hopeful[uuid.int] = uuid
+        self._send(uuid, 0, 1)
 
     def _reassure_wary(self) -> None:
         """Let callers queue again if the handler has stopped blocking. They would lose against those that do."""

@@ -393,6 +393,8 @@ class Caller:
             calls = self._calls_to[uuid.int] = {}
         calls[number] = call
         call.is_large = len(data) > BUNDLE_SIZE
+        if self.providers.loads:
+            self.use_vacancy(call.peer, call.service)
         deadline = inf
         if timeout:
             clock = self._clocks.get(uuid.int)
@@ -415,6 +417,11 @@ class Caller:
             waited=min(call.sent_at - call.made_at, MAX_TIMEOUT) if call.moves else 0.0,
         )
         self.sender.send(uuid, request, len(data), is_last=len(waiting) == 1)
+
+    def use_vacancy(self, peer: Peer, service: str) -> None:
+        """Note that a provider gets a call. If its handler blocks, a second one would be stuck behind that."""
+        if self.providers.loads.get((peer.uuid.int, service)) is Load.VACANT:
+            self._set_load(peer, service, Load.BLOCKING)
 
     def is_calling(self, uuid: UUID) -> bool:
         """Whether a call to a peer is pending, or waits for one of its slots."""
@@ -461,13 +468,14 @@ class Caller:
 
     def handle_grant(self, peer: Peer, grant: Grant) -> None:
         """Pass a grant to its scheduler, or return the slots of a reservation that has ended."""
+        is_free = grant.slots > 0 and not grant.delay
         if grant.blocks:
-            self._set_load(peer, grant.service, Load.BLOCKING)
+            self._set_load(peer, grant.service, Load.VACANT if is_free else Load.BLOCKING)
         else:
-            self._set_load(peer, grant.service, Load.OPEN if grant.slots and not grant.delay else Load.FULL)
+            self._set_load(peer, grant.service, Load.OPEN if is_free else Load.FULL)
         scheduler = self._reservations.get(grant.number)
         is_wanted = scheduler is not None and scheduler.handle_grant(peer, grant)
-        if grant.slots and not is_wanted:
+        if grant.number and grant.slots and not is_wanted:
             self.sender.send(peer.uuid, Release(0, grant.service, grant.slots))
 
     def _set_load(self, peer: Peer, service: str, load: Load) -> None:
@@ -539,7 +547,8 @@ class Caller:
             self.late += 1
             return
         if not answer.capacity:
-            if self.providers.loads.get((peer.uuid.int, call.service)) is not Load.BLOCKING:
+            load = self.providers.loads.get((peer.uuid.int, call.service))
+            if load not in (Load.BLOCKING, Load.VACANT):
                 self._set_load(peer, call.service, Load.BLOCKING)
         elif call.has_choice and answer.is_full:
             self._set_load(peer, call.service, Load.FULL)

@@ -17,6 +17,8 @@ class Load(Enum):
     """All were taken. It does not report by itself when that ends."""
     BLOCKING = auto()
     """Its handler may block its event loop, so each call needs a grant."""
+    VACANT = auto()
+    """Its handler may block, but it is idle and reports when that ends, so one call needs no grant."""
 
 
 class Providers:

@@ -237,7 +237,7 @@ class Grant(_Bundled, frozen=True, tag=_GRANT):
     """The provider has free slots for a reservation; with 0 slots, it has none, and the reservation waits."""
 
     number: _Number
-    """The reservation; 0 if the provider reports by itself that it has no free slot any more."""
+    """The reservation; 0 if the provider reports by itself that its last slot is taken, or that it is idle."""
     service: _Name
     slots: _Slots
     blocks: bool = False

@@ -92,9 +92,7 @@ class Candidate:
         stuck: those of them that have timed out, and still occupy their slots.
         share: the calls that are kept for it while this node connects to it.
         connect_until: until when calls are kept for it; infinity before this node has begun to connect.
-        open_at: from when a provider that blocks may get a call, because it has not revoked an unused grant.
         reservation: the number of the open reservation; 0 for none.
-        is_asked_ahead: whether that reservation has followed a call, and has not had to wait for the call's end.
         asked_at: when the latest reservation was sent.
         fastest_reply: the seconds of its fastest answer to a reservation.
         granted: the slots of a grant that has yet to be used.
@@ -117,9 +115,7 @@ class Candidate:
         self.stuck: set[OpenCall] = set()
         self.share = 0
         self.connect_until = inf
-        self.open_at = inf
         self.reservation = 0
-        self.is_asked_ahead = False
         self.asked_at = -inf
         self.fastest_reply = inf
         self.granted = 0

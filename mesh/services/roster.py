@@ -148,19 +148,19 @@ class Roster(Generic[C]):
         if not candidate.is_ready:
             self.unknown.put(candidate, (_OPEN,) if candidate.connect_until == inf else None)
         else:
-            is_unknown = may_ask and candidate.load is not Load.OPEN and candidate.open_at == inf
+            is_unknown = may_ask and candidate.load in (Load.FULL, Load.BLOCKING)
             self.unknown.put(candidate, (_UNCERTAIN,) if is_unknown and not candidate.running else None)
 
     def _rank_as_taker(self, candidate: C, now: float) -> Rank | None:
         calls = len(candidate.running)
         if not candidate.is_ready:
             return (_OPEN, candidate.share, 1) if now < candidate.connect_until else None
-        if candidate.load is Load.BLOCKING:
+        if candidate.load in (Load.BLOCKING, Load.VACANT):
             if not (self._prefers_connected or candidate.is_asked or calls):
                 return (_OPEN, 0, 1)  # For the first call, it is asked as often as others are connected.
-            if now < candidate.open_at < inf:
-                self._set_alarm(candidate, candidate.open_at)
-            return (_OPEN, 0, 0) if now >= candidate.open_at and not calls else None
+            # A grant that is on its way would bring a second call to the same slot.
+            is_free = candidate.load is Load.VACANT and not (calls or candidate.is_asked)
+            return (_OPEN, 0, 0) if is_free else None
         if calls < candidate.capacity and candidate.load is Load.OPEN:
             is_preferred = self._prefers_connected or candidate.connect_until < inf
             return (_OPEN, calls, 0 if is_preferred else 1)
@@ -206,8 +206,9 @@ def _rank_for_asking(candidate: Candidate) -> Rank:
     calls = len(candidate.running)
     if calls < candidate.capacity:
         return (_OPEN if candidate.load is Load.OPEN and not candidate.is_evasive else _UNCERTAIN, calls)
-    # While a large answer travels, its slot is free already.
-    return (_UNCERTAIN if candidate.has_large_answers else _OCCUPIED, calls)
+    # While a large answer travels, its slot is free already. At a provider that blocks, only a reservation can queue.
+    is_worth_asking = candidate.has_large_answers or candidate.load is Load.BLOCKING
+    return (_UNCERTAIN if is_worth_asking else _OCCUPIED, calls)
 
 
 def _set_member(members: dict[C, None], candidate: C, *, is_member: bool) -> None:

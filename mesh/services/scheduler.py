@@ -6,7 +6,8 @@ Keeping workers busy comes first, and the order of waiting second:
 2. If none is open, the call goes to the least loaded of the others, and waits there.
 3. A provider gets at most twice its capacity in calls, or its capacity in jobs, and the rest wait at the caller; only
    a sole provider gets all calls.
-4. A provider whose handler blocks its event loop could not return a call, so it gets one only after a grant.
+4. A provider whose handler blocks its event loop could not return a call, so it gets one only after a grant, which
+   it sends unasked with an answer that leaves it idle.
 5. While calls wait, the caller leaves reservations at other providers, at more of them for each that has no slot.
 6. A provider grants a free slot to its oldest reservation, and after a few round trips to the next, but gives it to
    whichever call arrives first.
@@ -57,8 +58,8 @@ _MOVE_BACKOFF = 4
 """The factor by which each move of a call prolongs its wait before the next. A call that keeps losing the race for a
 free slot thus stays in one queue after a few moves."""
 _REFRESH_INTERVAL = 1.0
-"""Seconds between questions to providers that were full earlier. Calls would otherwise stay with the few that are known
-to be open."""
+"""Seconds between questions to providers that were full earlier, unless a grant arrives. Calls would otherwise stay
+with the few that are known to be open."""
 _RESERVATION_LIFE = 30.0
 """Seconds for which reservations outlast the calls that waited, so that the next ones need not renew them. This is less
 than the silence after which a reservation can cost a stream its slot."""
@@ -83,6 +84,9 @@ class SchedulerHost(Protocol):
 
     def close_reservation(self, number: int) -> None:
         """Forget a reservation."""
+
+    def use_vacancy(self, peer: Peer, service: str) -> None:
+        """Note that a provider gets a call, so that the next one needs a grant if its handler blocks."""
 
     def recall(self, call: OpenCall) -> None:
         """Ask for a call back if it has not started."""
@@ -216,21 +220,12 @@ class Scheduler(Generic[C]):
             or not self._caller.can_send(candidate.peer, self.service)
         ):
             return False
-        if self._must_ask(candidate, now) or not self._caller.may_offer(candidate.peer, self.service):
+        if self._must_ask(candidate) or not self._caller.may_offer(candidate.peer, self.service):
             return False
         self.assign(call, candidate, now)
         if not self._has_choice:
             self.direct = candidate
             send(call, now)
-        elif candidate.load is Load.BLOCKING:
-            # The reservation must share the call's bundle, because both nodes may compute next.
-            self._sender.will_flush = True
-            try:
-                send(call, now)
-                self._reserve_again(candidate)
-                self._refresh(now)
-            finally:
-                self._sender.flush()
         else:
             send(call, now)
             self._refresh(now)
@@ -247,16 +242,12 @@ class Scheduler(Generic[C]):
         call.has_choice = True
         call.is_granted = self._is_granting
         candidate.assigned_at = now
-        candidate.open_at = inf
         if self.roster.is_restricted(candidate):
             self.roster.guard.count_trial(candidate, is_only_call=not (len(self._backlog) or self.waiting))
         self.roster.note_call(candidate, now)
-        if candidate.load is Load.BLOCKING:
-            # The reservation follows the call, so that the next grant comes with the answer.
-            self._loop.call_soon(self._reserve_again, candidate)
 
-    def _must_ask(self, candidate: C, now: float) -> bool:
-        return self._has_choice and candidate.load is Load.BLOCKING and now < candidate.open_at
+    def _must_ask(self, candidate: C) -> bool:
+        return self._has_choice and candidate.load is Load.BLOCKING
 
     def _dispatch(self) -> None:
         self._soon = None
@@ -297,7 +288,7 @@ class Scheduler(Generic[C]):
         takers = self.roster.takers
         passed_over = []
         while len(backlog) > self._shared and (candidate := takers.first()) is not None:
-            if self._must_ask(candidate, now) or not candidate.is_ready:
+            if self._must_ask(candidate) or not candidate.is_ready:
                 if len(backlog) <= self._shared + len(self._unanswered):
                     break  # Grants are expected for the remaining calls.
                 if candidate.is_ready:
@@ -486,7 +477,6 @@ class Scheduler(Generic[C]):
     def _reserve(self, candidate: C, now: float) -> None:
         backlog = self._backlog
         candidate.asked_at = now
-        candidate.is_asked_ahead = False
         candidate.reservation = self._caller.open_reservation(self)
         waited = self._longest_wait(now)
         self._reserved[candidate] = waited >= self._patience
@@ -502,12 +492,6 @@ class Scheduler(Generic[C]):
             is_overdue=self._reserved[candidate],
         )
         self._sender.send(candidate.peer.uuid, message)
-
-    def _reserve_again(self, candidate: C) -> None:
-        is_wanted = self._has_choice and not self._is_closed and self.roster.has(candidate)
-        if is_wanted and not candidate.is_asked:
-            self._reserve(candidate, self._loop.time())
-            candidate.is_asked_ahead = True
 
     def _release(self, candidate: C) -> None:
         """End the reservation at a provider, and return the slots that it has granted."""
@@ -539,12 +523,8 @@ class Scheduler(Generic[C]):
             if self._has_room(target, now) and self._backlog.has_call_for(target):
                 self._send_granted(target, now)
         for candidate in list(self._granted):
-            slots = candidate.granted
             while candidate.granted and self._use_slot(candidate, now):
                 candidate.granted -= 1
-            if candidate.granted == slots and not candidate.grant_delay:
-                # If the provider turns to another caller, it says so within that time.
-                candidate.open_at = now + timeouts.SLOT.at(self._round_trip(candidate))
             self._release(candidate)
 
     def _use_slot(self, candidate: C, now: float) -> bool:
@@ -553,15 +533,13 @@ class Scheduler(Generic[C]):
             return False
         is_turn = candidate.grant_delay > 0
         has_unsent = self._backlog.has_call_for(candidate) and (not is_turn or candidate.spare_capacity > 0)
-        if has_unsent and candidate.is_asked_ahead:
-            # A loop of quick calls would otherwise stay with one provider.
-            has_unsent = self._backlog.waiting_since() <= candidate.asked_at
         oldest = next((call for call in self.waiting if call.candidate is not candidate), None)
         if oldest is not None:
             is_overdue = now - oldest.sent_at > self._patience * 2**oldest.moves + 2 * candidate.grant_delay
             if is_overdue or not (has_unsent or is_turn):
                 del self.waiting[oldest]
                 oldest.target = candidate
+                self._caller.use_vacancy(candidate.peer, self.service)
                 self._caller.recall(oldest)
                 return True
         if has_unsent:
@@ -594,12 +572,11 @@ class Scheduler(Generic[C]):
             candidate.granted = grant.slots
             candidate.grant_delay = grant.delay
             candidate.granted_at = now
+            self._refresh_at = now  # Others may have become free too.
             self._granted[candidate] = None
             self.roster.place(candidate, now)
-        else:
-            candidate.is_asked_ahead = False
-            if self._unanswered.pop(candidate, None) is not None:
-                self._misses += 1
+        elif self._unanswered.pop(candidate, None) is not None:
+            self._misses += 1
         self.wake()
         return True
 
@@ -608,7 +585,6 @@ class Scheduler(Generic[C]):
         candidate = self.candidates.get(peer.uuid.int)
         if candidate is not None:
             candidate.load = load
-            candidate.open_at = inf
             self.roster.place(candidate, self._loop.time())
             if len(self._backlog):
                 self.wake()

@@ -380,6 +380,8 @@ async def test_providers_take_turns_and_busy_ones_are_skipped(
     async with c.serve("who", named(c)):
         async with b.serve("who", named(b)):
             await a.wait_for_service("who", 2, timeout=60)
+            for name in "bc":  # A call does not wait for a connection while another provider is free.
+                await a.call("who", peer=name)
             answers = [await a.call("who") for _ in range(2)]
             assert sorted(answers) == [b"b", b"c"]
         await event_of(a.events(), Withdrew)

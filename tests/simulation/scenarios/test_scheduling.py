@@ -214,7 +214,7 @@ async def test_short_calls_of_several_callers_need_few_reservations(world, monke
 
 @pytest.mark.parametrize(
     ("seed", "blocks", "load"),
-    further_seeds_repeat([(1, False, 0.7), (5, True, 0.7), (3, False, 0.9), (2, True, 0.7)], first=3),
+    further_seeds_repeat([(1, False, 0.7), (5, True, 0.7), (4, False, 0.9), (2, True, 0.7)], first=3),
 )
 @simulated
 async def test_independent_callers_wait_about_as_long_as_in_one_queue(world, seed, blocks, load):
@@ -267,7 +267,8 @@ async def test_a_blocking_provider_that_fails_holds_up_only_a_call_that_was_sent
         disturb(failing, fault)
     await asyncio.sleep(began + 1 + SOON - world.now)
     held_up = sum(not call.done() or call.exception() is not None for call in calls)
-    assert held_up <= (step in ("granted", "called"))
+    has_invited_a_call = step in ("idle", "granted", "called")  # An idle one did so with its last answer.
+    assert held_up <= has_invited_a_call
     await asyncio.sleep(8)
     if fault == "stalls":
         failing.resume()
@@ -797,6 +798,35 @@ async def test_idle_providers_share_a_loop_of_calls_evenly(world, handler, secon
 
     shares = await caller.run(loop())
     assert min(shares[name] for name in "abc") >= 12, shares
+
+
+async def shares_of_a_loop(cluster, caller, calls):
+    answers = Counter([await cluster.ask(caller) for _ in range(calls)])
+    return [answers[worker.node.name] for worker in cluster.workers]
+
+
+@simulated
+async def test_a_new_provider_shares_instant_calls_with_one_that_has_proved_quick(world):
+    cluster, caller = await start(world, 1, 1, blocks=True)
+    await shares_of_a_loop(cluster, caller, 100)
+    await cluster.occupy(caller, await cluster.worker(blocks=True), 0)
+    assert await shares_of_a_loop(cluster, caller, 100) == [50, 50]
+
+
+@simulated
+async def test_a_distant_provider_shares_instant_calls_with_a_near_one(world):
+    cluster = Cluster(world)
+    world.delay(0.05, lambda _, host: host.name == "worker1")
+    for _ in range(2):
+        await cluster.worker(blocks=True)
+    assert await shares_of_a_loop(cluster, await cluster.caller(), 20) == [10, 10]
+
+
+@simulated
+async def test_a_caller_soon_returns_to_all_providers_that_another_has_used(world):
+    cluster, *callers = await start(world, 4, 2, blocks=True)
+    for caller in callers * 2:
+        assert await shares_of_a_loop(cluster, caller, 100) == pytest.approx([25] * 4, abs=3)
 
 
 @simulated
